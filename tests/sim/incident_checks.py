@@ -9,7 +9,8 @@ from typing import TYPE_CHECKING, Final
 from sim.inbox import NotificationInbox
 from vagus_controller.core.assessment.problem import Key, parse_link
 from vagus_controller.core.incidents.incident import Incident
-from vagus_controller.core.incidents.lifecycle import MAX_HOLD_S, MAX_SETTLE_S
+from vagus_controller.core.incidents.lifecycle import MAX_SETTLE_S
+from vagus_controller.core.incidents.occurrences import MIN_QUIET_S
 from vagus_controller.core.incidents.scopes import IncidentCause
 from vagus_controller.models.records import SEVERITY_ORDER, CauseView, IncidentView, Severity
 
@@ -28,7 +29,7 @@ _RECENT_S: Final = MAX_SETTLE_S + 15.0
 _MINUTE_S: Final = 65.0
 # The controller holds some notifications back for minutes. To collect them, its incident tracking is run again at each
 # of these times, in seconds after the end of the simulation.
-_DRAIN_TIMES_S: Final = (*range(5, 50, 5), *range(50, round(MAX_HOLD_S) + 200, 25))
+_DRAIN_TIMES_S: Final = (*range(5, 50, 5), *range(50, round(MIN_QUIET_S) + 200, 25))
 _AGENT_FAULTS: Final = ("agent_freezes", "agent_thaws")
 _ETCD_FAULTS: Final = ("etcd_stops", "etcd_starts")
 _UPLINK_FAULTS: Final = ("cut_broker", "restore_broker", "slow_broker", "isolate", "rejoin", "split", "unite")
@@ -116,7 +117,7 @@ class IncidentChecks:
 
     def notification(self, controller: SimController, notification: Notification) -> None:
         self._inbox.read(notification)
-        if notification.what == "summary" or notification.blips:
+        if notification.what == "summary":
             return
         key = (controller.name, controller.disk_generation, notification.incident)
         last, self._last[key] = self._last.get(key, notification), notification

@@ -214,6 +214,7 @@ class Engine:
             self._assessor,
             self.quorum.missing,
             self._thresholds,
+            self._is_in_window,
         )
         notification_policy = NotificationPolicy(
             config.notify,
@@ -222,6 +223,7 @@ class Engine:
             config.fleet,
             config.http.url,
             config.http.ssh_tunnel(config.join),
+            occurrences=tracker.occurrences,
         )
         self.incidents = IncidentManager(tracker, notification_policy, outbox)
         self._disk_verdict: Verdict | None = None
@@ -780,6 +782,11 @@ class Engine:
             self.pauses.covering(self.fleet, node)
             or self.failover.windows.covering(node, self.fleet.site_of(node), wall)
         )
+
+    def _is_in_window(self, node: str) -> bool:
+        """Return whether a maintenance window covers the node now, or the whole fleet if `node` is ""."""
+        wall = None if self._wall_offset is None else self._last_call_at + self._wall_offset
+        return bool(self.failover.windows.covering(node, self.fleet.site_of(node), wall))
 
     def _decide(self, now: float, pairs: Iterable[Pair]) -> None:
         if not (self._settled and self.leadership.leads):

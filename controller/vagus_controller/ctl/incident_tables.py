@@ -68,7 +68,7 @@ def print_incidents(
     for view, *same in groups:
         more = f"; the same in {count(len(same), 'more incident')}" if same else ""
         what = f"{view.title}{more}" if same else _describe(view)
-        rows.append((str(view.id), _state_cell(view), format_time(view.at), duration(view.duration_s), what))
+        rows.append((str(view.id), _state_cell(view), format_time(view.at), _open_for(view), what))
     table(console, columns, rows, "")
     if len(rows) < len(views):
         hint(console, "To list every incident, add --verbose.")
@@ -179,7 +179,7 @@ def _describe_times(view: IncidentView, *, has_start: bool) -> str:
     """`has_start` is whether the lines of the cause already say when it began."""
     if len(view.occurrences) > 1:
         return ""
-    lasted = f"{'has lasted' if view.state == 'open' else 'lasted'} {duration(view.duration_s)}"
+    lasted = f"{'has lasted' if view.state == 'open' else 'lasted'} {_open_for(view)}"
     reopened = f" It has reopened {count(view.reopened, 'time')}." if view.reopened else ""
     return reopened.lstrip() if has_start else f"It began on {format_time(view.at)} UTC, and {lasted}.{reopened}"
 
@@ -264,6 +264,11 @@ def print_channels(console: Console, views: Sequence[ChannelView]) -> None:
         rows,
         "There are no channels, so nobody is notified. To add one, run `vagusctl notify add NAME`.",
     )
+
+
+def _open_for(view: IncidentView) -> str:
+    """Leave out the time before a reopening, which can be days."""
+    return duration(view.duration_s if view.recurring or view.lasted_s is None else view.lasted_s)
 
 
 def _state_cell(view: IncidentView) -> Text:

@@ -25,7 +25,7 @@ _LISTS: Final[dict[str, tuple[_Path, ...]]] = {
     "notices.told": ((2, "at"),),
     "notices.ended": (),
     "notices.assumed": ((0,),),
-    "notices.spikes": ((3,),),
+    "occurrences": ((1,), (2, "first_at"), (2, "scheduled_at"), (2, "latest", _EACH, 0), (2, "latest", _EACH, 1)),
 }
 
 

@@ -285,7 +285,7 @@ class IncidentHarness:
 
     def restart(self) -> None:
         """Restart the controller. It restores its saved incidents and relearns everything else from the reports."""
-        saved = self.incidents.dump_state(self.now)
+        saved, occurrences = self.incidents.dump_state(self.now), self.incidents.occurrences.snapshot(self.now)
         self.links, self.liveness = LinkDetector(self.config), LivenessDetector(self.config)
         self.failover.links = self.links
         self.load, self.quorum = LoadDetector(self.config), QuorumDetector(self.config)
@@ -293,6 +293,7 @@ class IncidentHarness:
         assert self.machines.restore(trends, self.now) == ""
         self.verdicts.clear()
         self.incidents = self.new_incident_tracker()
+        self.incidents.occurrences.restore(occurrences, self.now)
         assert self.incidents.restore(saved, self.now) == ""
 
     # --- queries -----------------------------------------------------------------------------------------------------

@@ -50,7 +50,12 @@ class NotificationHarness:
         settings = NotifyConfig(channel=self.channels)
         site_of = self.incident_harness.site_of
         return NotificationPolicy(
-            settings, Windows(self.windows), lambda node: site_of.get(node, ""), "harbour", "https://v.example"
+            settings,
+            Windows(self.windows),
+            lambda node: site_of.get(node, ""),
+            "harbour",
+            "https://v.example",
+            occurrences=self.incident_harness.incidents.occurrences,
         )
 
     def run(self, seconds: float) -> list[Notification]:

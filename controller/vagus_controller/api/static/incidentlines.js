@@ -21,9 +21,10 @@ export function subjectLink(subject, fleet) {
 
 // How it stands: "open for 3 min", "ended after 5 min".
 export function standing(incident, heard) {
-  if (incident.state === 'open') return ['open for ', since(incident.duration_s, heard)];
+  const lastedS = incident.recurring ? incident.duration_s : incident.lasted_s ?? incident.duration_s;
+  if (incident.state === 'open') return ['open for ', since(lastedS, heard)];
   if (incident.state === 'merged') return ['part of ', h('a', { href: incidentUrl(incident.merged_into) }, `incident ${incident.merged_into}`)];
-  const after = ` after ${duration(incident.duration_s)}`;
+  const after = ` after ${duration(lastedS)}`;
   return incident.state === 'resolved' ? [`resolved by ${incident.resolved_by}${after}`] : [`ended${after}`];
 }
 

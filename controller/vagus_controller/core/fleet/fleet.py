@@ -588,6 +588,8 @@ class Fleet:
                 notices.append(
                     Notice("reboot", state.name, Reboot(clean), Severity.INFO if clean else Severity.WARNING)
                 )
+                if not clean:
+                    state.crashed_at = now
                 if not clean and away_s <= self.silent_after(state):
                     # Flag only quick reboots. A node that was away for longer has already been reported as silent.
                     state.rebooted_at, state.away_s = now, away_s

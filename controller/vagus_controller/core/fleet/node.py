@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from typing import Final, NamedTuple
 
 from vagus_controller.core.fleet.copies import CopyCounters
@@ -59,6 +60,7 @@ class NodeState:
         "base_interval_s",
         "boot_id",
         "copies",
+        "crashed_at",
         "dropped_events",
         "duplicates",
         "event_seq",
@@ -123,6 +125,8 @@ class NodeState:
         # for which the node was silent during that reboot.
         self.rebooted_at: float | None = None
         self.away_s = 0.0
+        # The same for any reboot without a clean shutdown, however long it took.
+        self.crashed_at = -math.inf
         self.oom = OomHistory()
         self.copies = CopyCounters()
         # The encoded bytes of the latest report. `_report` caches the decoded report after its first use.

@@ -4,7 +4,8 @@ A verdict is a detector's conclusion about one node, one link or the etcd quorum
 tracks the problem as a "trouble" until the verdict is good again.
 
 - `correlation.py` finds the cause of each trouble.
-- `lifecycle.py` tracks the open incidents.
+- `lifecycle.py` tracks the open incidents, and `past.py` those without an active problem.
+- `recurrence.py` counts how often each cause occurs, in the memory of `occurrences.py`.
 - `report.py` describes an incident to `core/notifications`.
 - The `*_text.py` modules build the text that operators read.
 """

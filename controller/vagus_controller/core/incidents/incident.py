@@ -17,9 +17,10 @@ from vagus_controller.core.detect.machine.variants import rule_name
 from vagus_controller.core.detect.verdict import LoadFacts, QuorumFacts, stuck_tailscaled
 from vagus_controller.core.fleet.fleet import Fleet
 from vagus_controller.core.fleet.oom import TAILSCALE
-from vagus_controller.core.incidents import blips, machine_causes, spikes
 from vagus_controller.core.incidents import incident_text as text
+from vagus_controller.core.incidents import machine_causes, recurrence_text, spikes
 from vagus_controller.core.incidents import timeline_text as timeline
+from vagus_controller.core.incidents.occurrences import NO_SERIES, Occurrence, OccurrenceSeries, Repeat
 from vagus_controller.core.incidents.report import IncidentEvent, IncidentFault, IncidentReport, RestartNote
 from vagus_controller.core.incidents.scopes import IncidentCause, Scopes, Trouble, grade, own_cause
 from vagus_controller.models.records import (
@@ -28,6 +29,7 @@ from vagus_controller.models.records import (
     IncidentStep,
     IncidentView,
     NoteView,
+    OccurrenceView,
     Severity,
     TroubleView,
 )
@@ -90,6 +92,9 @@ class IncidentRecord(msgspec.Struct, kw_only=True):
     reopened: int = 0
     acknowledged_by: str = ""
     acknowledged_at: float | None = None
+    # The severity that was acknowledged, and whether the acknowledgement covers the ongoing occurrence at any length.
+    acknowledged_as: Severity | None = None
+    accepts_length: bool = True
     resolved_by: str = ""
     resolution: str = ""
     # The incident's severity when an operator resolved it. The incident reopens if it becomes more severe than this.
@@ -98,8 +103,12 @@ class IncidentRecord(msgspec.Struct, kw_only=True):
     # The causes of the load spike, if this incident is a spike that harmed neither etcd nor a link. A later spike with
     # the same causes reuses this incident.
     spike_causes: tuple[str, ...] = ()
-    # How many of the reopenings in `reopened` happened because a harmless load spike came back.
-    recurred: int = 0
+    # The key under which the cause's occurrences are counted, or "" if they are not (see `recurrence.py`).
+    series: str = ""
+    recurring: bool = False
+    # Whether the cause is a node or path that stops answering, and the last remedy that a detector had for it.
+    drops_out: bool = False
+    advice: str = ""
     # The packets that the incident's links lost, and that arrived as copies over another path.
     rescued: int = 0
     not_notified: tuple[str, ...] = ()
@@ -140,6 +149,13 @@ class Incident:
         self.moved: set[tuple[str, str]] = set()
         # When the last active trouble ended; None while any trouble is active.
         self.quiet_since: float | None = None
+        # The ongoing occurrence of the cause, and all occurrences including that one.
+        self.occurrence: Occurrence | None = None
+        self.series = NO_SERIES
+        # Whether the latest occurrence began during maintenance, and whether it is counted in `series`.
+        self.is_planned = False
+        self.has_occurred = False
+        self.is_dormant = False
         self.severity = Severity.OK
         self.critical_at: float | None = None
         # The number of ongoing problems that are part of the root cause. Consequences of the root cause are not
@@ -193,6 +209,14 @@ class Incident:
         self.record = shift_timestamps(self.record, by_s, since)
         for steps in self._steps.values():
             steps[:] = [_shift_entry(step, by_s, since) for step in steps]
+
+    def add_downtime(self, downtime_s: float) -> None:
+        self.opened -= downtime_s
+        self.since -= downtime_s
+        self.ended = None if self.ended is None else self.ended - downtime_s
+        self.series = self.series.rebased(-downtime_s, 1)
+        if self.occurrence is not None:
+            self.occurrence = msgspec.structs.replace(self.occurrence, began=self.occurrence.began - downtime_s)
 
     def active_troubles(self) -> list[Trouble]:
         return [trouble for trouble in self.troubles.values() if trouble.ended_at is None]
@@ -261,8 +285,11 @@ class Incident:
             self.record.peak, self.record.peak_title = (0, 0, 0), ""
         self.changed = True
 
+    def _wall_time(self, moment: float) -> float:
+        return self.record.at + moment - self.opened
+
     def _format_time(self, moment: float) -> str:
-        return text.time_of_day(self.record.at + moment - self.opened)
+        return text.time_of_day(self._wall_time(moment))
 
     def refresh(self, fleet: Fleet, scopes: Scopes) -> None:
         """Update the incident's severity, title and explanation."""
@@ -287,6 +314,9 @@ class Incident:
             if self.is_open:
                 self.record.peak_title = self.record.peak_title or self.record.title
                 self.record.title, self.record.doubts = text.closing(self._ending()), ()
+                if self.record.recurring:
+                    self.conclude()
+                    self.severity = Severity.WARNING
             return
         self._choose_title_state(active)
         self.severity = most_severe(trouble.rated.severity for trouble in active)
@@ -387,18 +417,19 @@ class Incident:
         self.moved |= other.moved
         self.changed = True
 
-    def recur(self, past: Incident) -> None:
-        """Continue the incident `past`, which was about an earlier load spike with the same cause.
-
-        This incident gets the ID, the notes and the latest timeline entries of `past`.
-        """
+    def succeed(self, past: Incident) -> None:
+        """Give this new incident the ID and history of `past`, which was about the same fault."""
         record, previous = self.record, past.record
-        record.id, record.reopened, record.spike_causes = previous.id, previous.reopened + 1, previous.spike_causes
-        record.timeline, record.notes, record.recurred = (
-            previous.timeline[-_FIRST_STEPS:],
-            previous.notes,
-            record.reopened,
-        )
+        record.id, record.reopened, record.notes = previous.id, previous.reopened + (not past.is_open), previous.notes
+        if previous.spike_causes:
+            # Each harmless spike has its own start and chart, and only shares the ID.
+            record.spike_causes, record.timeline = previous.spike_causes, previous.timeline[-_FIRST_STEPS:]
+            return
+        record.at, self.opened = previous.at, past.opened
+        record.timeline, record.worst, record.rescued = previous.timeline, previous.worst, previous.rescued
+        record.recurring = record.recurring or past.is_open
+        if previous.state != "resolved":
+            self.inherit_acknowledgement(past)
 
     def narrow(self, cause: IncidentCause) -> None:
         """Replace the incident's cause with one that covers fewer nodes or links, such as a pair instead of a site.
@@ -415,7 +446,42 @@ class Incident:
             self._steps.setdefault(key, []).extend(steps)
         self.record.at = min(self.record.at, other.record.at)
 
+    # --- occurrences -------------------------------------------------------------------------------------------------
+
+    def extend_occurrence(self, began: float, now: float) -> None:
+        """Note that the cause is active now, and has been since `began`."""
+        known = self.occurrence or Occurrence(began, now, self.severity)
+        self.occurrence = Occurrence(min(began, known.began), now, most_severe((self.severity, known.severity)))
+
+    def repeat(self) -> Repeat | None:
+        if self.occurrence is None or not (earlier := self.series.before(self.occurrence.began)):
+            return None
+        is_outage = self.record.drops_out and self.severity is Severity.CRITICAL
+        return Repeat.after(earlier, self.occurrence.began, is_outage=is_outage)
+
+    def idle_s(self, now: float) -> float:
+        """Return for how long the incident has had no active problem."""
+        return now - next(at for at in (self.ended, self.quiet_since, now) if at is not None)
+
     # --- operator actions --------------------------------------------------------------------------------------------
+
+    def acknowledge(self, who: str, at: float) -> None:
+        record = self.record
+        record.acknowledged_by, record.acknowledged_at = who, at
+        usual = (each.severity for each in self.series.latest if record.recurring)
+        record.acknowledged_as = most_severe((self.severity, *usual))
+        record.accepts_length = self.occurrence is not None
+        self.add_event(IncidentEvent.ACKNOWLEDGED, at, who=who)
+
+    def inherit_acknowledgement(self, past: Incident) -> None:
+        record, previous = self.record, past.record
+        record.acknowledged_by, record.acknowledged_at = previous.acknowledged_by, previous.acknowledged_at
+        record.acknowledged_as, record.accepts_length = previous.acknowledged_as, False
+
+    def end_acknowledgement(self, at: float) -> None:
+        if self.record.acknowledged_by:
+            self.record.acknowledged_by, self.record.acknowledged_at = "", None
+            self.add_event(IncidentEvent.OUTGREW, at, self.severity)
 
     def resolve(self, who: str, note: str, now: float, at: float) -> None:
         record = self.record
@@ -528,7 +594,7 @@ class Incident:
             id=record.id,
             at=record.at,
             subject=record.cause.subject,
-            title=record.title,
+            title=self._shown_title(),
             severity=self.severity if record.state == "open" else record.worst,
             worst=record.worst,
             state=record.state,
@@ -553,11 +619,15 @@ class Incident:
             not_notified=record.not_notified,
             stuck_tailscaled=tuple(sorted(stuck)) if record.state == "open" else (),
             repair=" ".join(each.text for each in record.restarts),
+            times=max(self.series.times, 1),
+            recurring=record.recurring,
+            advice=recurrence_text.advice(self.cause, self.series, record.advice) if record.recurring else "",
+            occurrences=tuple(self._occurrence_view(each, now) for each in self.series.latest),
             timeline=tuple(record.timeline),
             notes=tuple(record.notes),
         )
 
-    def report(self, now: float, episodes: blips.Episodes, *, traffic_flows: bool) -> IncidentReport:
+    def report(self, now: float, relapses: dict[str, OccurrenceSeries], *, traffic_flows: bool) -> IncidentReport:
         active = self.active_troubles()
         causes = filter(self.is_cause, self.troubles.values())
         faults = {
@@ -574,7 +644,7 @@ class Incident:
                 measured=trouble.measured,
                 rated_at=trouble.rated_at,
                 implied_at=trouble.implied_at,
-                can_be_blip=blips.can_be_blip(trouble.rated),
+                can_be_blip=trouble.can_be_blip,
                 began=trouble.started_at,
                 facts=trouble.facts,
             )
@@ -584,18 +654,24 @@ class Incident:
             **msgspec.structs.asdict(self.view(now)),
             faults=faults,
             harmless=self.is_harmless,
+            spike_causes=self.record.spike_causes,
             tailscale_killed_on=tuple(self._oom_killed),
             restarts=self.record.restarts,
             at_joining=any(each.fault is not None and each.fault.at_joining for each in causes),
             moved=bool(self.moved),
-            ending="" if active else self._ending(),
+            ending="" if active or (self.is_open and self.record.recurring) else self._ending(),
             lost=tuple(dict.fromkeys(cut for trouble in active for cut in trouble.rated.cut_by_move)),
             traffic_flows=traffic_flows,
             critical_at=self.critical_at,
             recovered=not any(trouble.ending and self.is_cause(trouble) for trouble in self.troubles.values()),
             moved_out=tuple(sorted(map(":".join, self.moved_out))),
-            can_be_blip=all(blips.can_be_blip(trouble.rated) for trouble in self.troubles.values()),
-            episodes={":".join(key): lengths for key in self.troubles if (lengths := episodes.lengths(key, now))},
+            can_be_blip=all(trouble.can_be_blip for trouble in self.troubles.values()),
+            repeat=self.repeat(),
+            is_dormant=self.is_dormant,
+            idle_s=self.idle_s(now),
+            drops_out=self.record.drops_out,
+            keeps_rebooting=self.record.recurring and self.series.keeps_rebooting,
+            relapses=relapses,
             awaiting=tuple(sorted(map("--".join, self.awaiting))),
             as_of=now,
         )
@@ -611,7 +687,7 @@ class Incident:
         record = self.record
         return IncidentBrief(
             id=record.id,
-            title=record.title,
+            title=self._shown_title(),
             severity=self.severity,
             at=record.at,
             age_s=max(now - self.opened, 0.0),
@@ -620,7 +696,27 @@ class Incident:
             troubles=sum(trouble.ended_at is None for trouble in self.troubles.values()),
             causes=self.causes,
             acknowledged_by=record.acknowledged_by,
-            blocks_upgrade=any(map(_blocks_upgrade, self.active_troubles() or self.troubles.values())),
+            times=max(self.series.times, 1),
+            recurring=record.recurring,
+            blocks_upgrade=not self.is_dormant
+            and any(map(_blocks_upgrade, self.active_troubles() or self.troubles.values())),
+        )
+
+    def _shown_title(self) -> str:
+        """Return the title, with the count of a recurring fault. An ongoing outage is described only as it is now."""
+        record, series = self.record, self.series
+        is_plain = bool(self.active_troubles()) and (record.drops_out or self.occurrence is None)
+        if is_plain or not record.recurring or series.times < 2:
+            return record.title
+        title = recurrence_text.dropouts(self.cause, series) if record.drops_out else record.title
+        span_s = series.latest[-1].began - series.first_at
+        return recurrence_text.with_count(title, series, self._wall_time(series.first_at), span_s)
+
+    def _occurrence_view(self, occurrence: Occurrence, now: float) -> OccurrenceView:
+        ongoing = self.occurrence is not None and occurrence.includes(self.occurrence.began)
+        lasted_s = (now if ongoing else occurrence.ended) - occurrence.began
+        return OccurrenceView(
+            at=self._wall_time(occurrence.began), lasted_s=lasted_s, severity=occurrence.severity, ongoing=ongoing
         )
 
     def _sort_key(self, trouble: Trouble) -> tuple[bool, bool, int]:
@@ -651,6 +747,8 @@ class Incident:
         )
 
     def _ending(self) -> str:
+        if self.record.recurring and self.record.drops_out:
+            return recurrence_text.dropouts(self.cause, self.series, have_stopped=True)
         return text.ending(self.cause, list(filter(self.is_cause, self.troubles.values())))
 
     def _title(self, active: list[Trouble], *, whole: bool = False) -> str:

@@ -17,9 +17,8 @@ A lost quorum is handled faster, because the remaining etcd members report the l
 even when the controller has lost contact. If the reports of some members are overdue, the announcement waits up to
 `_VERDICT_WAIT_S` seconds to learn whether those members are dead.
 
-An incident ends when all its problems have been over for the hold time, `HOLD_S`. If the same cause returns within
-`REOPEN_S` seconds, the incident reopens and its hold time doubles. A recurring load spike reuses its earlier incident,
-if the spike harms neither etcd nor a link.
+An incident ends when all its problems have been over for `HOLD_S` seconds, and reopens if its cause returns within
+days. If the cause keeps returning (`recurrence.py`), the incident stays open in between (`past.py`).
 
 A consequence can last longer than its cause. For example, a link may stay dead after its node is back. Such a
 consequence gets its own incident.
@@ -52,13 +51,17 @@ from vagus_controller.core.detect.verdict import Facts, LinkFacts, LoadFacts, Qu
 from vagus_controller.core.failover.policy import FailoverPolicy
 from vagus_controller.core.fleet.fleet import Fleet, Pair
 from vagus_controller.core.fleet.mesh import SMALL_FLEET_NODES
-from vagus_controller.core.incidents import blips, restarts, spikes, timeline_text
+from vagus_controller.core.incidents import acknowledgement, restarts, spikes, timeline_text
 from vagus_controller.core.incidents.correlation import Correlation
 from vagus_controller.core.incidents.incident import Incident, IncidentState
+from vagus_controller.core.incidents.occurrences import REMEMBER_S
+from vagus_controller.core.incidents.past import PastIncidents
 from vagus_controller.core.incidents.peripheral import is_peripheral
+from vagus_controller.core.incidents.recurrence import Recurrences
 from vagus_controller.core.incidents.report import Ending, IncidentEvent, IncidentReport, ResponseCounts
+from vagus_controller.core.incidents.rescues import RescueCounter
 from vagus_controller.core.incidents.saved import SavedIncident, from_saved, restored_record, split_machines, to_saved
-from vagus_controller.core.incidents.scopes import IncidentCause, Trouble
+from vagus_controller.core.incidents.scopes import IncidentCause, Trouble, grade, own_cause
 from vagus_controller.models.records import (
     SEVERITY_ORDER,
     IncidentBrief,
@@ -67,7 +70,6 @@ from vagus_controller.models.records import (
     Refused,
     RestartView,
     Severity,
-    rank,
 )
 from vagus_protocol.json_text import from_json
 
@@ -80,8 +82,6 @@ MAX_SETTLE_S: Final = 30.0
 # Detecting a dead node takes about 10 s.
 _VERDICT_WAIT_S: Final = 15.0
 HOLD_S: Final = 30.0
-MAX_HOLD_S: Final = 900.0
-REOPEN_S: Final = 900.0
 # etcd's leader changes are counted over five minutes. A controller that has just restarted cannot know yet whether they
 # continue, so it keeps that problem open for at least this many seconds.
 _CHURN_S: Final = 300.0
@@ -98,19 +98,9 @@ _REVIEW_S: Final = 2.0
 _REDESCRIBE_S: Final = 600.0
 # A problem that returns more than this many seconds after it ended counts as a new problem.
 _SAME_TROUBLE_S: Final = 30.0
-# Seconds that an ended incident stays in memory, to accept notes and record late actions such as a failback.
-_RETENTION_S: Final = 3600.0
-_MAX_ENDED: Final = 200
 _MAX_SHOWN: Final = 1000
 _ACTION_WAITS_S: Final = 10.0
 _MAX_ACTIONS: Final = 10_000
-# Packets that copies rescued wait this many seconds for a link problem that explains them.
-_RESCUE_WAITS_S: Final = 10.0
-# A rescued packet is counted in one of the node's next three reports.
-_RESCUE_LAG_REPORTS: Final = 3
-# A lossy link raises the count of rescued packets with every report. To limit disk writes, a change of the count alone
-# is published at most once in this many seconds.
-_RECOUNT_S: Final = 15.0
 # One tick assigns at most this many new problems to incidents. Each problem takes about 50 µs. When a network fails,
 # thousands of problems begin at once, and the limit keeps each tick short.
 _MAX_NEW_PER_TICK: Final = 500
@@ -124,7 +114,8 @@ class Incidents:
     """Opens, updates and closes incidents as the detectors' verdicts arrive.
 
     `new_id(n)` returns an incident ID greater than `n`. `members()` returns the nodes that run a voting etcd member.
-    `missing()` returns the etcd nodes that are outside the quorum.
+    `missing()` returns the etcd nodes that are outside the quorum. `in_maintenance(node)` tells whether a node's faults
+    are expected now.
     """
 
     def __init__(
@@ -136,6 +127,7 @@ class Incidents:
         assessor: Assessor,
         missing: Callable[[], frozenset[str]] = frozenset,
         thresholds: Thresholds = NO_THRESHOLDS,
+        in_maintenance: Callable[[str], bool] = lambda _node: False,
     ) -> None:
         self._fleet = fleet
         self._failover = failover
@@ -143,8 +135,12 @@ class Incidents:
         self._new_id = new_id
         self._last_id = 0
         self._correlation = Correlation(fleet, failover, members, missing)
-        # ID → ended incident, oldest first
-        self._ended: dict[int, Incident] = {}
+        self._past = PastIncidents()
+        self._rescues = RescueCounter(fleet, failover, self._correlation, self._past, MAX_SETTLE_S)
+        self._recurrences = Recurrences(fleet, in_maintenance)
+        self.occurrences = self._recurrences.memory
+        self._brief_events: list[Trouble] = []
+        self._dormant_reviewed_at = math.inf
         self._pending: dict[Key, Verdict] = {}
         # Some detectors measure over minutes. After a restart or a gap in the reports, they say "good" until they have
         # enough data. `_unconfirmed` holds the time before which such a result does not end a problem, and `_deferred`
@@ -158,22 +154,24 @@ class Incidents:
         self._late: set[str] = set()
         self._assessor = assessor
         self._thresholds = thresholds
-        self._episodes = blips.Episodes()
         self._traffic_flows = False
         self._restored: list[Verdict] = []
         self._no_contact = True
         self._topology = 0
         self._review_at = -math.inf
         self._changed: dict[int, Incident] = {}
-        # The IDs of the incidents whose count of rescued packets has grown, and the earliest time to publish them.
-        self._recounted: set[int] = set()
-        self._recount_at = -math.inf
 
     # --- inputs ------------------------------------------------------------------------------------------------------
 
     def on_verdicts(self, verdicts: Iterable[Verdict]) -> None:
         for verdict in verdicts:
             self._pending[verdict.key] = verdict
+
+    def on_brief_event(self, verdict: Verdict, now: float) -> None:
+        """Count an event that is too brief to report, such as an election. Enough of them open an incident."""
+        trouble = Trouble(verdict, now)
+        trouble.ended_at = now
+        self._brief_events.append(trouble)
 
     def on_action(self, entry: LedgerEntry, now: float) -> None:
         """Queue an entry from the controller's decision log, such as a failover, for an incident's timeline.
@@ -221,14 +219,16 @@ class Incidents:
         self._apply_restarts(at)
         for incident in list(self._correlation.live.values()):
             self._advance(incident, now, at)
-        self._count_rescues(now)
-        self._publish_recounted(now)
-        self._prune_ended(now)
+        self._count_brief_events(now, at)
+        self._review_dormant(now, at)
+        self._rescues.count(now)
+        self._changed |= {incident.record.id: incident for incident in self._rescues.pop_recounted(now)}
+        self._past.prune(now)
         changed, self._changed = self._changed, {}
         return [self._report(incident, now) for incident in changed.values()]
 
     def _report(self, incident: Incident, now: float) -> IncidentReport:
-        report = incident.report(now, self._episodes, traffic_flows=self._traffic_flows)
+        report = incident.report(now, self._recurrences.relapses(incident, now), traffic_flows=self._traffic_flows)
         return msgspec.structs.replace(report, is_peripheral=self.is_large_fleet and is_peripheral(report, self._fleet))
 
     def _apply_assessment(self, now: float) -> None:
@@ -240,22 +240,13 @@ class Incidents:
                 if problem is not None and not _is_about(problem.verdict, trouble):
                     problem = None
                 if problem is not None and trouble.measured and was_outage and not problem.is_outage:
-                    self._end_episode(trouble, now)
+                    self._recurrences.on_eased(incident, trouble, trouble.rated_at, now)
                 if trouble.rate(problem, now) or (flow_changed and incident.pairs):
                     incident.changed = True
                 # Lost traffic reopens an incident that an operator has resolved.
                 incident.joined = incident.joined or (trouble.is_cut_off and trouble.rated.is_outage and not was_outage)
                 if problem is None and self._no_contact and trouble.state == "churning":
                     self._unconfirmed[trouble.key] = now + _CHURN_S
-
-    def _end_episode(self, trouble: Trouble, now: float) -> None:
-        is_dropout = trouble.key[0] in ("liveness", "controller", "pods") or trouble.grade == "down"
-        # A link only looks dead while the agent at one end restarts, and a reboot counts as the node's own blip.
-        ends = filter(None, map(self._fleet.nodes.get, trouble.nodes))
-        if any(end.started_at is not None and end.started_at >= trouble.detected_at for end in ends):
-            return
-        if is_dropout and trouble.rated.severity in ALERTING and blips.can_be_blip(trouble.rated):
-            self._episodes.add(trouble.key, trouble.rated_at, now)
 
     def _new_trouble(self, verdict: Verdict, now: float) -> Trouble:
         trouble = Trouble(verdict, now)
@@ -293,6 +284,8 @@ class Incidents:
             has_new_limits = trouble is not None and trouble.limits != self._limits(trouble)
             ending = _FAULT_ENDINGS.get(verdict.state, verdict) if verdict.kind == "machine" else verdict
             self._end_trouble(key, Ending.THRESHOLD_CHANGED if has_new_limits else ending, now, at)
+            if ending is Ending.IGNORED:
+                self._end_ignored(key, now, at)
         elif incident is None or trouble is None:
             new_troubles.append(self._new_trouble(verdict, now))
         elif trouble.ended_at is not None and (
@@ -304,21 +297,20 @@ class Incidents:
             if trouble.ended_at is not None and verdict.kind == "controller":
                 trouble.detected_at = now
             if trouble.ended_at is not None:
-                trouble.rated_at, trouble.measured = now, False
+                trouble.rated_at, trouble.active_since, trouble.measured = now, now, False
             same = trouble.ended_at is None and (trouble.state, trouble.severity) == (verdict.state, verdict.severity)
             if trouble.verdict is None or _facts_differ(trouble.facts, verdict.facts):
                 incident.changed = True
-                incident.joined = incident.joined or not {trouble.state, *trouble.problems}.issuperset(
-                    verdict.facts.problems
-                )
+                if not {trouble.state, *trouble.problems}.issuperset(verdict.facts.problems):
+                    incident.joined = True
+                    incident.end_acknowledgement(at)
             if verdict.kind == "machine" and (incident.changed or now - trouble.described_at >= _REDESCRIBE_S):
                 incident.changed, trouble.described_at = True, now
             has_new_oom = not set(_oom_killed(trouble.facts)).issuperset(_oom_killed(verdict.facts))
             trouble.verdict, trouble.problems = verdict, verdict.facts.problems
-            if verdict.kind == "machine" and rank(verdict.severity) > rank(trouble.severity):
-                # An operator who has acknowledged a nearly full disk must still be reminded of a full one.
-                incident.record.acknowledged_by, incident.record.acknowledged_at = "", None
             if not same:
+                if trouble.ended_at is None and trouble.grade != grade(verdict.kind, verdict.state):
+                    self._recurrences.on_eased(incident, trouble, now, now)
                 trouble.state, trouble.severity = verdict.state, verdict.severity
                 trouble.limits = self._limits(trouble)
                 # Every loss of quorum reopens the incident, even if an operator resolved an earlier loss.
@@ -341,7 +333,7 @@ class Incidents:
         trouble, incident = self._correlation.active_trouble(key), self._correlation.incident_for(key)
         if trouble is not None and incident is not None:
             trouble.ended_at, trouble.ending = now, ending if isinstance(ending, Ending) else None
-            self._end_episode(trouble, now)
+            self._recurrences.on_eased(incident, trouble, trouble.rated_at, now)
             self._correlation.on_ended(trouble, at)
             heading, line = timeline_text.recovery(trouble, ending)
             incident.add_step("verdict", heading, trouble.subject, line, Severity.OK, at)
@@ -369,6 +361,8 @@ class Incidents:
                 continue
             if incident.record.id:
                 incident.review(now)
+                if acknowledgement.is_outgrown(incident, now):
+                    incident.end_acknowledgement(at)
                 incident.changed = incident.changed or incident.awaiting != recommended & incident.pairs
                 self._end_removed_nodes(incident, now, at)
             elif now - incident.opened < SETTLE_S:
@@ -412,7 +406,7 @@ class Incidents:
         if incident.severity is Severity.CRITICAL:
             incident.critical_at = now
         if incident.changed:
-            incident.refresh(self._fleet, self._correlation.scopes)
+            self._refresh(incident, now, at)
             is_active = bool(incident.active_troubles())
             if is_active:
                 incident.quiet_since = None
@@ -433,34 +427,43 @@ class Incidents:
             incident.reopen()
             incident.since = now
             incident.add_event(IncidentEvent.GREW, at, incident.severity)
-        if record.id and quiet_s is not None and quiet_s >= _hold_s(incident) and not self._awaits_successor(incident):
+        if record.id and quiet_s is not None and quiet_s >= HOLD_S and not self._awaits_successor(incident):
             self._correlation.drop(incident)
-            if record.state == "open":
-                incident.add_event(IncidentEvent.OVER, at, Severity.OK, duration_s=quiet_s)
-                self._close(incident, "over", now - quiet_s, at - quiet_s)
-            else:
-                self._ended[record.id] = incident
+            if record.state != "open":
+                self._past.add(incident)
                 incident.conclude()
+            elif record.recurring:
+                self._make_dormant(incident, now, at)
+            else:
+                self._close_as_over(incident, now, at)
         if incident.changed and record.id and not self._is_undecided(incident, now):
             incident.flush_steps()
             self._changed[record.id] = incident
             incident.changed = False
+
+    def _refresh(self, incident: Incident, now: float, at: float) -> None:
+        record = incident.record
+        series, was_recurring = record.series, record.recurring
+        incident.refresh(self._fleet, self._correlation.scopes)
+        self._recurrences.update(incident, now)
+        if series and record.series not in ("", series):
+            incident.end_acknowledgement(at)
+        if record.recurring != was_recurring:
+            incident.refresh(self._fleet, self._correlation.scopes)
 
     def _awaits_successor(self, incident: Incident) -> bool:
         """Return whether one of the incident's former problems continues in an incident that is not announced yet."""
         active = filter(self._correlation.active_trouble, incident.moved_out)
         return any(other is not None and not other.record.id for other in map(self._correlation.incident_for, active))
 
-    def _carries(self, pair: Pair, path: str) -> bool:
-        return self._failover.intent(self._fleet, pair).path == path
-
     def _should_announce(self, incident: Incident, now: float) -> bool:
         age_s = now - incident.opened
         if age_s < SETTLE_S:
             return False
         if incident.quiet_since is not None:
-            # The incident ended before operators could see it. Show it only if vagus moved traffic because of it.
-            return incident.acted
+            # The incident ended before operators could see it. Show it only if vagus moved traffic because of it, or
+            # if it keeps happening.
+            return incident.acted or self._adds_to_recurring(incident)
         if incident.severity not in ALERTING:
             wait = INSTALL_S if self._awaits_installation(incident, now) else MAX_SETTLE_S
             return incident.severity is Severity.UNKNOWN and age_s >= wait
@@ -515,27 +518,25 @@ class Incidents:
         )
 
     def _announce(self, incident: Incident, now: float, at: float) -> None:
-        record = incident.record
-        for past in reversed(self._ended.values()):
-            since = now - (past.ended or now)
-            if past.cause != incident.cause or past.record.state not in ("over", "resolved"):
-                continue
-            if _is_recurrence(incident, past):
-                del self._ended[past.record.id]
-                incident.recur(past)
-            elif since <= REOPEN_S and not past.record.spike_causes:
-                del self._ended[past.record.id]
-                incident.take_over(past)
-                incident.reopen()
-            else:
-                continue
-            incident.add_event(IncidentEvent.RETURNED, at, incident.severity, duration_s=since)
-            break
+        if (past := self._past.predecessor(incident)) is None:
+            incident.record.id = self._last_id = self._new_id(self._last_id)
         else:
-            record.id = self._last_id = self._new_id(self._last_id)
+            del self._past.by_id[past.record.id]
+            incident.succeed(past)
+            incident.moved |= {pair for pair in past.moved if not self._is_on_primary(pair)}
+            incident.add_event(IncidentEvent.RETURNED, at, incident.severity, duration_s=past.idle_s(now))
         incident.changed = True
-        incident.refresh(self._fleet, self._correlation.scopes)
+        self._refresh(incident, now, at)
         incident.record.did = self._describe_response(incident)
+
+    def _is_on_primary(self, pair: Pair) -> bool:
+        intent = self._failover.intents.get(pair)
+        return intent is None or intent.path in self._fleet.paths_of(pair)[:1]
+
+    def _close_as_over(self, incident: Incident, now: float, at: float) -> None:
+        idle_s = incident.idle_s(now)
+        incident.add_event(IncidentEvent.OVER, at, Severity.OK, duration_s=idle_s)
+        self._close(incident, "over", now - idle_s, at - idle_s)
 
     def _close(self, incident: Incident, state: IncidentState, now: float, at: float) -> None:
         record = incident.record
@@ -543,7 +544,8 @@ class Incidents:
         incident.conclude()
         incident.flush_steps()
         incident.changed = False
-        self._ended[incident.record.id] = self._changed[incident.record.id] = incident
+        self._past.add(incident)
+        self._changed[record.id] = incident
 
     def _close_merged(self, now: float, at: float) -> None:
         merged, self._correlation.merged = self._correlation.merged, []
@@ -554,21 +556,94 @@ class Incidents:
                 target.record.restarts += source.record.restarts
                 self._close(source, "merged", now, at)
             else:
-                self._ended[source.record.id] = source
+                self._past.add(source)
 
-    def _prune_ended(self, now: float) -> None:
-        for incident_id, past in list(self._ended.items()):
-            if now - (past.ended or now) > (spikes.RECURS_S if past.record.spike_causes else _RETENTION_S):
-                del self._ended[incident_id]
-        while len(self._ended) > _MAX_ENDED:
-            del self._ended[next(iter(self._ended))]
+    # --- recurring incidents -----------------------------------------------------------------------------------------
+
+    def _adds_to_recurring(self, hidden: Incident) -> bool:
+        """Return whether an occurrence that was too brief to be shown starts or continues a recurring incident."""
+        series = hidden.record.series
+        if not hidden.has_occurred or any(each.record.id for each in self._live_in(series)):
+            return False
+        return hidden.record.recurring or any(each.record.series == series for each in self._past.dormant())
+
+    def _live_in(self, series: str) -> list[Incident]:
+        return [incident for incident in self._correlation.live.values() if incident.record.series == series]
+
+    def _count_brief_events(self, now: float, at: float) -> None:
+        while self._brief_events:
+            trouble = self._brief_events.pop(0)
+            incident = Incident(own_cause(trouble.key), now, at)
+            incident.add_trouble(trouble)
+            incident.add_verdict_step(trouble, at)
+            incident.severity, incident.quiet_since = trouble.severity, now
+            self._recurrences.add_event(incident, now)
+            if self._adds_to_recurring(incident):
+                self._announce(incident, now, at)
+                self._make_dormant(incident, now, at)
+
+    def _make_dormant(self, incident: Incident, now: float, at: float) -> None:
+        if (past := self._past.predecessor(incident)) is not None and past.is_open:
+            # This occurrence was announced under another cause at first, and so got an ID of its own.
+            past.record.merged_into = incident.record.id
+            self._close(past, "merged", now, at)
+            if not incident.record.acknowledged_by:
+                incident.inherit_acknowledgement(past)
+        incident.is_dormant = True
+        self._past.add(incident)
+        self._commit(incident, now)
+
+    def _review_dormant(self, now: float, at: float) -> None:
+        """End the recurring incidents whose cause has stayed away, or is not watched any more."""
+        if 0.0 <= (step_s := now - self._dormant_reviewed_at) < _REVIEW_S:
+            return
+        self._dormant_reviewed_at = now
+        for incident in self._past.dormant():
+            causes = list(filter(incident.is_cause, incident.troubles.values()))
+            if any(trouble.limits != self._limits(trouble) for trouble in causes):
+                self._stop_watching(incident, Ending.THRESHOLD_CHANGED, now, at)
+            elif causes and all(self._has_left(trouble, now) for trouble in causes):
+                self._stop_watching(incident, Ending.UNCONFIGURED, now, at)
+            elif self._no_contact or not all(map(self._is_seen_to_be_absent, causes)):
+                # Only the time in which the fault could have been seen shows that it is gone.
+                incident.quiet_since = min(now - incident.idle_s(now) + max(step_s, 0.0), now)
+            elif incident.idle_s(now) >= incident.series.quiet_s:
+                self._close_as_over(incident, now, at)
+            if self.occurrences.get(incident.record.series, now + MAX_SETTLE_S).times == 0:
+                self.occurrences.keep(incident.record.series, now + REMEMBER_S)
+
+    def _has_left(self, trouble: Trouble, now: float) -> bool:
+        if self._no_contact or now - self._restored_at < MAX_SETTLE_S:
+            return False
+        return any(node not in self._fleet.nodes for node in nodes_of(trouble.key))
+
+    def _is_seen_to_be_absent(self, trouble: Trouble) -> bool:
+        silent = (self._correlation.active_trouble(("liveness", node)) for node in nodes_of(trouble.key))
+        same = self._correlation.active_trouble(trouble.key)
+        is_back = same is not None and (trouble.key[0] != "quorum" or same.state in (trouble.state, "unknown"))
+        return not is_back and not any(each is not None and each.can_be_blip for each in silent)
+
+    def _end_ignored(self, key: Key, now: float, at: float) -> None:
+        """Close a recurring incident whose fault the owner has ignored between two occurrences."""
+        for incident in (*self._correlation.live.values(), *self._past.dormant()):
+            is_between = incident.is_open and incident.record.recurring and not incident.active_troubles()
+            if is_between and incident.cause == own_cause(key):
+                self._correlation.drop(incident)
+                self._stop_watching(incident, Ending.IGNORED, now, at)
+
+    def _stop_watching(self, incident: Incident, ending: Ending, now: float, at: float) -> None:
+        for trouble in filter(incident.is_cause, incident.troubles.values()):
+            trouble.ending = ending
+        self._recurrences.forget(incident)
+        incident.occurrence = None
+        self._close(incident, "over", now, at)
 
     # --- actions by vagus --------------------------------------------------------------------------------------------
 
     def _apply_actions(self, now: float, at: float) -> None:
         actions, self._actions = self._actions, []
         for queued_at, entry in actions:
-            incident = self._incident_for_pair(entry.subject)
+            incident = self._incident_for_pair(entry.subject, now)
             if incident is None:
                 if now - queued_at < _ACTION_WAITS_S:
                     self._actions.append((queued_at, entry))
@@ -588,14 +663,14 @@ class Incidents:
             if incident := restarts.find_incident(self._fleet, self._correlation.live.values(), restart.node):
                 restarts.add_result(incident, restart, at, will_retry=will_retry)
 
-    def _incident_for_pair(self, subject: str) -> Incident | None:
+    def _incident_for_pair(self, subject: str, now: float) -> Incident | None:
         pair, _ = parse_link(subject)
         paths = self._fleet.paths_of(pair)
         keys: list[Key] = [("stuck", subject), *(("link", f"{subject}/{path}") for path in paths)]
         for key in (*keys, ("liveness", pair[0]), ("liveness", pair[1])):
             if self._correlation.active_trouble(key) is not None:
                 return self._correlation.incident_for(key)
-        incidents = [*self._correlation.live.values(), *reversed(self._ended.values())]
+        incidents = [*self._correlation.live.values(), *self._past.recent(now)]
         return next((incident for incident in incidents if pair in incident.moved), None)
 
     def _describe_response(self, incident: Incident) -> str:
@@ -607,7 +682,7 @@ class Incidents:
         # Use the earliest start time. A link problem that was moved here from another incident may be older than this
         # incident.
         started_at = min(
-            [incident.opened, *(trouble.started_at for key, trouble in incident.troubles.items() if key[0] == "link")]
+            [incident.since, *(trouble.started_at for key, trouble in incident.troubles.items() if key[0] == "link")]
         )
         for pair in incident.pairs:
             paths, intent = self._fleet.paths_of(pair), self._failover.intents.get(pair)
@@ -627,65 +702,11 @@ class Incidents:
         cannot_move = len(stuck - awaiting_approval) if incident.cause.kind != "liveness" else 0
         return timeline_text.response(ResponseCounts(moved_by_path, trial, back, cannot_move, len(awaiting_approval)))
 
-    # --- packets that copies rescued ---------------------------------------------------------------------------------
-
-    def _count_rescues(self, now: float) -> None:
-        """Add the packets that copies have rescued to the incidents that explain their loss.
-
-        Only announced incidents count packets, because the problems of a hidden incident often move to another one.
-        """
-        rescues = self._fleet.rescues
-        incidents = {pair: self._incident_for_loss(pair, now) for pair in {rescue.pair for rescue in rescues}}
-        for _ in range(len(rescues)):
-            rescue = rescues.popleft()
-            incident = incidents[rescue.pair]
-            if incident is not None and incident.record.id:
-                incident.record.rescued += rescue.packets
-                self._recounted.add(incident.record.id)
-            elif now - rescue.at < _RESCUE_WAITS_S + (0.0 if incident is None else MAX_SETTLE_S):
-                rescues.append(rescue)
-
-    def _incident_for_loss(self, pair: Pair, now: float) -> Incident | None:
-        """Return the incident that explains why the pair has recently lost packets, or None.
-
-        An old problem of a standby path explains nothing, because that path carried no packets.
-        """
-        lag_s = _RESCUE_LAG_REPORTS * max(map(self._fleet.interval, pair))
-        candidates = []
-        for path in self._fleet.paths_of(pair):
-            key: Key = ("link", f"{'--'.join(pair)}/{path}")
-            incident = self._correlation.incident_for(key)
-            if incident is None:
-                continue
-            trouble = incident.troubles[key]
-            in_use = self._carries(pair, path) and (trouble.ended_at is None or now - trouble.ended_at <= lag_s)
-            if in_use or pair in incident.moved or now - trouble.detected_at <= lag_s + MAX_SETTLE_S:
-                candidates.append((in_use, trouble.detected_at, incident))
-        if candidates:
-            return max(candidates, key=lambda candidate: candidate[:2])[2]
-        # If a node reports rarely, its count can arrive after the incident has ended.
-        for past in reversed(self._ended.values()):
-            if pair in past.moved and past.record.state != "merged" and now - (past.ended or now) <= lag_s:
-                return past
-        return None
-
-    def _publish_recounted(self, now: float) -> None:
-        if not self._recounted or now < self._recount_at:
-            return
-        for incident in (*self._correlation.live.values(), *self._ended.values()):
-            # `_advance` publishes a live incident that has other changes, and may be holding it back.
-            is_held_back = incident.changed and id(incident) in self._correlation.live
-            if incident.record.id in self._recounted and not is_held_back:
-                self._changed[incident.record.id] = incident
-        self._recounted.clear()
-        self._recount_at = now + _RECOUNT_S
-
     # --- operator actions --------------------------------------------------------------------------------------------
 
     def acknowledge(self, incident_id: int, who: str, now: float, at: float) -> IncidentView:
         incident = self._get_open(incident_id)
-        incident.record.acknowledged_by, incident.record.acknowledged_at = who, at
-        incident.add_event(IncidentEvent.ACKNOWLEDGED, at, who=who)
+        incident.acknowledge(who, at)
         return self._commit(incident, now)
 
     def note(self, incident_id: int, text: str, who: str, now: float, at: float) -> IncidentView:
@@ -729,7 +750,7 @@ class Incidents:
         return incident
 
     def _get(self, incident_id: int) -> Incident:
-        incident = self._ended.get(incident_id)
+        incident = self._past.by_id.get(incident_id)
         if incident is None:
             incident = next(
                 (candidate for candidate in self._correlation.live.values() if candidate.record.id == incident_id), None
@@ -744,7 +765,7 @@ class Incidents:
         Only timestamps at or after `since` change. Return the IDs of all announced incidents. The next tick reports
         these incidents as changed.
         """
-        incidents = [*self._correlation.live.values(), *self._ended.values()]
+        incidents = [*self._correlation.live.values(), *self._past.by_id.values()]
         for incident in incidents:
             incident.shift_time(by_s, since)
         announced = {incident.record.id: incident for incident in incidents if incident.record.id}
@@ -760,7 +781,7 @@ class Incidents:
     def reports(self, now: float) -> list[IncidentReport]:
         """Return reports for all open and recently ended incidents."""
         announced = [incident for incident in self._correlation.live.values() if incident.record.id]
-        return [self._report(incident, now) for incident in (*announced, *self._ended.values())]
+        return [self._report(incident, now) for incident in (*announced, *self._past.by_id.values())]
 
     def open(self, now: float) -> tuple[IncidentView, ...]:
         """Return the open incidents, most severe first and then newest first."""
@@ -783,6 +804,7 @@ class Incidents:
 
     def _sorted_open(self) -> list[Incident]:
         shown = [incident for incident in self._correlation.live.values() if incident.is_open]
+        shown += self._past.dormant()
         return sorted(shown, key=lambda each: (-SEVERITY_ORDER.index(each.severity), -each.record.id))
 
     @property
@@ -807,11 +829,11 @@ class Incidents:
         )
 
     def dump_state(self, now: float) -> bytes:
-        incidents = [*self._correlation.live.values(), *self._ended.values()]
+        incidents = [*self._correlation.live.values(), *self._past.by_id.values()]
         return msgspec.json.encode([to_saved(incident, now) for incident in incidents])
 
     def restore(self, saved: bytes, now: float) -> str:
-        """Restore the incidents that `dump_state` encoded in a previous run.
+        """Restore the incidents that `dump_state` encoded in a previous run. Restore `occurrences` first.
 
         Return "" on success. If the data is invalid, restore nothing and return the error message.
         """
@@ -828,6 +850,8 @@ class Incidents:
             incident.moved, incident.acted, incident.severity = set(entry.moved), entry.acted, entry.severity
             incident.since = now - (entry.age_s if entry.lasted_s is None else entry.lasted_s)
             incident.quiet_since = None if entry.quiet_s is None else now - entry.quiet_s
+            incident.is_dormant, incident.is_planned = entry.dormant, entry.planned
+            incident.series = self.occurrences.get(entry.kept.series, now)
             incident.ended = None if entry.ended_s is None else now - entry.ended_s
             for saved_trouble in split_machines(entry.troubles):
                 trouble = from_saved(saved_trouble, entry.severity, now)
@@ -837,15 +861,16 @@ class Incidents:
                     self._restored.append(trouble.rated.verdict)
                     if trouble.state == "churning":
                         self._unconfirmed[trouble.key] = now + _CHURN_S
-            if (
+            if entry.dormant or (
                 entry.kept.id
                 and incident.ended is not None
                 and not (entry.kept.state == "resolved" and incident.active_troubles())
             ):
-                self._ended[entry.kept.id] = incident
+                self._past.add(incident)
             else:
                 self._correlation.restore(incident, now)
                 incident.refresh(self._fleet, self._correlation.scopes)
+                self._recurrences.update(incident, now)
             incident.changed = incident.joined = False
         return ""
 
@@ -855,16 +880,18 @@ class Incidents:
         return restored
 
     def add_downtime(self, downtime_s: float) -> None:
-        """Make the restored, ongoing incidents older by the time that passed between saving and restoring them."""
-        for incident in self._correlation.live.values():
+        """Make the restored incidents older by the time that passed between saving and restoring them."""
+        self.occurrences.add_downtime(downtime_s)
+        for incident in (*self._correlation.live.values(), *self._past.by_id.values()):
             restored = [trouble for trouble in incident.troubles.values() if trouble.detected_at <= self._restored_at]
-            if not (incident.is_open and any(trouble.ended_at is None for trouble in restored)):
+            if not (incident.record.id and restored):
                 continue
-            incident.opened -= downtime_s
-            incident.since -= downtime_s
+            incident.add_downtime(downtime_s)
             for trouble in restored:
                 trouble.started_at -= downtime_s
-            self._changed[incident.record.id] = incident
+                trouble.active_since -= downtime_s
+            if incident.is_open:
+                self._changed[incident.record.id] = incident
 
 
 def _is_about(verdict: Verdict, trouble: Trouble) -> bool:
@@ -909,20 +936,6 @@ def _grace_s(trouble: Trouble) -> float:
         # The etcd members need time for an election after their links are back.
         return max(_OUTLASTS_S, trouble.facts.election_limit_s)
     return _LINGERS_S if trouble.lingers else _OUTLASTS_S
-
-
-def _hold_s(incident: Incident) -> float:
-    """Return how many seconds an incident must be free of active problems before the incident closes.
-
-    The time doubles whenever the incident reopens, so that fewer notifications are sent. The time does not double when
-    a harmless load spike returns, because such a spike sends no notification.
-    """
-    return min(HOLD_S * 2.0 ** min(incident.record.reopened - incident.record.recurred, 10), MAX_HOLD_S)
-
-
-def _is_recurrence(incident: Incident, past: Incident) -> bool:
-    causes = {cause for trouble in incident.active_troubles() for cause in spikes.causes(trouble.facts)}
-    return incident.is_harmless and bool(causes) and causes.issubset(past.record.spike_causes)
 
 
 def _was_only_unknown(incident: Incident) -> bool:

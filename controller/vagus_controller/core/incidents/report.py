@@ -12,6 +12,7 @@ from msgspec.structs import replace
 from vagus_controller.core.assessment.problem import PairTraffic
 from vagus_controller.core.detect.verdict import Facts
 from vagus_controller.core.fleet.unprotected import UnprotectedAt
+from vagus_controller.core.incidents.occurrences import OccurrenceSeries, Repeat
 from vagus_controller.models.records import IncidentView, Severity
 
 NotificationKind = Literal["began", "worse", "back", "update", "lasts", "over", "summary"]
@@ -26,7 +27,7 @@ class IncidentFault(Struct, frozen=True, gc=False):
     - `implied` is true if the problem is too obvious to list, like a dead link of a dead node.
     - `began` is the monotonic time at which the problem started.
     - `severity` and `traffic` come from the assessment, and are out of date unless `measured` is true.
-    - `rated_at`, `can_be_blip` and `implied_at` decide when the problem is old enough to report (see `blips.py`).
+    - `rated_at`, `can_be_blip` and `implied_at` decide when the problem is old enough to report (see `wait.py`).
     """
 
     kind: str
@@ -77,6 +78,7 @@ class IncidentReport(IncidentView, frozen=True, kw_only=True):
 
     faults: dict[str, IncidentFault]
     harmless: bool
+    spike_causes: tuple[str, ...] = ()
     moved: bool = False
     ending: str = ""
     lost: tuple[UnprotectedAt, ...] = ()
@@ -92,8 +94,16 @@ class IncidentReport(IncidentView, frozen=True, kw_only=True):
     moved_out: tuple[str, ...] = ()
     # Whether all of the incident's problems, including the ended ones, may have been blips.
     can_be_blip: bool = False
-    # For how many seconds each of its problems has lasted each time in the last hour.
-    episodes: dict[str, tuple[float, ...]] = field(default_factory=dict)
+    # The ongoing occurrence, if the cause has occurred before.
+    repeat: Repeat | None = None
+    # True between the occurrences of a recurring incident, once the last one has clearly ended.
+    is_dormant: bool = False
+    # For how many seconds the incident has had no active problem.
+    idle_s: float = 0.0
+    drops_out: bool = False
+    keeps_rebooting: bool = False
+    # The problems that come and go while the incident's cause continues.
+    relapses: dict[str, OccurrenceSeries] = field(default_factory=dict)
     # Whether the cause is a fault that its node already had when it joined the fleet.
     at_joining: bool = False
     # Whether the incident concerns only monitored nodes of a large fleet (see `peripheral.py`).
@@ -108,6 +118,15 @@ class IncidentReport(IncidentView, frozen=True, kw_only=True):
         first = self.troubles[0].kind if self.troubles else ""
         is_local = all(fault.kind in ("machine", "kubelet") for fault in self.faults.values())
         return (self.cause.kind, first) == ("machine", "machine") and is_local
+
+    @property
+    def is_between_occurrences(self) -> bool:
+        return self.state == "open" and self.recurring and not self.faults
+
+    @property
+    def unstable(self) -> list[str]:
+        """The keys of the problems that keep failing briefly while the incident's cause continues."""
+        return [key for key, each in self.relapses.items() if each.adds_up and each.latest[-1].is_brief]
 
     def aged(self, now: float) -> IncidentReport:
         """Return the report with its durations brought up to `now`. A new report is made only after a change."""
@@ -136,6 +155,8 @@ class IncidentChanges(NamedTuple):
     # The keys of the approvals and diagnoses that the channel has not had yet.
     advice: frozenset[str] = frozenset()
     more_severe: bool = False
+    # True if a recurring fault lasts clearly longer than usual.
+    is_longer: bool = False
     # True if the channel does not know yet that etcd has lost its quorum.
     quorum_lost: bool = False
     # True if the incident ended before it could be reported.
@@ -173,6 +194,7 @@ class IncidentEvent(Enum):
     """Timeline events that concern the incident as a whole."""
 
     GREW = auto()
+    OUTGREW = auto()
     RETURNED = auto()
     OVER = auto()
     EXPLAINED = auto()

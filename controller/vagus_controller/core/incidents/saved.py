@@ -45,6 +45,8 @@ class SavedIncident(msgspec.Struct):
     lasted_s: float | None = None
     acted: bool = False
     severity: Severity = Severity.OK
+    dormant: bool = False
+    planned: bool = False
 
 
 def _saved_key(key: Key) -> Key:
@@ -135,4 +137,6 @@ def to_saved(incident: Incident, now: float) -> SavedIncident:
         lasted_s=now - incident.since,
         acted=incident.acted,
         severity=incident.severity,
+        dormant=incident.is_dormant,
+        planned=incident.is_planned,
     )

@@ -28,11 +28,19 @@ from collections import Counter, deque
 from typing import Final, Literal, NamedTuple
 
 from vagus_controller.core.assessment.places import MIN_SCOPE_SHARE, SiteLayout, has_failed
-from vagus_controller.core.assessment.problem import FleetProblem, Key, PairTraffic, nodes_of, parse_link
+from vagus_controller.core.assessment.problem import (
+    NODE_CONDITIONS,
+    FleetProblem,
+    Key,
+    PairTraffic,
+    nodes_of,
+    parse_link,
+)
+from vagus_controller.core.assessment.rating import NOT_REPORTING
 from vagus_controller.core.detect.link.status import DEAD, UNUSABLE, Condition
 from vagus_controller.core.detect.machine.fault import MachineFault
 from vagus_controller.core.detect.thresholds import NO_LIMITS
-from vagus_controller.core.detect.verdict import Facts, LinkFacts, Verdict
+from vagus_controller.core.detect.verdict import Facts, LinkFacts, QuorumFacts, Verdict
 from vagus_controller.core.fleet.fleet import Fleet
 from vagus_controller.core.incidents.report import Ending
 from vagus_controller.models.records import CauseView
@@ -122,6 +130,8 @@ class Trouble:
         self.problems = verdict.facts.problems
         self.detected_at = now
         self.started_at = verdict.since
+        # When the problem began, or last came back after a short pause.
+        self.active_since = verdict.since
         self.ended_at: float | None = None
         # Why the problem ended, if not because it recovered.
         self.ending: Ending | None = None
@@ -165,6 +175,17 @@ class Trouble:
                 self.rated_at = min(self.rated_at, self._outage[0])
             self._outage = (self.rated_at, now)
         return not was_measured or before.rating != problem.rating
+
+    @property
+    def can_be_blip(self) -> bool:
+        """Whether a reconnecting router or a restart can cause this problem for a moment."""
+        verdict, facts = self.rated.verdict, self.rated.verdict.facts
+        if verdict.kind == "quorum":
+            is_definite = isinstance(facts, QuorumFacts) and (facts.finding_leads or bool(facts.oom_killed))
+            return not (self.rated.is_outage or is_definite or verdict.state == "churning")
+        if verdict.kind == "liveness":
+            return verdict.state in NOT_REPORTING
+        return verdict.kind in ("controller", "link", "stuck", *NODE_CONDITIONS) and verdict.state != "unfit"
 
     @property
     def is_cut_off(self) -> bool:

@@ -42,6 +42,7 @@ _ACTIONS: Final = {
 _NO_MOVE: Final = ("hold", "recommend", "refuse")
 _EVENTS: Final = {
     IncidentEvent.GREW: "reopened, because a new or worse problem was found",
+    IncidentEvent.OUTGREW: "the acknowledgement has ended, because the problem has become worse",
     IncidentEvent.RETURNED: "the problem came back after {duration}",
     IncidentEvent.OVER: "closed, because everything has worked for {duration}",
     IncidentEvent.EXPLAINED: "found the cause of what was first reported as: {detail}",

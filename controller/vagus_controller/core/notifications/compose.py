@@ -62,6 +62,7 @@ class Composer:
             faults=reported_faults(view),
             recovered=changes.recovered,
             advice=tuple(sorted(advice_keys(view))),
+            times=view.times * view.recurring,
         )
 
     def wave(self, channel: Channel, message: SharedMessage, parts: Sequence[Notification]) -> Notification:
@@ -96,20 +97,6 @@ class Composer:
             faults={key: state for each in same for key, state in each.faults.items()},
             recovered=tuple(key for each in same for key in each.recovered),
             other_incidents=tuple(each.incident for each in same[1:]),
-        )
-
-    def repeated_blips(self, channel: Channel, view: IncidentReport, number: int, wall: float | None) -> Notification:
-        title, body = text.repeated_blips(view, number, self._url)
-        return Notification(
-            channel=channel.name,
-            incident=view.id,
-            what="update",
-            severity=Severity.WARNING,
-            title=f"[{self._fleet}] {title}",
-            text=body,
-            at=wall,
-            cause=view.cause,
-            blips=number,
         )
 
     def summary(self, channel: Channel, wall: float | None) -> Notification:

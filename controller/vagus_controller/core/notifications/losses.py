@@ -23,6 +23,7 @@ def losses_of(view: IncidentReport, counts: Callable[[IncidentFault], bool] = la
     - A pair whose traffic is lost, returned as "a--b".
     - A controller that has lost contact with the fleet.
     - The etcd problems that `etcd_losses` returns.
+    - A load that has risen much further during its spike.
     """
     if view.state != "open":
         return []
@@ -36,6 +37,8 @@ def losses_of(view: IncidentReport, counts: Callable[[IncidentFault], bool] = la
         )
         and counts(fault)
     ]
+    loads = (fault for fault in view.faults.values() if fault.kind == "load")
+    lost += [f"load:{each.subject}:{code}" for each in loads for code in each.grade.split("+") if code != each.state]
     return [*([QUORUM] if view.quorum_lost else []), *lost, *etcd_losses(view)]
 
 

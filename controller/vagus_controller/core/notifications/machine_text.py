@@ -16,7 +16,7 @@ from vagus_controller.models.records import TroubleView
 _MAX_DETAILED: Final = 4
 
 
-def describe(view: IncidentReport, recovered: Iterable[str], url: str) -> str:
+def describe(view: IncidentReport, recovered: Iterable[str], url: str, note: str = "") -> str:
     """Return the body of a notification about an open incident. `recovered` holds the keys of the ended faults."""
     first, *others = _ongoing(view)
     ended = (parse_fault(key.partition(":")[2]) for key in recovered if key.startswith("machine:"))
@@ -27,6 +27,7 @@ def describe(view: IncidentReport, recovered: Iterable[str], url: str) -> str:
         _labelled("Probably as a result", _effects(others)),
         _labelled("To do", first.advice),
         _labelled("If this is expected", _how_to_ignore(view, first)),
+        _labelled("Note", note),
         f"Began {seconds(first.since_s)} ago.",
         f"{url}/incidents/{view.id}" if url else f"Incident {view.id}",
     ]

@@ -16,6 +16,7 @@ import msgspec
 
 from vagus_controller.core.incidents import timeline_text
 from vagus_controller.core.incidents.lifecycle import Incidents
+from vagus_controller.core.incidents.occurrences import SavedSeries
 from vagus_controller.core.notifications.notification import Notification
 from vagus_controller.core.notifications.policy import NotificationPolicy
 from vagus_controller.core.notifications.saved import NotificationState
@@ -55,6 +56,7 @@ class _SavedIncidentState(msgspec.Struct):
     saved_at: float | None = None
     # The monotonic time from which the ages are counted. `history/incident_parts.py` needs it.
     saved_monotonic: float = 0.0
+    occurrences: list[SavedSeries] = []
 
 
 class IncidentManager:
@@ -70,6 +72,7 @@ class IncidentManager:
         # changes, the incident is saved and published at once.
         self._published: dict[int, tuple[object, ...]] = {}
         self._save_due = 0.0
+        self._saved_revision = 0
         # The state must also be saved when one of two things changes: the epoch (leadership term), or the set of
         # incidents that caused a move but are not shown to operators yet. This holds both values from the last tick.
         self._pending: tuple[object, ...] = ()
@@ -107,7 +110,8 @@ class IncidentManager:
         is_significant = notifications or any(
             _significant_fields(incident) != self._published.get(incident.id) for incident in self._changed.values()
         )
-        if is_significant or before != self._pending or (self._changed and now >= self._save_due):
+        has_changes = self._changed or self._saved_revision != self.tracker.occurrences.revision
+        if is_significant or before != self._pending or (has_changes and now >= self._save_due):
             self._save_due = now + _SAVE_INTERVAL_S
             self.save(now)
 
@@ -131,7 +135,9 @@ class IncidentManager:
             unsent=self._outbox.unsent(),
             saved_at=None if offset is None else now + offset,
             saved_monotonic=now,
+            occurrences=self.tracker.occurrences.snapshot(now),
         )
+        self._saved_revision = self.tracker.occurrences.revision
         self._outbox.save_incidents(msgspec.json.encode(saved))
         for view in self._changed.values():
             self._published.pop(view.id, None)
@@ -149,6 +155,7 @@ class IncidentManager:
             saved = from_json(state, _SavedIncidentState)
         except msgspec.MsgspecError as error:
             return str(error)
+        self.tracker.occurrences.restore(saved.occurrences, now)
         if damage := self.tracker.restore(bytes(saved.incidents), now):
             return damage
         self.policy.restore(saved.notices, self.tracker.reports(now), now)

@@ -7,7 +7,7 @@ News is one of these kinds of notification:
 
   - "began": The incident is open. The channel subscribes to the incident and has not been notified yet.
   - "worse": The incident has become more severe since the last notification, or has a new loss.
-  - "back": The incident has reopened after an "over" notification, or the same loss has happened again.
+  - "back": The incident has reopened after an "over" notification, or the quorum has been lost again.
   - "update": A fault has appeared or ended since the last notification, and this change has lasted for some time.
     New advice also causes an update: a move now needs approval, an agent has found out why a link is down, or vagus
     has restarted a stuck tailscaled or will not do so.
@@ -16,35 +16,45 @@ News is one of these kinds of notification:
 Every new loss causes a notification, even if the channel already knows the incident. A lost quorum is sent at once to
 every channel that subscribes to quorum incidents. When other losses happen together, they share one notification.
 
+`repeats.py` decides instead while the channel expects a recurring fault to repeat.
+
 Once the fleet is stable, the last notification about each node or link must be true. So an update is due when the
 current faults have differed from the channel's record in `sent.py` for long enough.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable
 from typing import Final
 
 from vagus_controller.config import Channel
-from vagus_controller.core.incidents.lifecycle import MAX_HOLD_S
 from vagus_controller.core.incidents.report import IncidentChanges, IncidentFault, IncidentReport, NotificationKind
 from vagus_controller.core.incidents.scopes import SIMULTANEOUS_S, grade
-from vagus_controller.core.notifications import wait
+from vagus_controller.core.notifications import repeats, wait
 from vagus_controller.core.notifications.current import CurrentIncidents
-from vagus_controller.core.notifications.known_losses import SAME_LOSS_S, KnownLosses
 from vagus_controller.core.notifications.losses import QUORUM, losses_of
 from vagus_controller.core.notifications.routing import ChannelFilter
-from vagus_controller.core.notifications.sent import SentLog, SentRecord, advice_keys, is_more_severe, reported_faults
+from vagus_controller.core.notifications.sent import (
+    UNSTABLE,
+    SentLog,
+    SentRecord,
+    advice_keys,
+    is_more_severe,
+    reported_faults,
+)
 from vagus_controller.models.records import SEVERITY_ORDER, Severity
 
 # Seconds to delay a "worse" notification, so that pairs that fail one after another are reported together.
 _WORSE_DELAY_S: Final = 5.0
+# Further losses of the same severity are collected for this many seconds after a notification.
+_COLLECT_S: Final = 30.0
 # An "update" notification is sent only after a change has lasted long enough:
 # - A new fault must last `_NEW_FAULT_DELAY_S` seconds.
-# - A recovery, or a new fault that is measured over minutes, must last `_RECOVERY_DELAY_S` seconds. This delay doubles
-#   with each update, up to `MAX_HOLD_S`, so that a flapping link soon stops causing updates.
+# - A recovery, or a new fault that is measured over minutes, must last `_RECOVERY_DELAY_S` seconds.
+# - A change of a fault that comes and goes must outlast its usual gaps, for up to `_MAX_RELAPSE_DELAY_S` seconds.
 _NEW_FAULT_DELAY_S: Final = 30.0
 _RECOVERY_DELAY_S: Final = 120.0
+_MAX_RELAPSE_DELAY_S: Final = 4 * 3600.0
+_HARMLESS_DELAY_S: Final = 900.0
 # `_differs_since` records when each fault changed. This extra key records when the incident as a whole became less
 # severe than in its last notification.
 _MILDER: Final = ""
@@ -55,7 +65,6 @@ class ChannelNews:
         self._incidents = incidents
         self._sent = sent
         self._filter = channel_filter
-        self.losses = KnownLosses()
         # Maps (channel, incident ID) to the time at which the incident became worse than in its last notification.
         self._worse_since: dict[tuple[str, int], float] = {}
         # Maps (channel, incident ID) to the faults that have changed since the last notification, with the time of each
@@ -64,9 +73,8 @@ class ChannelNews:
         # When each piece of advice first and last appeared. Advice can disappear, return or move to another incident.
         self._advice_seen: dict[str, tuple[float, float]] = {}
 
-    def track(self, channels: Iterable[Channel], now: float) -> None:
-        """Note the present losses and advice. Call this at the start of each tick."""
-        self.losses.track(channels, self._incidents.by_id.values(), now)
+    def track(self, now: float) -> None:
+        """Note the present advice. Call this at the start of each tick."""
         seen = {key: times for key, times in self._advice_seen.items() if now - times[1] < _RECOVERY_DELAY_S}
         offered = (key for view in self._incidents.by_id.values() for key in advice_keys(view))
         self._advice_seen = seen | {key: (seen.get(key, (now,))[0], now) for key in offered}
@@ -85,9 +93,11 @@ class ChannelNews:
         if sent.over:
             return "back" if wanted else None
         if not view.faults:
-            # The incident is about to close, and "over" is the only notification that reports a recovery.
+            # Unless the incident is recurring, it is about to close, and "over" will report the recovery.
             self._differs_since.pop((channel.name, view.id), None)
-            return None
+            return repeats.kind_between(view, sent)
+        if view.recurring and sent.expects_repeats:
+            return repeats.kind_during(view, sent, wait.wait_s(channel, view), now) if wanted else None
         if wanted and (worse := self._escalation_kind(channel, view, sent, now)):
             return worse
         if wanted and self.is_worsening(channel.name, view.id):
@@ -105,10 +115,10 @@ class ChannelNews:
         return any(now - self._advice_seen[key][0] >= wait_s for key in approvals)
 
     def changes(
-        self, channel: str, view: IncidentReport, kind: NotificationKind, sent: SentRecord, now: float
+        self, settings: Channel, view: IncidentReport, kind: NotificationKind, sent: SentRecord, now: float
     ) -> IncidentChanges:
         """Compare the incident with the channel's last notification."""
-        previous = sent.faults or {}
+        channel, previous = settings.name, sent.faults or {}
         is_first = sent.over and kind != "update"
         listed = {} if is_first else {key: view.faults[key] for key in reported_faults(view)}
         return IncidentChanges(
@@ -118,24 +128,24 @@ class ChannelNews:
             ),
             advice=frozenset(advice_keys(view) - sent.advice),
             more_severe=is_more_severe(view, sent),
-            quorum_lost=view.quorum_lost and not self.losses.is_known(channel, QUORUM, now),
+            quorum_lost=view.quorum_lost and not self._sent.knows_loss(channel, QUORUM),
+            is_longer=repeats.lasts_longer(view, wait.wait_s(settings, view), now),
             missed=sent.missed,
             last_title=sent.title,
             restarts=tuple(each for each in view.restarts if each.key not in sent.advice),
         )
 
-    def record(self, channel: str, view: IncidentReport, now: float) -> None:
+    def record(self, channel: str, view: IncidentReport, changes: IncidentChanges) -> None:
         """Note that the channel has been notified of the incident's present state."""
-        self.losses.record(channel, view, now)
+        repeats.record(view, self._sent[channel, view.id], is_longer=changes.is_longer)
         self._worse_since.pop((channel, view.id), None)
         self._differs_since.pop((channel, view.id), None)
 
-    def prune(self, now: float) -> None:
+    def prune(self) -> None:
         self._differs_since = {
             key: each for key, each in self._differs_since.items() if key[1] in self._incidents.by_id
         }
         self._worse_since = {key: since for key, since in self._worse_since.items() if key[1] in self._incidents.by_id}
-        self.losses.prune(now)
 
     def _is_outdated(
         self, channel: Channel, view: IncidentReport, sent: SentRecord, now: float, *, wanted: bool
@@ -151,10 +161,13 @@ class ChannelNews:
             # Send no update: the root cause has ended, so the incident is about to close. Any faults that continue will
             # get incidents of their own.
             return False
-        slow = min(_RECOVERY_DELAY_S * 2.0 ** min(sent.updates, 10), MAX_HOLD_S)
-        waits = dict.fromkeys(sent.faults.keys() - self._incidents.active_faults.keys(), slow)
+        relapsing = {
+            key: min(each.quiet_s, _MAX_RELAPSE_DELAY_S) for key, each in view.relapses.items() if each.times > 1
+        }
+        ended = sent.faults.keys() - self._incidents.active_faults.keys()
+        waits = {key: relapsing.get(key, _RECOVERY_DELAY_S) for key in ended}
         if SEVERITY_ORDER.index(view.severity) < SEVERITY_ORDER.index(sent.severity):
-            waits[_MILDER] = slow
+            waits[_MILDER] = max(relapsing.values(), default=_RECOVERY_DELAY_S)
         for key, fault in view.faults.items():
             sent_grade = sent.faults.get(key)
             if sent_grade == fault.grade or fault.implied or (sent_grade is None and not wanted):
@@ -164,16 +177,20 @@ class ChannelNews:
             else:
                 urgent = sent_grade in (None, "impaired") or (sent_grade != "lost" and not sent.updates)
                 is_new_fault = sent_grade is None and fault.kind == "machine" and fault.is_cause
+                slow = _RECOVERY_DELAY_S if sent_grade is None else relapsing.get(key, _RECOVERY_DELAY_S)
                 waits[key] = _NEW_FAULT_DELAY_S if is_new_fault or (urgent and not fault.lingers) else slow
                 waits[key] = max(waits[key], wait.full_wait_s(wait.wait_s(channel, view)) * fault.can_be_blip)
         if wanted:
             waits |= dict.fromkeys(advice_keys(view) - sent.advice, _NEW_FAULT_DELAY_S)
+        if not sent.faults.keys().isdisjoint(view.unstable):
+            # The channel has been notified of that fault itself.
+            waits.pop(UNSTABLE, None)
         if not waits:
             return False
         since = self._differs_since[channel.name, view.id] = {key: previous.get(key, now) for key in waits}
         # Wait longer if the incident is a load spike that affects neither etcd nor a link. Such load often starts and
         # ends on one node after another, and each of these changes would cause an update.
-        due = min(since[key] + (MAX_HOLD_S if view.harmless else delay) for key, delay in waits.items())
+        due = min(since[key] + (_HARMLESS_DELAY_S if view.harmless else delay) for key, delay in waits.items())
         # Delay the update while faults are still appearing or recovering, so that one update covers them all.
         return now >= max(due, min(max(since.values()) + _NEW_FAULT_DELAY_S, due + _RECOVERY_DELAY_S))
 
@@ -189,15 +206,7 @@ class ChannelNews:
             return is_placed and not fault.implied and wait.has_lasted(fault, wait.wait_s(settings, view), now)
 
         lasting = losses_of(view, counts)
-        lost = [loss for loss in lasting if not self.losses.is_known(channel, loss, now)]
-        if view.acknowledged_by:
-            # An operator has acknowledged the incident, so do not notify again when the same node goes down again. A
-            # lost quorum, and a pair whose traffic is lost, are still notified every time.
-            lost = [
-                loss
-                for loss in lost
-                if loss == QUORUM or "--" in loss or not self.losses.has_happened_before(channel, loss)
-            ]
+        lost = [loss for loss in lasting if not self._sent.knows_loss(channel, loss)]
         critical = {fault.kind for fault in view.faults.values() if fault.severity is Severity.CRITICAL}
         # The two dead paths of a pair can be in two incidents. Only one of them reports that the pair is cut off.
         is_known = bool(lasting) and not lost and critical <= {"link", "stuck"}
@@ -206,9 +215,13 @@ class ChannelNews:
             self._worse_since.pop((channel, view.id), None)
             return None
         since = self._worse_since.setdefault((channel, view.id), now)
-        if QUORUM not in lost and (now - since < _WORSE_DELAY_S or (not more_severe and now - sent.at < SAME_LOSS_S)):
+        if QUORUM not in lost and (now - since < _WORSE_DELAY_S or (not more_severe and now - sent.at < _COLLECT_S)):
             return None
-        again = not more_severe and all(self.losses.has_happened_before(channel, loss) for loss in lost)
+        again = (
+            not more_severe
+            and lost == [QUORUM]
+            and any("lost" in each.split("+") for each in (sent.faults or {}).values())
+        )
         return "back" if again else "worse"
 
 

@@ -31,8 +31,8 @@ class Notification(Struct, frozen=True, kw_only=True):
     faults: dict[str, str] = {}
     recovered: tuple[str, ...] = ()
     advice: tuple[str, ...] = ()
-    # For the warning about repeated brief outages, their number. No recovery follows that warning.
-    blips: int = 0
+    # For a fault that keeps returning, how often it has occurred. Otherwise 0.
+    times: int = 0
     # The other incidents that the same message reports (see `bundles.py` and `waves.py`).
     other_incidents: tuple[int, ...] = ()
     # If several nodes with the same fault share the message, the nodes that it is due for.

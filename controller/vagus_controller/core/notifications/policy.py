@@ -2,7 +2,7 @@
 
 In each tick, every incident passes these stages for every channel (see `_run_stages`):
 
-1. What is new to this channel? `news.py`, or else `reminders.py`.
+1. What is new to this channel? `news.py` and `repeats.py`, or else `reminders.py`.
 2. What holds it back? `holds.py`, with the rules in `suppression.py` and the channel's wait in `wait.py`.
 3. What shares a message? `waves.py` collects the nodes that have the same fault.
 4. What is the text? `compose.py`.
@@ -22,6 +22,7 @@ from msgspec.structs import replace
 
 from vagus_controller.config import Channel, NotifyConfig, SshTunnel
 from vagus_controller.core.failover.windows import Windows
+from vagus_controller.core.incidents.occurrences import Occurrences
 from vagus_controller.core.incidents.report import IncidentReport, NotificationKind
 from vagus_controller.core.incidents.scopes import Trouble
 from vagus_controller.core.notifications import bundles, wait
@@ -32,14 +33,13 @@ from vagus_controller.core.notifications.news import ChannelNews
 from vagus_controller.core.notifications.notification import Notification
 from vagus_controller.core.notifications.obstacles import KnownObstacles
 from vagus_controller.core.notifications.reminders import Reminders
-from vagus_controller.core.notifications.repeated_blips import RepeatedBlips
 from vagus_controller.core.notifications.routing import ChannelFilter
 from vagus_controller.core.notifications.saved import NotificationState
 from vagus_controller.core.notifications.sent import SentLog, SentRecord, advice_keys
 from vagus_controller.core.notifications.spikes import Spikes
 from vagus_controller.core.notifications.standby import CONFIRM_S, StandbyGate
 from vagus_controller.core.notifications.summaries import Summaries
-from vagus_controller.core.notifications.suppression import Suppression, suppression_reason
+from vagus_controller.core.notifications.suppression import Suppression
 from vagus_controller.core.notifications.waves import SharedMessage, WaveMember, Waves
 from vagus_controller.models.records import SEVERITY_ORDER, Severity
 from vagus_protocol.messages import Mute
@@ -56,6 +56,8 @@ class NotificationPolicy:
         fleet: str,
         url: str,
         tunnel: SshTunnel | None = None,
+        *,
+        occurrences: Occurrences | None = None,
     ) -> None:
         # True in a large fleet, where nodes with the same fault share their notifications.
         self.shares_messages = False
@@ -69,8 +71,7 @@ class NotificationPolicy:
         self._standby = StandbyGate(self._sent)
         self._reminders = Reminders(self._sent, self._filter, self._waves, self._standby)
         self._summaries = Summaries(self._incidents, self._holds)
-        self._spikes = Spikes()
-        self._blips = RepeatedBlips()
+        self._spikes = Spikes(occurrences or Occurrences())
         self.reconfigure(settings)
 
     def reconfigure(self, settings: NotifyConfig) -> None:
@@ -94,7 +95,8 @@ class NotificationPolicy:
         problems that have no incident yet.
         """
         self._apply_changes(list(changed))
-        self._news.track(self._channels, now)
+        self._sent.track_losses(now)
+        self._news.track(now)
         self._standby.set_role(now, leads=leads)
         notifications = self._take_over(epoch, now) if leads else []
         # A new incident goes first, because it names the failure that has made an older one worse.
@@ -103,10 +105,7 @@ class NotificationPolicy:
             notification
             for view in sorted(incidents.values(), key=lambda view: view.id in known)
             for channel in self._channels
-            if (
-                notification := self._run_stages(channel, view, now, wall)
-                or self._warn_of_blips(channel, view, now, wall)
-            )
+            if (notification := self._run_stages(channel, view, now, wall))
         ]
         for message in self._waves.release(incidents, self._sent.reported_members, new_troubles, now):
             notifications += filter(None, [self._notify_together(message, now, wall)])
@@ -165,11 +164,12 @@ class NotificationPolicy:
         routine_spike: bool,
     ) -> bool:
         """Return whether the notification is held back."""
-        waits = kind != "over" and self._is_waiting(channel, view, now)
+        is_about_faults = kind != "over" and not view.is_between_occurrences
+        waits = is_about_faults and self._is_waiting(channel, view, now)
         reason = self._holds.reason(channel, view, kind, now, wall, routine_spike=routine_spike, may_be_blip=waits)
         if reason is Suppression.BLIP and not wait.has_minutes_left(channel, view, now):
             self._waves.expect(channel.name, view)
-        if reason is None and kind != "over" and not view.faults:
+        if reason is None and is_about_faults and not view.faults:
             # The faults have cleared before their first notification, so the channel gets only "over".
             self._sent.record_missed(channel.name, view, now)
             return True
@@ -195,7 +195,8 @@ class NotificationPolicy:
     def _member(self, view: IncidentReport, kind: NotificationKind, sent: SentRecord | None) -> WaveMember | None:
         if kind == "over" and sent is not None and not sent.missed:
             return sent.member
-        if kind != "over" and not any(fault.is_cause for fault in view.faults.values()):
+        has_cause = view.is_between_occurrences or any(fault.is_cause for fault in view.faults.values())
+        if kind != "over" and not has_cause:
             return None
         return None if advice_keys(view) - (sent.advice if sent else set()) else self._waves.members.get(view.id)
 
@@ -227,28 +228,18 @@ class NotificationPolicy:
         Return None for a recovery if the channel has turned off notifications about recoveries.
         """
         sent = self._sent.get_or_add(channel.name, view, now)
-        changes = self._news.changes(channel.name, view, kind, sent, now)
-        if kind == "over" and not sent.missed and sent.cause not in ("", view.cause.kind):
+        changes = self._news.changes(channel, view, kind, sent, now)
+        if kind == "over" and not (sent.missed or view.recurring) and sent.cause not in ("", view.cause.kind):
             # The incident's cause has changed, for example to a brief node outage, and the channel was not notified.
             view = replace(view, title=sent.title, ending="")
-        self._news.record(channel.name, view, now)
+        # Even a channel without recoveries must learn that repeats will be silent.
+        tells_recurrence = view.is_between_occurrences and (sent.expects_repeats or not sent.updates)
+        self._news.record(channel.name, view, changes)
         self._sent.record(channel.name, view, kind, changes.recovered, self._waves.members.get(view.id), now)
         is_recovery = not changes.missed if kind == "over" else kind == "update" and not (changes.new or changes.advice)
-        if is_recovery and not channel.recovery and not changes.restarts:
+        if is_recovery and not channel.recovery and not (changes.restarts or tells_recurrence):
             return None
         return self._composer.single(channel, view.aged(now), kind, changes, wall)
-
-    def _warn_of_blips(
-        self, channel: Channel, view: IncidentReport, now: float, wall: float | None
-    ) -> Notification | None:
-        number = self._blips.count(channel, view, self._sent.get(channel.name, view.id), now)
-        if not number or now < self._standby.leads_since:
-            return None
-        wanted = Severity.WARNING in channel.severities and self._filter.is_routed_to(channel, view)
-        if not wanted or suppression_reason(self._holds.due(channel, view, "update", Severity.WARNING, wall)):
-            return None
-        self._blips.record(channel.name, view, now)
-        return self._composer.repeated_blips(channel, view, number, wall)
 
     # --- keeping the stages up to date -------------------------------------------------------------------------------
 
@@ -275,11 +266,10 @@ class NotificationPolicy:
     def _prune(self, now: float) -> None:
         self._incidents.prune(lambda incident: self._sent.awaits_end(self._channels, incident))
         self._sent.prune(now)
-        self._news.prune(now)
+        self._news.prune()
         self._holds.prune(self._incidents.by_id)
         self._waves.prune(self._incidents.by_id)
         self._standby.prune(now)
-        self._blips.prune(now)
 
     # --- calls from the rest of the controller -----------------------------------------------------------------------
 
@@ -332,13 +322,11 @@ class NotificationPolicy:
         """
         return NotificationState(
             sent=self._sent.snapshot(now),
-            quorum=self._news.losses.snapshot(now),
+            quorum=self._sent.snapshot_losses(),
             ended=self._incidents.snapshot(),
             assumed=self._standby.snapshot(now),
             summaries=[each.name for each in self._channels if not final or self._summaries.is_scheduled(each.name)],
             epoch=self.epoch,
-            spikes=self._spikes.snapshot(now),
-            blips=self._blips.snapshot(now),
             obstacles=dict(self._composer.obstacles.remedies),
         )
 
@@ -348,8 +336,7 @@ class NotificationPolicy:
         self._composer.obstacles = KnownObstacles(state.obstacles)
         self._apply_changes([*state.ended, *(view for view in incidents if view.state != "merged")])
         self._sent.restore(state.sent, names, now)
-        self._news.losses.restore(state.quorum, now)
+        self._sent.restore_losses(state.quorum)
         self._standby.restore(state.assumed, state.epoch, now)
         self._summaries.reset(names.intersection(state.summaries), now + CONFIRM_S)
-        self._spikes = Spikes(state.spikes, now)
-        self._blips.restore(state.blips, now)
+        self._spikes.migrate(state.spikes, now)

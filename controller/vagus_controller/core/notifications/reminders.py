@@ -24,9 +24,11 @@ def repeat_s(channel: Channel, view: IncidentReport, sent_at: float) -> float:
     """Return the seconds from the notification at `sent_at` to the next reminder, or 0 for no reminder."""
     if channel.repeat_s is not UNSET:
         return channel.repeat_s
+    if view.is_between_occurrences:
+        return _SLOW_REPEAT_S
     if view.severity is Severity.CRITICAL or view.as_of is None:
         return DEFAULT_REPEAT_S
-    opened_at = view.as_of - view.duration_s
+    opened_at = view.as_of - (view.duration_s if view.lasted_s is None else view.lasted_s)
     return DEFAULT_REPEAT_S if sent_at - opened_at < DEFAULT_REPEAT_S else _SLOW_REPEAT_S
 
 
@@ -39,12 +41,17 @@ class Reminders:
 
     def is_due(self, channel: Channel, view: IncidentReport, now: float) -> bool:
         sent = self._sent.get(channel.name, view.id)
-        if sent is None or sent.over or not view.faults or view.acknowledged_by:
+        if sent is None or sent.over or not (view.faults or view.is_between_occurrences) or view.acknowledged_by:
             return False
         confirms = sent.unconfirmed and now - max(sent.at, self._standby.leads_since) >= CONFIRM_S
         is_due = 0 < repeat_s(channel, view, sent.at) <= now - sent.at or self._waves.is_reminding(
             channel.name, view.id
         )
+        if not view.faults:
+            return (confirms or (is_due and view.times > sent.times)) and self._filter.wants(channel, view)
+        if sent.expects_repeats and view.recurring:
+            # A usual repeat is no reason for a reminder, unless it lasts for a whole interval.
+            is_due = is_due and view.repeat is not None and now - view.repeat.began >= repeat_s(channel, view, sent.at)
         return (confirms or (is_due and _has_reminders(view))) and self._filter.wants(channel, view)
 
 

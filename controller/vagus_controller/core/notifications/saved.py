@@ -14,8 +14,9 @@ class NotificationState(Struct, kw_only=True):
     """The notification state that is saved across restarts.
 
     - `sent` holds tuples of (channel, incident ID, last notification).
-    - `quorum`, despite its name, covers every kind of reported outage, such as a dead node. The keys come from
-      `loss_key`. Each value is the number of seconds since the outage was last seen.
+    - `quorum` holds the reported losses as releases before 0.8 store them. The keys come from `loss_key`. Each value is
+      the number of seconds since the loss was last seen.
+    - `spikes` is written only by releases before 0.8.
     - `ended` holds the ended incidents whose "over" notification has not been sent yet.
 
     The other fields are the snapshots of the other stages.
@@ -28,5 +29,4 @@ class NotificationState(Struct, kw_only=True):
     summaries: list[str] = []
     epoch: int | None = None
     spikes: list[KnownSpike] = []
-    blips: dict[str, float] = {}
     obstacles: dict[str, str] = {}

@@ -5,7 +5,8 @@ When an outage continues in another incident, its record moves there, so the cha
 
 from __future__ import annotations
 
-from collections.abc import Container, Iterable, Sequence
+import math
+from collections.abc import Container, Iterable, Mapping, Sequence
 from typing import Final
 
 from msgspec import Struct
@@ -15,15 +16,20 @@ from vagus_controller.config import Channel
 from vagus_controller.core.assessment.problem import PairTraffic
 from vagus_controller.core.detect.machine.fault import parse_fault
 from vagus_controller.core.detect.verdict import LinkFacts
+from vagus_controller.core.incidents.lifecycle import HOLD_S
+from vagus_controller.core.incidents.occurrences import REMEMBER_S
 from vagus_controller.core.incidents.report import IncidentReport, NotificationKind
 from vagus_controller.core.incidents.scopes import own_cause
 from vagus_controller.core.notifications.current import CurrentIncidents
+from vagus_controller.core.notifications.losses import QUORUM, loss_key, losses_of
 from vagus_controller.core.notifications.notification import Notification
 from vagus_controller.core.notifications.waves import SharedMessage, WaveMember
 from vagus_controller.models.records import SEVERITY_ORDER, Severity
 
-# When an incident ends, the record of its notifications is kept for this many seconds, in case the incident reopens.
-REMEMBER_S: Final = 86_400.0
+# A loss that a release before 0.8 had seen within this many seconds of saving was still known to its channel.
+_SAVED_LOSS_S: Final = 30.0
+# The key of the advice about `IncidentReport.unstable`.
+UNSTABLE: Final = "unstable"
 
 
 class SentRecord(Struct, kw_only=True):
@@ -55,6 +61,12 @@ class SentRecord(Struct, kw_only=True):
     advice: set[str] = set()
     # The reported fault, if other nodes with the same fault can share this incident's notifications.
     member: WaveMember | None = None
+    # The incident's losses (see `losses.py`) that, as far as the channel knows, continue.
+    losses: set[str] = set()
+    # What the channel knows about a recurring fault (see `repeats.py`).
+    expects_repeats: bool = False
+    traits: set[str] = set()
+    times: int = 0
 
     @property
     def awaits_end(self) -> bool:
@@ -65,6 +77,10 @@ class SentLog:
     def __init__(self, incidents: CurrentIncidents) -> None:
         self._incidents = incidents
         self._sent: dict[tuple[str, int], SentRecord] = {}
+        # Since when etcd has been known to have its quorum.
+        self._quorum_since = math.inf
+        # The losses in all of each channel's records.
+        self._losses: dict[str, set[str]] = {}
         # The (channel, incident ID) of ending incidents whose notifications another incident has taken over.
         self._handed_over: set[tuple[str, int]] = set()
 
@@ -105,6 +121,30 @@ class SentLog:
         other = self._sent.get((channel, self._incidents.active_faults[fault]))
         return other is not None and fault in (other.faults or ())
 
+    def knows_loss(self, channel: str, loss: str) -> bool:
+        return loss in self._losses.get(channel, ())
+
+    def track_losses(self, now: float) -> None:
+        """Let a known loss follow its fault into another incident, and forget it once its return would be news.
+
+        While the channel's last notification says "critical", a loss that ends and returns changes nothing for the
+        reader. A lost quorum is the exception: it is news whenever etcd had clearly recovered.
+        """
+        before, self._losses = self._losses, {}
+        views = self._incidents.by_id
+        current = {view.id: set(losses_of(view)) for view in views.values()}
+        ongoing = set().union(*current.values())
+        states = {each.state for view in views.values() for each in view.faults.values() if each.kind == "quorum"}
+        self._quorum_since = math.inf if states & {"lost", "unknown"} else min(self._quorum_since, now)
+        if now - self._quorum_since < HOLD_S:
+            ongoing.add(QUORUM)
+        for (channel, incident), sent in self._sent.items():
+            if sent.over or incident not in views:
+                continue
+            sent.losses |= current[incident] & before.get(channel, set())
+            sent.losses -= ({QUORUM} if sent.severity is Severity.CRITICAL else sent.losses) - ongoing
+            self._losses.setdefault(channel, set()).update(sent.losses)
+
     def record(
         self,
         channel: str,
@@ -120,6 +160,8 @@ class SentLog:
         sent.over, sent.missed = kind == "over", False
         sent.faults = {} if sent.over else (sent.faults or {}) | reported_faults(view)
         sent.advice = set() if sent.over else sent.advice | advice_keys(view)
+        sent.losses = set(losses_of(view))
+        self._losses.setdefault(channel, set()).update(sent.losses)
         member = None if sent.over else member
         if member is not None and sent.member is not None and member.fault == sent.member.fault:
             member = replace(member, wave=sent.member.wave)
@@ -152,7 +194,7 @@ class SentLog:
     def successor(self, channel: str, view: IncidentReport) -> int | None:
         """Return the incident in which the outage of an ended incident continues, or None if it is really over."""
         sent = self.get(channel, view.id)
-        if sent is None or view.faults or sent.over or view.state == "resolved":
+        if sent is None or view.faults or sent.over or sent.expects_repeats or view.state == "resolved":
             return None
         reported = sent.faults or {}
         for key in (*reported, *view.moved_out):
@@ -179,6 +221,8 @@ class SentLog:
         else:
             other.faults = (sent.faults or {}) | (other.faults or {})
             other.advice |= sent.advice
+            other.losses |= sent.losses
+            other.traits |= sent.traits
             if other.member and sent.member and other.member.fault == sent.member.fault:
                 nodes = tuple(sorted({*other.member.nodes, *sent.member.nodes}))
                 other.member = WaveMember(other.member.fault, nodes, other.member.wave or sent.member.wave)
@@ -200,6 +244,17 @@ class SentLog:
         return [
             (channel, incident, replace(sent, at=now - sent.at)) for (channel, incident), sent in self._sent.items()
         ]
+
+    def snapshot_losses(self) -> dict[str, float]:
+        return {loss_key(channel, loss): 0.0 for channel, losses in self._losses.items() for loss in sorted(losses)}
+
+    def restore_losses(self, ages: Mapping[str, float]) -> None:
+        """Restore the result of `snapshot_losses`. The records of releases before 0.8 have no losses of their own."""
+        for key, age_s in ages.items():
+            channel, _, loss = key.partition("\n")
+            for (name, _), sent in self._sent.items():
+                if name == channel and age_s <= _SAVED_LOSS_S and not (sent.over or sent.times):
+                    sent.losses.add(loss)
 
     def restore(self, saved: Iterable[tuple[str, int, SentRecord]], channels: Container[str], now: float) -> None:
         """Restore the records of the `channels` that still exist. The incidents must be restored first."""
@@ -243,4 +298,6 @@ def advice_keys(view: IncidentReport) -> set[str]:
     diagnoses |= {f"{lockout.kind}:{lockout.node}" for facts in links for lockout in facts.lockouts}
     diagnoses |= {f"unrepaired:{node}" for facts in links for node in facts.unrepaired}
     diagnoses |= {each.key for each in view.restarts if each.is_final}
+    if view.unstable:
+        diagnoses.add(UNSTABLE)
     return diagnoses | {f"approve:{pair}" for pair in view.awaiting}

@@ -9,6 +9,8 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Final, NamedTuple
 
+from vagus_controller.core.detect.verdict import LoadFacts
+from vagus_controller.core.incidents.occurrences import Occurrence, Occurrences
 from vagus_controller.core.incidents.report import IncidentFault, IncidentReport
 from vagus_controller.core.incidents.spikes import RECURS_S, causes
 
@@ -16,11 +18,12 @@ from vagus_controller.core.incidents.spikes import RECURS_S, causes
 # long as the longest spike reported so far, and at least `_MIN_LONG_SPIKE_S` seconds.
 _DURATION_FACTOR: Final = 3.0
 _MIN_LONG_SPIKE_S: Final = 1800.0
-_MAX_KNOWN: Final = 10_000
+# So is a spike whose load is this many times the highest one reported so far.
+_LOAD_FACTOR: Final = 2.0
 
 
 class KnownSpike(NamedTuple):
-    """The saved record that a channel was notified of load spikes with one cause (such as a process) on one node."""
+    """How releases before 0.8 saved that a channel was notified of load spikes with one cause on one node."""
 
     channel: str
     node: str
@@ -30,12 +33,15 @@ class KnownSpike(NamedTuple):
 
 
 class Spikes:
-    def __init__(self, known: Iterable[KnownSpike] = (), now: float = 0.0) -> None:
-        # Maps (channel, node, cause) to (time last seen, duration of the longest reported spike). The entry that was
-        # seen least recently comes first.
-        self._known = {
-            (spike.channel, spike.node, spike.cause): (now - spike.age_s, spike.longest_s) for spike in known
-        }
+    """Compares a spike with those that each channel was notified of, which are kept in the memory of occurrences."""
+
+    def __init__(self, occurrences: Occurrences) -> None:
+        self._occurrences = occurrences
+
+    def migrate(self, known: Iterable[KnownSpike], now: float) -> None:
+        for spike in known:
+            reported = Occurrence(now - spike.age_s - spike.longest_s, now - spike.age_s)
+            self._occurrences.add(_key(spike.channel, spike.node, spike.cause), reported, RECURS_S)
 
     def check(self, channel: str, report: IncidentReport, now: float, *, notified: bool) -> bool:
         """Learn from the incident, and return whether it is a routine spike that the channel need not hear of."""
@@ -47,24 +53,19 @@ class Spikes:
         return routine
 
     def _is_routine(self, channel: str, report: IncidentReport, now: float) -> bool:
-        return report.harmless and all(self._is_known(channel, fault, now) for fault in report.faults.values())
+        is_harmless = report.harmless and not report.recurring
+        return is_harmless and all(self._is_known(channel, report, fault, now) for fault in report.faults.values())
 
-    def _is_known(self, channel: str, fault: IncidentFault, now: float) -> bool:
-        fault_causes = _causes(fault)
-        keys = [(channel, fault.subject, cause) for cause in fault_causes]
-        known = [self._known[key] for key in keys if key in self._known]
-        if not fault_causes:
-            # The CPU is busy, but no single process is responsible. The node may be catching up on work that piled up
-            # earlier in this spike. So if a known cause was seen on this node during the spike, treat the CPU load as
-            # known too.
-            of_node = (entry for key, entry in self._known.items() if key[:2] == (channel, fault.subject))
-            known += [entry for entry in of_node if entry[0] >= fault.began]
+    def _is_known(self, channel: str, report: IncidentReport, fault: IncidentFault, now: float) -> bool:
+        # If the CPU is busy but no single process is responsible, the node may be catching up on work that piled up
+        # earlier in this spike. So use the causes that the incident has had.
+        keys = (_key(channel, fault.subject, cause) for cause in _causes(fault) or report.spike_causes)
+        known = [each for key in keys for each in self._occurrences.get(key, now).latest]
+        is_long = all(now - fault.began > max(_DURATION_FACTOR * each.lasted_s, _MIN_LONG_SPIKE_S) for each in known)
+        is_high = 0 < _LOAD_FACTOR * max((each.level for each in known), default=0.0) <= _level(fault)
         # After a controller restart, the cause of a spike is missing until the node reports again. Treat such a spike
         # as known in the meantime, so that the restart does not trigger a notification.
-        return not fault.measured or any(
-            now - seen <= RECURS_S and now - fault.began <= max(_DURATION_FACTOR * longest, _MIN_LONG_SPIKE_S)
-            for seen, longest in known
-        )
+        return not fault.measured or not (is_long or is_high)
 
     def _observe(self, channel: str, report: IncidentReport, now: float, *, notified: bool) -> None:
         """Record that the causes of a spike were seen now.
@@ -75,16 +76,21 @@ class Spikes:
         """
         for fault in report.faults.values():
             for cause in _causes(fault, include_all=notified):
-                key = (channel, fault.subject, cause)
-                if notified or key in self._known:
-                    _, longest = self._known.pop(key, (now, 0.0))
-                    self._known[key] = (now, max(longest, now - fault.began) if notified else longest)
-        while len(self._known) > _MAX_KNOWN:
-            del self._known[next(iter(self._known))]
+                key = _key(channel, fault.subject, cause)
+                known = self._occurrences.get(key, now).latest
+                # A migrated spike has no level, and learns it from its next repeat.
+                if notified or (known and not known[-1].level and _level(fault)):
+                    self._occurrences.add(key, Occurrence(fault.began, now, level=_level(fault)), RECURS_S)
+                elif known:
+                    self._occurrences.keep(key, now + RECURS_S)
 
-    def snapshot(self, now: float) -> list[KnownSpike]:
-        spikes = (KnownSpike(*key, now - seen, longest) for key, (seen, longest) in self._known.items())
-        return [spike for spike in spikes if spike.age_s <= RECURS_S]
+
+def _key(channel: str, node: str, cause: str) -> str:
+    return "|".join(("spike", node, cause, channel))
+
+
+def _level(fault: IncidentFault) -> float:
+    return fault.facts.per_core if isinstance(fault.facts, LoadFacts) else 0.0
 
 
 def _causes(fault: IncidentFault, *, include_all: bool = False) -> tuple[str, ...]:

@@ -22,14 +22,14 @@ from vagus_controller.core.incidents import spikes
 from vagus_controller.core.incidents.incident_text import (
     describe_cause,
     link_problem,
-    location,
     quorum_name,
     tailscale_oom,
 )
 from vagus_controller.core.incidents.report import IncidentChanges, IncidentFault, IncidentReport, NotificationKind
-from vagus_controller.core.incidents.scopes import IncidentCause, own_cause
-from vagus_controller.core.notifications import machine_text
+from vagus_controller.core.incidents.scopes import own_cause
+from vagus_controller.core.notifications import machine_text, repeats_text
 from vagus_controller.core.notifications.impact_text import effects, etcd_facts, link_facts, subjects, unproven_ends
+from vagus_controller.core.notifications.sent import UNSTABLE
 from vagus_controller.models.durations import seconds
 from vagus_controller.models.phrases import (
     count,
@@ -83,11 +83,21 @@ def describe(
     if kind == "over":
         title, lines = _recovery(view, changes, still_open)
         return _join(title, [*lines, _reference(view, url)])
-    label = "new problem, still " if kind == "worse" and not changes.more_severe else LABEL.get(kind, "")
-    prefix = f"{label}{view.severity.value}: "
+    is_longer = changes.is_longer and kind != "lasts"
+    label = LABEL.get(kind, "")
+    if kind == "worse" and not changes.more_severe:
+        label = "worse, still " if is_longer else "new problem, still "
+    prefix, suffix = f"{label}{view.severity.value}: ", repeats_text.LONGER * is_longer
+    if view.is_between_occurrences:
+        news = f"{'back' if view.drops_out else 'gone'} for now; " * (kind == "update" and bool(changes.recovered))
+        has_more = any(not key.startswith(f"{view.cause.kind}:") for key in changes.recovered)
+        lines = _labelled({"Recovered": join_limited(map(_subject, changes.recovered)) * has_more})
+        return _join(prefix + news + view.title, [*lines, *repeats_text.between(view), _reference(view, url)])
+    note = repeats_text.note(view, is_longer=changes.is_longer)
     if view.is_about_machine and view.faults:
-        return printable(prefix + view.title), machine_text.describe(view, changes.recovered, url)
+        return printable(prefix + view.title + suffix), machine_text.describe(view, changes.recovered, url, note)
     subject, lines = _alert(view, kind, changes, fixes)
+    lines += _labelled({"Note": note})
     if kind == "lasts" or _age_s(view) >= _OLD_S:
         lines.append(f"Open for {seconds(_age_s(view))}.")
     lines.append(_reference(view, url))
@@ -96,7 +106,7 @@ def describe(
             lines.append(f"Without Tailscale, on the controller's network: {tunnel.lan_url}/incidents/{view.id}")
         elif url:
             lines.append(f"Without Tailscale: run `{tunnel.command}`, then open {tunnel.url}/incidents/{view.id}")
-    return _join(prefix + subject, lines)
+    return _join(prefix + subject + suffix, lines)
 
 
 def _join(title: str, lines: Iterable[str]) -> tuple[str, str]:
@@ -125,9 +135,11 @@ def _recovery(
         outcome, lines = f"resolved by {view.resolved_by}", []
     elif not view.recovered:
         outcome, lines = "closed", [NOT_SEEN_TO_RECOVER]
+    elif view.recurring:
+        lines = [repeats_text.stayed_away(view)]
     # "Tailscale on x has recovered" already says what was wrong. "x is back" does not.
     is_obvious = view.cause.kind in ("link", "load") and view.recovered and view.worst is not Severity.CRITICAL
-    is_repetition = what == view.title or (is_obvious and not changes.missed)
+    is_repetition = what == view.title or (is_obvious and not (changes.missed or view.recurring))
     others = [each.title for each in sorted(still_open, key=lambda each: -rank(each.severity))]
     parts = {
         "Problem" if changes.missed else "Reported as": "" if is_repetition else _sentences(view, view.title),
@@ -136,7 +148,8 @@ def _recovery(
         "During the incident": _response(view) if changes.missed or view.rescued else "",
         "Still open": "; ".join(limit_lines(others, 3)),
     }
-    return f"{outcome} after {seconds(_age_s(view))}: {what}", lines + _labelled(parts)
+    after = f" after {seconds(_age_s(view))}" * (not view.recurring)
+    return f"{outcome}{after}: {what}", lines + _labelled(parts)
 
 
 def _alert(
@@ -171,7 +184,7 @@ def _alert(
 
 def _news_first(view: IncidentReport, kind: NotificationKind, changes: IncidentChanges, new: Sequence[str]) -> str:
     """Return the incident's title, after a few words on what is new. `new` describes the new faults."""
-    if kind == "worse" and changes.more_severe:
+    if kind == "worse" and (changes.more_severe or changes.is_longer):
         # The title starts with the most serious effect, which is the news.
         return view.title
     if new and not (kind == "update" and changes.restarts):
@@ -185,6 +198,8 @@ def _news_first(view: IncidentReport, kind: NotificationKind, changes: IncidentC
 def _new_advice(view: IncidentReport, changes: IncidentChanges) -> str:
     if any(f"approve:{pair}" in changes.advice for pair in view.awaiting):
         return "approval needed"
+    if UNSTABLE in changes.advice:
+        return f"{_subject(view.unstable[0])} keeps dropping out"
     if changes.restarts:
         has_helped = all(each.state == RestartState.HELPED for each in changes.restarts)
         return "tailscaled restarted" if has_helped else "repair failed"
@@ -263,23 +278,6 @@ def summary(incidents: Sequence[IncidentReport], url: str) -> tuple[str, str]:
         *[url] * bool(url),
     ]
     return _join(f"summary: {count(len(incidents), 'open incident')}", lines)
-
-
-def repeated_blips(view: IncidentReport, number: int, url: str) -> tuple[str, str]:
-    """Return the title and body of the warning about a node or line that keeps failing briefly."""
-    cause = IncidentCause(view.cause.kind, view.cause.scope, view.cause.target, view.cause.path)
-    place = f"site {cause.target}" if cause.scope == "site" else cause.target or "the fleet"
-    if cause.kind == "link" and (cause.path or cause.scope not in ("node", "site")):
-        place = location(cause)
-    elif cause.kind == "controller":
-        place = "the controller's contact with the fleet"
-    lines = [
-        f"Impact: {number} brief outages in the last hour.",
-        "To do: Check the router, the cables or Wi-Fi, and the power there.",
-        "Note: For a day, only longer outages there are reported.",
-        _reference(view, url),
-    ]
-    return _join(f"warning: {place} keeps dropping out", lines)
 
 
 def _sentences(view: IncidentReport, *clauses: str) -> str:

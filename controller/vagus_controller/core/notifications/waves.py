@@ -58,6 +58,8 @@ class SharedFault(Struct, frozen=True, gc=False):
     subject: str
     severity: Severity
     title: str = ""
+    # True for a recurring fault between its occurrences.
+    recurring: bool = False
 
 
 class WaveMember(Struct, frozen=True, gc=False):
@@ -117,6 +119,8 @@ def _own_faults(view: IncidentReport) -> list[IncidentFault]:
 
 def member_of(view: IncidentReport) -> WaveMember | None:
     """Return the incident's fault and nodes, or None if the incident has more to report than one fault of its nodes."""
+    if view.is_between_occurrences:
+        return _recurring_member(view)
     cause, faults = view.cause, _own_faults(view)
     if not faults or view.moved or view.awaiting or view.restarts or cause.scope not in ("node", "site"):
         return None
@@ -133,6 +137,18 @@ def member_of(view: IncidentReport) -> WaveMember | None:
         fault = SharedFault("machine", first.state, parse_fault(first.subject)[2], view.severity, title)
         return WaveMember(fault, (cause.target,))
     return None
+
+
+def _recurring_member(view: IncidentReport) -> WaveMember | None:
+    cause = view.cause
+    nodes = tuple(sorted(each.subject for each in view.troubles if each.is_cause and each.kind == "liveness"))
+    if view.drops_out and nodes:
+        state = LivenessState.REBOOTED if view.keeps_rebooting else LivenessState.DOWN
+        return WaveMember(SharedFault("liveness", state, "", view.severity, recurring=True), nodes)
+    if cause.scope != "node" or not (view.is_about_machine or cause.kind in ("link", "load")):
+        return None
+    subject = view.troubles[0].name if view.is_about_machine else cause.path
+    return WaveMember(SharedFault(cause.kind, cause.state, subject, view.severity, recurring=True), (cause.target,))
 
 
 def count_nodes(members: Iterable[WaveMember]) -> int:
@@ -156,7 +172,7 @@ class Waves:
         for view in changed:
             if member := member_of(view):
                 self.members[view.id] = member
-            elif any(fault.is_cause for fault in view.faults.values()):
+            elif view.is_between_occurrences or any(fault.is_cause for fault in view.faults.values()):
                 self.members.pop(view.id, None)
 
     def prune(self, incidents: Mapping[int, IncidentReport]) -> None:
@@ -209,7 +225,7 @@ class Waves:
             rest = {key: each for key, each in known.items() if key not in pace.due_since and key in incidents}
             rest = {key: each for key, each in rest.items() if each.fault == topic.fault}
             rest = {key: each for key, each in rest.items() if incidents[key].state == "open"}
-            ongoing = {key: each for key, each in rest.items() if incidents[key].faults}
+            ongoing = {key: each for key, each in rest.items() if incidents[key].faults or incidents[key].recurring}
             number, others = count_nodes(each.member for each in waiting), {}
             if topic.phase == "reminder":
                 # Wait for one tick, in which the other nodes with this fault join the reminder.

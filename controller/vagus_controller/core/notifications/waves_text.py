@@ -7,11 +7,12 @@ from collections.abc import Callable, Iterable, Sequence
 from typing import Final
 
 from vagus_controller.core.assessment.places_text import absence
+from vagus_controller.core.detect.liveness.facts import LivenessState
 from vagus_controller.core.detect.machine import text as fault_text
 from vagus_controller.core.detect.machine.fault import MachineFault
 from vagus_controller.core.incidents.incident_text import link_problem
 from vagus_controller.core.incidents.report import IncidentReport
-from vagus_controller.core.notifications import text
+from vagus_controller.core.notifications import repeats_text, text
 from vagus_controller.core.notifications.waves import SharedFault, SharedMessage, WaveMember
 from vagus_controller.models.durations import seconds
 from vagus_controller.models.phrases import count, join_limited, limit_lines, path_name, printable
@@ -44,6 +45,7 @@ def describe(
             "Nodes": _names(nodes),
             "Sites": _sites(nodes, site_of),
             **_advice(views, first.member.nodes[0]),
+            "Note": repeats_text.ONLY_IF_WORSE * any(view.recurring for view in views),
         }
     elif others:
         title = f"update, {fault.severity.value}: {count(len(due), 'node')} recovered; {_headline(fault, others)}"
@@ -81,6 +83,13 @@ def _sites(nodes: Sequence[str], site_of: Callable[[str], str]) -> str:
 
 
 def _headline(fault: SharedFault, nodes: Sequence[str]) -> str:
+    if not (fault.recurring and fault.kind == "liveness"):
+        return _describe_fault(fault, nodes) + ", again and again" * fault.recurring
+    who = f"{nodes[0]} keeps" if len(nodes) == 1 else f"{len(nodes)} nodes keep"
+    return f"{who} {'rebooting unexpectedly' if fault.state == LivenessState.REBOOTED else 'dropping out'}"
+
+
+def _describe_fault(fault: SharedFault, nodes: Sequence[str]) -> str:
     place = nodes[0] if len(nodes) == 1 else count(len(nodes), "node")
     match fault.kind:
         case "liveness":
@@ -97,7 +106,7 @@ def _advice(views: Sequence[IncidentReport], node: str) -> dict[str, str]:
     """Return the details and the advice for the first incident, which serves as the example."""
     facts = next((each.facts for each in views[0].faults.values() if each.is_cause), None)
     if not isinstance(facts, MachineFault):
-        return {"To do": text.remedy(views[0])}
+        return {"To do": views[0].advice if views[0].is_between_occurrences else text.remedy(views[0])}
     effects = (each.title for view in views for each in view.troubles if not (each.is_cause or each.over))
     return {
         f"On {node}": fault_text.detail(facts),

@@ -176,7 +176,7 @@ def test_recurring_incident_is_notified_as_happening_again() -> None:
     assert len({notification.incident for notification in harness.sent}) == 1
 
 
-def test_each_outage_of_a_flapping_node_is_notified_until_someone_acknowledges_it() -> None:
+def test_outages_of_a_flapping_node_are_notified_until_it_is_recurring() -> None:
     harness = NotificationHarness()
 
     def flap(count: int) -> list[str]:
@@ -188,9 +188,7 @@ def test_each_outage_of_a_flapping_node_is_notified_until_someone_acknowledges_i
             summaries += harness.collect_codes(40)
         return [summary.partition(":")[0] for summary in summaries]
 
-    assert flap(4) == ["began", "back", "back", "back"]
-    harness.incident_harness.incidents.acknowledge(harness.sent[0].incident, "ines", harness.incident_harness.now, 0.0)
-    assert flap(3) == []
+    assert flap(4) == ["began", "back", "back", "update"]
 
 
 def test_reminders_of_an_open_incident_repeat_until_it_is_acknowledged() -> None:
@@ -299,7 +297,8 @@ SCENARIOS: dict[str, list[tuple[int, str, list[str]]]] = {
         (60, "tokyo-1", ["began: liveness tokyo-1 node down"]),
         (60, "tokyo-1 tokyo-2", ["worse: liveness tokyo node down"]),
         (60, "tokyo-2", []),
-        (60, "tokyo-1 tokyo-2", ["back: liveness tokyo node down"]),
+        # The last notification still says that both are down.
+        (60, "tokyo-1 tokyo-2", []),
     ],
     "a node while the overlay is dead": [
         (60, "overlay", ["began: link */overlay down"]),
@@ -316,8 +315,8 @@ SCENARIOS: dict[str, list[tuple[int, str, list[str]]]] = {
     "both networks, one after the other, twice": [
         (60, "overlay", ["began: link */overlay down"]),
         (60, "overlay backup", ["worse: link * down + 15 stuck"]),
-        (60, "overlay", []),
-        (60, "overlay backup", ["back: link * down + 15 stuck"]),
+        (150, "overlay", ["update: link * down"]),
+        (60, "overlay backup", ["worse: link * down + 15 stuck"]),
     ],
     "the controller's own site is cut off": [(90, "tokyo-1 tokyo-2 berlin-1 berlin-2", ["began: controller * blind"])],
     "a member, then another, and that one again; a load spike beside it": [
@@ -357,8 +356,9 @@ def test_each_occurrence_of_a_fault_is_notified_exactly_once(scenario: str) -> N
         assert sorted(harness.collect_codes(duration_s)) == expected
     incident_harness.heal()
     notified_ids = {notification.incident for notification in harness.sent}
-    while incident_harness.open:
+    while any(not each.over for incident in incident_harness.open for each in incident.troubles):
         harness.run(10)
+    harness.skip(1000)
     assert {notification.incident for notification in harness.sent if notification.what == "over"} == notified_ids
 
 
@@ -379,12 +379,13 @@ def test_each_quorum_loss_is_blamed_on_dead_members_not_load(sites: dict[str, tu
     harness = NotificationHarness(incident_harness=IncidentHarness(sites, members=("a", "b", "c")))
     harness.incident_harness.busy = set(busy)
     harness.run(40)
-    for _ in range(3):
+    for recoveries in (0, 0, 2):
         lose_quorum(harness.incident_harness, "a", "b")
         summaries = [summary.partition(": ")[2] for summary in harness.collect_codes(60)]
         assert sorted(summaries) == ["liveness a node down + quorum lost", "liveness b node down"]
         harness.incident_harness.down, harness.incident_harness.etcd = set(), {}
-        assert harness.collect_codes(60) == []
+        # After the third outage, the incidents stay open, so their recoveries are updates.
+        assert [code.partition(":")[0] for code in harness.collect_codes(60)] == ["update"] * recoveries
 
 
 def test_quorum_loss_is_notified_even_if_its_incident_is_already_critical() -> None:

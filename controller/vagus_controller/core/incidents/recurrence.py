@@ -1,0 +1,174 @@
+"""Counts the occurrences of each incident's cause, and decides whether the incident is recurring.
+
+An occurrence lasts while any problem of the incident's cause is active. It is counted even if it is too brief to be
+shown, unless it was planned. A *relapse* is an occurrence of a single problem while its incident's cause continues.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable
+from typing import Final
+
+from vagus_controller.core.assessment.problem import ALERTING, NODE_CONDITIONS, Key, nodes_of
+from vagus_controller.core.detect.liveness.facts import LivenessState
+from vagus_controller.core.detect.verdict import QuorumFacts
+from vagus_controller.core.fleet.fleet import Fleet
+from vagus_controller.core.fleet.mesh import SMALL_FLEET_NODES
+from vagus_controller.core.incidents import recurrence_text
+from vagus_controller.core.incidents.incident import Incident
+from vagus_controller.core.incidents.occurrences import (
+    BLIP_S,
+    NO_SERIES,
+    SAME_OCCURRENCE_S,
+    Occurrence,
+    Occurrences,
+    OccurrenceSeries,
+)
+from vagus_controller.core.incidents.scopes import IncidentCause, Trouble
+from vagus_controller.models.records import Severity, worst
+
+# A drop-out of fewer seconds than this may be no more than a router that reconnects.
+_BRIEF_S: Final = 300.0
+# An acknowledged fault is recurring as soon as it returns within this many seconds, because its owner knows of it.
+_ACKNOWLEDGED_GAP_S: Final = 6 * 3600.0
+_MANY_PROBLEMS: Final = 50
+
+
+class Recurrences:
+    """Connects the incidents to the `memory`. `in_maintenance(node)` tells whether a node's faults are expected now."""
+
+    def __init__(self, fleet: Fleet, in_maintenance: Callable[[str], bool]) -> None:
+        self.memory = Occurrences()
+        self._fleet = fleet
+        self._in_maintenance = in_maintenance
+
+    def update(self, incident: Incident, now: float) -> None:
+        """Follow a change of the incident, and count an occurrence that has just ended."""
+        causes = list(filter(incident.is_cause, incident.troubles.values()))
+        if active := [trouble for trouble in causes if trouble.ended_at is None]:
+            began = min(trouble.active_since for trouble in active)
+            if incident.occurrence is None and active[0].verdict is not None:
+                nodes = (node for trouble in active for node in nodes_of(trouble.key) or ("",))
+                incident.is_planned = any(map(self._in_maintenance, nodes))
+            incident.extend_occurrence(began, now)
+            self._identify(incident, active)
+            self._recall(incident, self._occurrence(incident, active, now), now)
+        elif incident.occurrence is not None:
+            if causes and all(trouble.ending for trouble in causes):
+                self.forget(incident)
+            elif occurrence := self._occurrence(incident, causes, now):
+                self.memory.add(incident.record.series, occurrence)
+                self._recall(incident, occurrence, now)
+            else:
+                self._recall(incident, None, now)
+            incident.occurrence, incident.record.accepts_length = None, False
+            for key in incident.troubles:
+                self.memory.forget(_relapse_key(key))
+
+    def add_event(self, incident: Incident, now: float) -> None:
+        """Count an event without a duration. `incident` is new, and has the event as its only problem."""
+        [trouble] = incident.troubles.values()
+        incident.is_planned = any(map(self._in_maintenance, nodes_of(trouble.key) or ("",)))
+        self._identify(incident, [trouble])
+        if incident.record.series:
+            occurrence = Occurrence(trouble.active_since, now, trouble.severity, is_brief=True)
+            self.memory.add(incident.record.series, occurrence)
+            self._recall(incident, occurrence, now)
+
+    def forget(self, incident: Incident) -> None:
+        """End the incident's series, because its fault is not watched any more."""
+        self.memory.forget(incident.record.series)
+        incident.record.series, incident.record.recurring, incident.has_occurred = "", False, False
+
+    def _identify(self, incident: Incident, active: list[Trouble]) -> None:
+        """Choose the series that the incident continues."""
+        record, first = incident.record, active[0]
+        if first.verdict is None:
+            # The problem was restored, and lacks its facts until its detector reports again.
+            return
+        cause, key = incident.cause, ""
+        if not (incident.is_planned or record.spike_causes):
+            key = "|".join((*self._dropout_cause(cause, active), _variant(first)))
+        if key != record.series:
+            record.series, record.recurring = key, False
+        record.drops_out = any(map(_is_dropout, active)) or (record.drops_out and cause.kind == "link")
+        record.advice = recurrence_text.known_remedy(first) or record.advice
+
+    def _dropout_cause(self, cause: IncidentCause, active: list[Trouble]) -> IncidentCause:
+        """Return one cause for all drop-outs of a node or site. The shortest ones show only as dead links."""
+        if cause.kind != "link" or cause.scope not in ("node", "site"):
+            return cause
+        pairs = (nodes_of(trouble.key) for trouble in active)
+        is_only_path = not cause.path or all(len(self._fleet.paths_of((a, b))) == 1 for a, b in pairs)
+        return IncidentCause("liveness", cause.scope, cause.target) if is_only_path else cause
+
+    def _occurrence(self, incident: Incident, causes: list[Trouble], now: float) -> Occurrence | None:
+        """Return the incident's current occurrence so far, or None if it does not count."""
+        current = incident.occurrence
+        if current is None or not (causes and incident.record.series):
+            return None
+        lasted_s = now - current.began
+        if any(map(self._has_crashed, causes)):
+            severity = worst((current.severity, Severity.WARNING))
+            return Occurrence(current.began, now, severity, is_brief=lasted_s < _BRIEF_S, rebooted=True)
+        may_be_blip = all(each.can_be_blip for each in causes)
+        is_dropout = incident.record.drops_out and not all(map(self._is_restart, causes))
+        if current.severity not in ALERTING or (may_be_blip and lasted_s < BLIP_S and not is_dropout):
+            return None
+        is_brief = may_be_blip and lasted_s < _BRIEF_S
+        outlasted_wait = lasted_s >= BLIP_S and len(self._fleet.nodes) <= SMALL_FLEET_NODES
+        return Occurrence(current.began, now, current.severity, is_brief, outlasted_wait=outlasted_wait)
+
+    def _has_crashed(self, trouble: Trouble) -> bool:
+        node = self._fleet.nodes.get(trouble.subject) if trouble.key[0] == "liveness" else None
+        return trouble.state == LivenessState.REBOOTED or (node is not None and node.crashed_at >= trouble.active_since)
+
+    def _is_restart(self, trouble: Trouble) -> bool:
+        """Return whether a link only looked dead because the agent at one end restarted."""
+        ends = filter(None, map(self._fleet.nodes.get, trouble.nodes))
+        return any(end.started_at is not None and end.started_at >= trouble.active_since for end in ends)
+
+    def _recall(self, incident: Incident, current: Occurrence | None, now: float) -> None:
+        record = incident.record
+        series = self.memory.get(record.series, current.began if current else now)
+        series = incident.series = series.plus(current) if current else series
+        incident.has_occurred = current is not None and bool(series.latest) and series.latest[-1].ended >= now
+        if incident.has_occurred:
+            is_known = bool(record.acknowledged_by) and 0 < series.longest_gap_s <= _ACKNOWLEDGED_GAP_S
+            record.recurring = record.recurring or series.adds_up or is_known
+
+    # --- relapses ----------------------------------------------------------------------------------------------------
+
+    def on_eased(self, incident: Incident, trouble: Trouble, began: float, now: float) -> None:
+        """Count a relapse if a problem that `began` at that time has ended or changed."""
+        start = incident.occurrence.began if incident.occurrence else math.inf
+        # The links that fail together in a large outage are tracked only once they come back.
+        is_apart = (began if len(incident.troubles) > _MANY_PROBLEMS else now) - start >= SAME_OCCURRENCE_S
+        if incident.record.id and is_apart and not trouble.rated.implied:
+            is_brief = _is_dropout(trouble) and 0 < now - began < _BRIEF_S and not self._is_restart(trouble)
+            self.memory.add(_relapse_key(trouble.key), Occurrence(began, now, trouble.rated.severity, is_brief))
+
+    def relapses(self, incident: Incident, now: float) -> dict[str, OccurrenceSeries]:
+        """Return the relapses of the incident's problems, with the same keys as `IncidentReport.faults`."""
+        found = ((key, self.memory.get(_relapse_key(key), now)) for key in incident.troubles)
+        return {":".join(key): series for key, series in found if series is not NO_SERIES}
+
+
+def _relapse_key(key: Key) -> str:
+    return "|".join(("relapse", *key))
+
+
+def _is_dropout(trouble: Trouble) -> bool:
+    if trouble.key[0] == "liveness":
+        return trouble.state not in (LivenessState.CLONED, LivenessState.DUPLICATE)
+    return trouble.key[0] in ("controller", "pods") or trouble.grade == "down"
+
+
+def _variant(trouble: Trouble) -> str:
+    """Tell apart the faults that share a cause. A rolling upgrade of etcd, for example, stops each member only once."""
+    if trouble.state == "churning":
+        return trouble.state
+    if isinstance(trouble.facts, QuorumFacts):
+        return ",".join(sorted({*trouble.facts.stopped, *trouble.facts.stuck, *trouble.facts.unheard}))
+    return trouble.subject if trouble.key[0] in NODE_CONDITIONS else ""

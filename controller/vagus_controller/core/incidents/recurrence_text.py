@@ -1,0 +1,57 @@
+"""Text for an incident whose cause keeps returning."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from vagus_controller.core.assessment import advice_text
+from vagus_controller.core.detect.liveness.facts import LivenessState
+from vagus_controller.core.detect.machine import text as fault_text
+from vagus_controller.core.incidents.incident_text import location, time_of_day
+from vagus_controller.core.incidents.occurrences import OccurrenceSeries
+from vagus_controller.core.incidents.scopes import IncidentCause, Trouble
+from vagus_controller.models.phrases import count, sentence
+
+_DAY_S: Final = 86_400.0
+CHECK_THE_LINE: Final = "Check the router, the cables or Wi-Fi, and the power there."
+
+
+def with_count(title: str, series: OccurrenceSeries, first_at: float, span_s: float) -> str:
+    """Add how often the fault has occurred. That took `span_s` seconds from the Unix time `first_at`."""
+    period = f"since {time_of_day(first_at)[:5]} UTC"
+    if span_s >= 2 * _DAY_S:
+        period = f"in {round(span_s / _DAY_S)} days"
+    elif span_s >= _DAY_S / 2:
+        period = f"in {round(span_s / 3600)} hours"
+    return f"{title}, {count(series.times, 'time')} {period}"
+
+
+def dropouts(cause: IncidentCause, series: OccurrenceSeries, *, have_stopped: bool = False) -> str:
+    verb = "has stopped" if have_stopped else "keeps"
+    place = f"site {cause.target}" if cause.scope == "site" else cause.target or "the fleet"
+    if cause.kind == "link" and (cause.path or cause.scope not in ("node", "site")):
+        place = location(cause)
+    elif cause.kind == "controller":
+        place = "the controller's contact with the fleet"
+    elif cause.kind == "machine":
+        place = "the pod network"
+    if not series.keeps_rebooting:
+        return f"{place} {verb} dropping out"
+    return f"{place} {verb} {'dropping out or ' * (series.reboots < series.times)}rebooting unexpectedly"
+
+
+def known_remedy(trouble: Trouble) -> str:
+    return fault_text.advice(trouble.fault) if trouble.fault is not None else trouble.facts.remedy
+
+
+def advice(cause: IncidentCause, series: OccurrenceSeries, remedy: str) -> str:
+    """Return what to do about the fault. `remedy` is a detector's suggestion, if there is one."""
+    if series.keeps_rebooting and cause.scope == "node":
+        return advice_text.liveness(LivenessState.REBOOTED, cause.target, cause.target)
+    if remedy:
+        return sentence(remedy, cause.target.split("--"))
+    if cause.kind == "load":
+        return advice_text.load(cause.target or "the nodes", may_be_intended=False)
+    return {"controller": advice_text.CONTROLLER, "quorum": advice_text.QUORUM, "machine": ""}.get(
+        cause.kind, CHECK_THE_LINE
+    )

@@ -1,0 +1,157 @@
+"""Tests what the owner is sent about faults that keep returning."""
+
+from __future__ import annotations
+
+import pytest
+from msgspec.structs import replace
+
+from unit.controller.core.assessment.owner_harness import default_channel
+from vagus_controller.core.detect.verdict import LoadFacts, QuorumFacts
+from vagus_controller.models.records import Severity
+from vagus_lab.offline.notifications import VerdictFeedHarness, notification_kinds
+
+HOUR = 3600.0
+NODE = "berlin-1"
+UNEXPLAINED_LOAD = LoadFacts(load=9.0, kinds=("cpu",))
+
+
+class Home(VerdictFeedHarness):
+    def __init__(self, **channel):
+        super().__init__(default_channel(**channel))
+
+    def wait(self, seconds):
+        """Let time pass in long steps, after the first minutes."""
+        sent = self.run(120)
+        for _ in range(int(seconds // 600)):
+            self.incident_harness.fleet_harness.advance(590)
+            sent += self.run(10)
+        return sent
+
+    def unplug(self):
+        self.set_verdict("liveness", NODE, "node down", Severity.CRITICAL)
+
+    def outage(self, seconds, gap_s=HOUR):
+        self.unplug()
+        sent = self.run(seconds)
+        self.set_verdict("liveness", NODE, "fresh", Severity.OK)
+        return notification_kinds(sent + self.wait(gap_s))
+
+    def spike(self, severity=Severity.WARNING, facts=UNEXPLAINED_LOAD):
+        self.set_verdict("load", NODE, "spike", severity, facts)
+        sent = self.run(60)
+        self.set_verdict("load", NODE, "normal", Severity.OK)
+        return notification_kinds(sent + self.wait(HOUR))
+
+    def acknowledge(self):
+        self.incident_harness.incidents.acknowledge(1, "owner", self.incident_harness.now, 0.0)
+
+    @property
+    def incident(self):
+        return self.incident_harness.incidents.find(1, self.incident_harness.now)
+
+
+def flaky_home(seconds, **channel):
+    home = Home(**channel)
+    for _ in range(3):
+        home.outage(seconds)
+    return home
+
+
+def test_recurring_warning_is_one_incident_that_ends_after_several_gaps():
+    home = Home()
+    assert [home.spike() for _ in range(5)] == [["began", "over"], ["back", "over"], ["back"], [], []]
+    assert home.incident.title == "load spike on berlin-1, 5 times since 12:00 UTC"
+    assert len(home.incident.occurrences) == 5
+    assert home.wait(2 * HOUR) == []
+    [end] = home.wait(2 * HOUR)
+    assert (end.what, end.times) == ("over", 5)
+    assert "has not returned for 4 h" in end.text
+
+
+def test_blips_add_up_across_restarts():
+    home = Home()
+    for expected in ([], [], ["began"], [], []):
+        assert home.outage(30) == expected
+        home.restart()
+    assert (home.incident.state, home.incident.severity, home.incident.times) == ("open", Severity.WARNING, 5)
+    assert home.sent[0].title == "[harbour] warning: berlin-1 keeps dropping out, 3 times since 12:00 UTC"
+
+
+def test_daily_reconnect_never_adds_up():
+    home = Home()
+    assert [home.outage(30, gap_s=24 * HOUR) for _ in range(5)] == [[]] * 5
+
+
+@pytest.mark.parametrize(("usual_s", "reported_after_s"), [(30, 80), (300, 620)])
+def test_longer_outage_is_news_and_ends_the_acknowledgement(usual_s, reported_after_s):
+    home = flaky_home(usual_s)
+    home.acknowledge()
+    assert home.outage(usual_s) == []
+    assert home.incident.acknowledged_by
+    home.unplug()
+    [alert] = home.run(reported_after_s)
+    assert alert.title == "[harbour] worse, now critical: berlin-1 is unreachable, this time for longer"
+    assert notification_kinds(home.wait(5 * HOUR)) == ["lasts"]
+    assert home.outage(0) == ["update"]
+    assert home.sent[-1].recovered == (f"liveness:{NODE}",)
+
+
+def test_higher_severity_is_news_once():
+    home = Home()
+    for _ in range(3):
+        home.spike()
+    home.acknowledge()
+    assert [home.spike(Severity.CRITICAL) for _ in range(2)] == [["worse", "update"], []]
+    assert not home.incident.acknowledged_by
+
+
+def test_another_cause_is_news():
+    home = flaky_home(300)
+    home.set_verdict("liveness", NODE, "cut off")
+    assert notification_kinds(home.run(90)) == ["worse"]
+
+
+def test_routine_spike_is_news_when_it_is_much_higher():
+    home, job = Home(), LoadFacts(load=8.0, kinds=("process",), takers=("restic",))
+    sent = [home.spike(facts=replace(job, per_core=per_core)) for per_core in (2.0, 3.0, 5.0)]
+    assert list(map(len, sent)) == [2, 0, 2]
+
+
+def test_recurring_spike_without_a_known_cause_is_news_when_it_is_much_higher():
+    home = Home()
+    sent = [home.spike(facts=replace(UNEXPLAINED_LOAD, per_core=per_core)) for per_core in (2, 2, 2, 3, 6)]
+    assert sent[3:] == [[], ["worse"]]
+
+
+def test_every_lost_quorum_is_sent_at_once():
+    home = Home()
+    fleet = home.incident_harness.config.fleet
+    for gap_s in (600, 600, 600, 40, 600):
+        home.set_verdict("quorum", fleet, "lost", Severity.CRITICAL, QuorumFacts())
+        assert [each.quorum_lost for each in home.run(20)] == [True]
+        home.acknowledge()
+        home.set_verdict("quorum", fleet, "healthy", Severity.OK)
+        home.run(gap_s)
+
+
+def test_recurring_fault_is_not_declared_over_while_its_node_is_silent():
+    home = Home()
+    for _ in range(3):
+        home.spike()
+    home.unplug()
+    home.wait(10 * HOUR)
+    home.outage(0)
+    assert home.incident.state == "open"
+
+
+@pytest.mark.parametrize(("channel", "reminders"), [({}, 1), ({"repeat_s": 8 * HOUR}, 3)])
+def test_recurring_fault_has_one_reminder_a_day_unless_the_channel_sets_its_own(channel, reminders):
+    home = flaky_home(30, **channel)
+    assert [kind for _ in range(13) for kind in home.outage(30, gap_s=2 * HOUR)] == ["lasts"] * reminders
+
+
+def test_resolved_fault_is_sent_again_when_it_returns():
+    home = flaky_home(30)
+    home.incident_harness.incidents.resolve(1, "new cable", "owner", home.incident_harness.now, 0.0)
+    assert notification_kinds(home.run(10)) == ["over"]
+    assert home.outage(30) == ["back"]
