@@ -11,9 +11,10 @@ from playwright.sync_api import BrowserContext, Page, expect
 from browser import samples
 from browser.axe import serious_violations
 from browser.gallery.capture import play
-from browser.gallery.site import TOKEN, GallerySite
-from browser.gallery.situations import SITUATIONS
+from browser.gallery.site import COLUMNS, TOKEN, GallerySite, run_vagusctl
+from browser.gallery.situations import SITUATIONS, Situation
 from browser.incident_samples import osaka_overlay_incident
+from browser.reference_fleet import THREE
 from browser.samples import BERLIN, OSAKA
 from browser.site_harness import SiteHarness
 from vagus_controller.models.records import CauseView, Severity, TroubleView
@@ -162,3 +163,29 @@ def test_incident_of_release_0_6_is_still_shown(page: Page, site: SiteHarness) -
     expect(page.locator("#standing code")).to_have_text(["sudo journalctl -eu jellyfin.service"])
     expect(page.get_by_role("button", name="Ignore")).to_have_count(0)
     expect(page.locator("#standing")).not_to_contain_text("What to do")
+
+
+def disk_fills_three_times(site: GallerySite) -> None:
+    for used, seconds in ((1.0, 30), (0.4, 240)) * 3:
+        site.fleet.controller.disk_used[NODE] = used
+        site.fleet.run(seconds)
+
+
+def test_recurring_fault_stays_in_sight_between_its_occurrences(phone: Page) -> None:
+    with play(Situation(disk_fills_three_times, sites=THREE)) as site:
+        for command in ("status", "incidents", f"why {NODE}", "incident 1"):
+            output = run_vagusctl(command, site.url)
+            assert "not happening now" in " ".join(output.split())
+            assert max(map(len, output.splitlines())) <= COLUMNS
+        assert output.partition("Occurrences")[2].count("critical") == 3
+        assert {node.severity for node in site.operator.fleet().nodes} == {Severity.OK}
+        site.stream()
+        phone.goto(site.url)
+        expect(phone.locator("#headline h1")).to_contain_text("3 times")
+        expect(phone.locator("#headline code")).to_contain_text("du -xh")
+        phone.goto(f"{site.url}/nodes/{NODE}")
+        expect(phone.locator("#standing")).to_contain_text("Working now")
+        phone.get_by_role("link", name="Incident 1").click()
+        expect(phone.get_by_role("region", name="3 occurrences").get_by_role("listitem")).to_have_count(3)
+        expect(phone.locator("#standing")).not_to_contain_text("closes by itself")
+        assert_readable(phone)

@@ -215,6 +215,7 @@ class Engine:
             self.quorum.missing,
             self._thresholds,
             self._is_in_window,
+            self.machines.ignores,
         )
         notification_policy = NotificationPolicy(
             config.notify,

@@ -267,7 +267,7 @@ def _fault_view(engine: Engine, verdict: Verdict, now: float) -> HealthFaultView
         advice=machine_text.advice(fault),
         since_s=max(now - verdict.since, 0.0),
         incident=engine.incidents.tracker.incident_of(verdict.key),
-        rule=rule_name(verdict.state, fault.subject, fault.facts),
+        rule=rule_name(fault.variant, fault.subject),
     )
 
 

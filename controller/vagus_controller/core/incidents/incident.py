@@ -621,7 +621,7 @@ class Incident:
             repair=" ".join(each.text for each in record.restarts),
             times=max(self.series.times, 1),
             recurring=record.recurring,
-            advice=recurrence_text.advice(self.cause, self.series, record.advice) if record.recurring else "",
+            advice=self._advice(),
             occurrences=tuple(self._occurrence_view(each, now) for each in self.series.latest),
             timeline=tuple(record.timeline),
             notes=tuple(record.notes),
@@ -698,9 +698,13 @@ class Incident:
             acknowledged_by=record.acknowledged_by,
             times=max(self.series.times, 1),
             recurring=record.recurring,
+            advice=self._advice(),
             blocks_upgrade=not self.is_dormant
             and any(map(_blocks_upgrade, self.active_troubles() or self.troubles.values())),
         )
+
+    def _advice(self) -> str:
+        return recurrence_text.advice(self.cause, self.series, self.record.advice) if self.record.recurring else ""
 
     def _shown_title(self) -> str:
         """Return the title, with the count of a recurring fault. An ongoing outage is described only as it is now."""
@@ -740,7 +744,7 @@ class Incident:
         return msgspec.structs.replace(
             view,
             name=name,
-            rule=rule_name(trouble.state, name, fault.facts if fault is not None else None),
+            rule=rule_name(trouble.variant, name),
             title=text.machine_fault(trouble),
             detail=fault_text.detail(fault) if fault is not None else "",
             advice=fault_text.advice(fault) if fault is not None else "",

@@ -128,6 +128,7 @@ class Incidents:
         missing: Callable[[], frozenset[str]] = frozenset,
         thresholds: Thresholds = NO_THRESHOLDS,
         in_maintenance: Callable[[str], bool] = lambda _node: False,
+        ignores: Callable[[str, str, str], bool] = lambda _node, _subject, _variant: False,
     ) -> None:
         self._fleet = fleet
         self._failover = failover
@@ -154,6 +155,7 @@ class Incidents:
         self._late: set[str] = set()
         self._assessor = assessor
         self._thresholds = thresholds
+        self._ignores = ignores
         self._traffic_flows = False
         self._restored: list[Verdict] = []
         self._no_contact = True
@@ -284,8 +286,6 @@ class Incidents:
             has_new_limits = trouble is not None and trouble.limits != self._limits(trouble)
             ending = _FAULT_ENDINGS.get(verdict.state, verdict) if verdict.kind == "machine" else verdict
             self._end_trouble(key, Ending.THRESHOLD_CHANGED if has_new_limits else ending, now, at)
-            if ending is Ending.IGNORED:
-                self._end_ignored(key, now, at)
         elif incident is None or trouble is None:
             new_troubles.append(self._new_trouble(verdict, now))
         elif trouble.ended_at is not None and (
@@ -598,6 +598,7 @@ class Incidents:
         if 0.0 <= (step_s := now - self._dormant_reviewed_at) < _REVIEW_S:
             return
         self._dormant_reviewed_at = now
+        self._end_ignored(now, at)
         for incident in self._past.dormant():
             causes = list(filter(incident.is_cause, incident.troubles.values()))
             if any(trouble.limits != self._limits(trouble) for trouble in causes):
@@ -623,13 +624,17 @@ class Incidents:
         is_back = same is not None and (trouble.key[0] != "quorum" or same.state in (trouble.state, "unknown"))
         return not is_back and not any(each is not None and each.can_be_blip for each in silent)
 
-    def _end_ignored(self, key: Key, now: float, at: float) -> None:
+    def _end_ignored(self, now: float, at: float) -> None:
         """Close a recurring incident whose fault the owner has ignored between two occurrences."""
         for incident in (*self._correlation.live.values(), *self._past.dormant()):
             is_between = incident.is_open and incident.record.recurring and not incident.active_troubles()
-            if is_between and incident.cause == own_cause(key):
+            if is_between and self._is_ignored(incident):
                 self._correlation.drop(incident)
                 self._stop_watching(incident, Ending.IGNORED, now, at)
+
+    def _is_ignored(self, incident: Incident) -> bool:
+        causes = (each for each in incident.troubles.values() if each.key[0] == "machine" and incident.is_cause(each))
+        return any(self._ignores(each.subject, parse_fault(each.key[1])[2], each.variant) for each in causes)
 
     def _stop_watching(self, incident: Incident, ending: Ending, now: float, at: float) -> None:
         for trouble in filter(incident.is_cause, incident.troubles.values()):

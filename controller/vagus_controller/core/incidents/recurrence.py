@@ -25,6 +25,7 @@ from vagus_controller.core.incidents.occurrences import (
     Occurrences,
     OccurrenceSeries,
 )
+from vagus_controller.core.incidents.report import Ending
 from vagus_controller.core.incidents.scopes import IncidentCause, Trouble
 from vagus_controller.models.records import Severity, worst
 
@@ -55,7 +56,7 @@ class Recurrences:
             self._identify(incident, active)
             self._recall(incident, self._occurrence(incident, active, now), now)
         elif incident.occurrence is not None:
-            if causes and all(trouble.ending for trouble in causes):
+            if causes and all(trouble.ending not in (None, Ending.EASED) for trouble in causes):
                 self.forget(incident)
             elif occurrence := self._occurrence(incident, causes, now):
                 self.memory.add(incident.record.series, occurrence)

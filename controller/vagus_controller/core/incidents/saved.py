@@ -33,6 +33,7 @@ class _SavedTrouble(msgspec.Struct, array_like=True):
     problems: tuple[str, ...] = ()
     limits: dict[str, float] | None = None
     rated_as: Severity | None = None
+    variant: str = ""
 
 
 class SavedIncident(msgspec.Struct):
@@ -111,6 +112,7 @@ def from_saved(saved: _SavedTrouble, incident_severity: Severity, now: float) ->
     trouble = Trouble(verdict, started_at)
     trouble.verdict, trouble.severity, trouble.problems = None, saved.severity, saved.problems
     trouble.ended_at = None if saved.over_s is None else now - saved.over_s
+    trouble.saved_variant = saved.variant
     return trouble
 
 
@@ -130,6 +132,7 @@ def to_saved(incident: Incident, now: float) -> SavedIncident:
                 problems=trouble.problems,
                 limits=dict(trouble.limits),
                 rated_as=trouble.rated.severity,
+                variant=trouble.variant,
             )
             for trouble in incident.troubles.values()
         ],

@@ -128,6 +128,7 @@ class Trouble:
         self.state = verdict.state
         self.severity = verdict.severity
         self.problems = verdict.facts.problems
+        self.saved_variant = ""
         self.detected_at = now
         self.started_at = verdict.since
         # When the problem began, or last came back after a short pause.
@@ -155,6 +156,11 @@ class Trouble:
         self.because: Because = ""
         self.scopes: tuple[IncidentCause, ...] = ()
         self.counted: tuple[IncidentCause, ...] = ()
+
+    @property
+    def variant(self) -> str:
+        """The variant of a machine's fault, by which a rule can ignore it."""
+        return (self.fault.variant if self.fault is not None else "") or self.saved_variant
 
     def rate(self, problem: FleetProblem | None, now: float) -> bool:
         """Take over the current assessment, or keep the last one if there is none. Return whether anything changed."""

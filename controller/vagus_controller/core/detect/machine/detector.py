@@ -26,6 +26,7 @@ from vagus_controller.core.detect.machine.observation import Observation, Surrou
 from vagus_controller.core.detect.machine.rules import NodeRules
 from vagus_controller.core.detect.machine.tracker import FaultRecord, FaultTracker
 from vagus_controller.core.detect.machine.trends import SavedTrends, Trends
+from vagus_controller.core.detect.machine.variants import covering
 from vagus_controller.core.detect.machine.witnesses import Witnesses
 from vagus_controller.core.detect.thresholds import NO_THRESHOLDS, Thresholds
 from vagus_controller.core.detect.verdict import Verdict, next_verdict
@@ -89,6 +90,9 @@ class MachineDetector:
     def ignored(self, node: str) -> list[tuple[Verdict, str]]:
         """Return a verdict for each of the node's ignored faults, with the name of the rule that ignores it."""
         return [(_verdict(node, each, None), each.ignored_by(self.rules(node))) for each in self._ignored(node)]
+
+    def ignores(self, node: str, subject: str, variant: str) -> bool:
+        return self.rules(node).ignores(subject, covering(variant))
 
     def count_ignored(self, node: str) -> int:
         return len(self._ignored(node))

@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Any, Final
 
 from vagus_controller.core.detect.machine.check import LASTING, Check
+from vagus_controller.core.detect.machine.variants import variant_of
 from vagus_controller.core.detect.verdict import Facts
 from vagus_protocol.metrics import SENSORS
 
@@ -44,6 +45,10 @@ class MachineFault(Facts, frozen=True, gc=False, kw_only=True):
     facts: object
     at_joining: bool = False
     is_hidden: bool = False
+
+    @property
+    def variant(self) -> str:
+        return variant_of(self.check.code, self.facts)
 
 
 def fault_id(check: Check[Any], subject: str) -> str:

@@ -71,7 +71,7 @@ def advice(fault: MachineFault) -> str:
 
 def how_to_ignore(fault: MachineFault, *, everywhere: bool = False) -> str:
     """Return the command that ignores just this fault, or "" if a notification should not suggest that."""
-    rule = rule_name(fault.check.code, fault.subject, fault.facts)
+    rule = rule_name(fault.variant, fault.subject)
     if not (rule and fault.check.can_be_harmless):
         return ""
     command = f"sudo vagusctl health ignore {quote(rule)}"

@@ -11,7 +11,7 @@ from vagus_controller.core.detect.machine.check import WARM_UP_S, Check
 from vagus_controller.core.detect.machine.fault import EASED, IGNORED, REPLACED, explains, fault_id
 from vagus_controller.core.detect.machine.observation import Observation
 from vagus_controller.core.detect.machine.rules import NodeRules
-from vagus_controller.core.detect.machine.variants import covering
+from vagus_controller.core.detect.machine.variants import covering, variant_of
 from vagus_controller.models.records import Severity
 
 # Seconds after a boot in which most conditions do not count.
@@ -49,7 +49,7 @@ class FaultRecord:
 
     def ignored_by(self, rules: NodeRules) -> str:
         """Return the name of the rule that ignores this condition, or ""."""
-        return rules.rule_for(self.subject, covering(self.check.code, self.facts))
+        return rules.rule_for(self.subject, covering(variant_of(self.check.code, self.facts)))
 
 
 # Both are keyed by code and subject.
@@ -84,7 +84,7 @@ class FaultTracker:
         for check in checks:
             for subject, facts in check.find(seen):
                 if not seen.rules.is_harmless(subject):
-                    is_ignored = seen.rules.rule_for(subject, covering(check.code, facts))
+                    is_ignored = seen.rules.rule_for(subject, covering(variant_of(check.code, facts)))
                     (ignored if is_ignored else found).setdefault((check.code, subject), (check, facts))
         if not (found or ignored or self.records or self.ignored):
             return {}

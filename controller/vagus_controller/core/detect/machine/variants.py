@@ -67,15 +67,13 @@ def variant_of(code: str, facts: object) -> str:
     return next((variant for variant, applies in _SPECIAL.get(code, {}).items() if applies(facts)), code)
 
 
-def covering(code: str, facts: object) -> list[str]:
-    """Return the variants whose rules ignore a fault: its own, and its worse stages."""
-    own = variant_of(code, facts)
+def covering(own: str) -> list[str]:
+    """Return the variants whose rules ignore a fault: its `own`, and its worse stages."""
     return [own, *(worse for worse, milder in MILDER_STAGES.items() if own in milder)] if own else []
 
 
-def rule_name(code: str, subject: str, facts: object) -> str:
+def rule_name(variant: str, subject: str) -> str:
     """Return the name of the rule that ignores just this fault, or "" if too little is known about the fault."""
-    variant = variant_of(code, facts)
     return f"{variant}:{subject}" if variant and subject else ""
 
 

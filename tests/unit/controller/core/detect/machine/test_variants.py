@@ -127,6 +127,31 @@ def test_return_to_the_ignored_stage_is_no_recovery() -> None:
     assert f"only an ignored fault of {MOUNT} remains" in sent.title
 
 
+def test_worse_stage_that_keeps_returning_is_one_recurring_incident() -> None:
+    harness = ignoring(NEARLY_FULL)
+    rounds = [harness.live(180, on_a(**FULL)) + harness.live(1200, on_a(**NEARLY_FULL)) for _ in range(5)]
+    assert rounds[0]
+    assert rounds[3:] == [[], []]
+    assert [each.times for each in harness.view.incidents] == [5]
+
+
+@pytest.mark.parametrize("restarts", [False, True])
+def test_recurring_fault_can_be_ignored_between_its_occurrences(restarts: bool) -> None:
+    harness = settled()
+    for _ in range(3):
+        harness.live(300, on_a(**NEARLY_FULL))
+        harness.live(900)
+    if restarts:
+        harness.restart()
+    harness.set_rules(HealthRule(name=f"low-inodes:{MOUNT}"))
+    harness.live(600)
+    [incident] = harness.engine.incidents.tracker.open(harness.now)
+    harness.set_rules(HealthRule(name=incident.troubles[0].rule))
+    [closed] = harness.live(180)
+    assert "now ignored" in closed.title
+    assert harness.view.incidents == ()
+
+
 def test_milder_stage_stays_ignored_and_a_recovery_ends_the_count() -> None:
     harness = ignoring(FULL)
     assert harness.live(600, on_a(**NEARLY_FULL)) == []
