@@ -7,6 +7,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
+from msgspec import UNSET
 from msgspec.structs import replace
 from playwright.sync_api import Browser, Page, expect
 
@@ -135,6 +136,7 @@ def test_notification_channel_can_be_added_tested_edited_and_removed(
     expect(row).to_contain_text("critical; at osaka")
     (channel,) = site.settings.config.notify.channel
     assert (channel.severities, channel.sites, channel.quiet) == (("critical",), ("osaka",), ("* 22:00-06:00",))
+    assert (channel.wait_s, channel.repeat_s) == (UNSET, UNSET), "the form should have left both automatic"
     assert len(webhook.received) == 2, "the channel should have kept its URL"
 
     row.get_by_role("button", name="Remove").click()
