@@ -66,6 +66,7 @@ SLOW_CONTRACTS: Final = (
     "controller/maintenance/test_backup.py",
     "controller/mqtt/test_home_assistant.py",
     "controller/notify/test_resolver.py",
+    "controller/test_damaged_files.py",
     "controller/test_full_disk.py",
     "controller/test_power_cut.py",
     "controller/test_reload.py",

@@ -61,6 +61,7 @@ from vagus_controller.notify import resolver
 from vagus_controller.notify.heartbeat import HeartbeatSender
 from vagus_controller.notify.saved_deliveries import SavedDeliveries
 from vagus_controller.notify.service import NotificationService
+from vagus_controller.recovery.monitor import FileMonitor
 from vagus_controller.settings.loader import ConfigError
 from vagus_controller.settings.reloader import reload_settings
 from vagus_controller.settings.store import SettingsStore
@@ -155,6 +156,7 @@ class Controller:
         self._settings = SettingsStore(
             config.http.accounts, config, self._apply_config, self._outbox.decision, self.clock, self._standby_reason
         )
+        self._files = FileMonitor(config)
         # These tasks save the maintenance windows and the mutes received from another controller.
         self._follow_task: asyncio.Future[None] | None = None
         self._mutes_task: asyncio.Future[None] | None = None
@@ -217,7 +219,13 @@ class Controller:
         brokers = [(broker.host, broker.port) for broker in config.mqtt.brokers if broker.tls]
         self._certificates = certificates.CertificateMonitor(brokers, config.mqtt, recheck_s=60.0)
         self.operator = LiveOperator(
-            self._engine, self.notifications, self.broker, self.clock, self._guide, self._heartbeat
+            self._engine,
+            self.notifications,
+            self.broker,
+            self.clock,
+            self._guide,
+            self._heartbeat,
+            self._has_lost_channels,
         )
         self._membership = FleetMembership(
             self._engine, self._joiner, self._replica, self._restart_soon, self._shared_joiner
@@ -234,6 +242,7 @@ class Controller:
             settings=self._settings,
             dispatcher=self.notifications.dispatcher,
             heartbeat=self._heartbeat,
+            files=self._files,
         )
         self._notifier = Notifier(os.environ)
         # Whether the controller should restart after it stops.
@@ -289,7 +298,8 @@ class Controller:
         settings = asyncio.ensure_future(threads.run("settings", self._settings.read))
         folder = self.config.http.accounts
         restored = asyncio.ensure_future(threads.run("restore", lambda: restore_marker.is_recent(folder)))
-        await asyncio.wait([accounts, settings, restored], timeout=START_TIMEOUT_S)
+        checked = asyncio.ensure_future(threads.run("files", self._files.check))
+        await asyncio.wait([accounts, settings, restored, checked], timeout=START_TIMEOUT_S)
         if settings.done():
             self._apply_config(self._settings.config)
         else:
@@ -312,6 +322,7 @@ class Controller:
             asyncio.ensure_future(self._reload_loop()),
             asyncio.ensure_future(self._certificates.run()),
             asyncio.ensure_future(self._broker_saves.run()),
+            asyncio.ensure_future(self._files.run()),
         ]
         if self.config.join is not None:
             joining = serve_joining(self._joiner, self.config.join, self._upgrades, self._shared_joiner)
@@ -442,7 +453,7 @@ class Controller:
                 self._notifier.status(with_delivery_faults(*summary(self._engine, started), (), failing)[0])
                 self._guide.observe(self._engine, self.notifications.channels(), self._heartbeat.view)
             self._notifier.watchdog()
-            self._heartbeat.tick(started, working=self.broker.settled)
+            self._heartbeat.tick(started, working=self.broker.settled and not self._has_lost_channels())
             due = next_tick(due, started, monotonic())
             await asyncio.sleep(due - monotonic())
 
@@ -471,6 +482,9 @@ class Controller:
         self._engine.set_mutes(self._settings.mutes)
         self.notifications.dispatcher.reconfigure(config.notify.channel)
         self._heartbeat.reconfigure(config.heartbeat)
+
+    def _has_lost_channels(self) -> bool:
+        return self._settings.has_lost_channels(self._files.unreadable)
 
     def _standby_reason(self) -> str:
         """Return why this controller is not the leader, or "" if it is."""

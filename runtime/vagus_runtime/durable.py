@@ -21,7 +21,7 @@ def write(path: Path, data: bytes, mode: int = 0o600, owner: tuple[int, int] | N
 @contextlib.contextmanager
 def replacing(path: Path, mode: int = 0o600, owner: tuple[int, int] | None = None) -> Iterator[IO[bytes]]:
     """Yield a stream that atomically replaces `path`, like `write`. An exception leaves the old content in place."""
-    partial = path.with_name(f".{path.name}.{os.getpid()}")
+    partial = partial_path(path)
     try:
         partial.unlink(missing_ok=True)
         with os.fdopen(os.open(partial, os.O_RDWR | os.O_CREAT | os.O_EXCL, 0o600), "w+b") as stream:
@@ -40,6 +40,11 @@ def replacing(path: Path, mode: int = 0o600, owner: tuple[int, int] | None = Non
     finally:
         with contextlib.suppress(OSError):
             partial.unlink()
+
+
+def partial_path(path: Path) -> Path:
+    """Return the name that the new content has until it replaces `path`."""
+    return path.with_name(f".{path.name}.{os.getpid()}")
 
 
 def _owner(path: Path) -> tuple[int, int]:

@@ -190,10 +190,15 @@ def read_secret(file: Path, max_bytes: int = text.MAX_BYTES) -> bytes:
         data, mode = text.read(file, max_bytes)
     except text.UnusableFile as error:
         raise ConfigError([f"{redaction.file_name(file)}: {error}"]) from None
+    require_private(file, mode)
+    return data
+
+
+def require_private(file: Path, mode: int) -> None:
+    """Raise ConfigError if `mode` is too open for a file that holds a secret."""
     # Only the owner may write, and only the owner and group may read (as with root:vagus 0640).
     if mode & 0o027:
         raise ConfigError([f"{file}: mode {mode:04o} is too open for a secret: sudo chmod 0640 {file}"])
-    return data
 
 
 def format_value(value: object) -> str:

@@ -27,6 +27,7 @@ from contract.webhook_receiver import WebhookReceiver
 from sources import REPOSITORY
 from vagus_controller.history.open_faults import _KNOWN_TO_0_6
 from vagus_controller.joining import provision
+from vagus_controller.recovery.catalog import all_files
 from vagus_controller.settings.loader import load
 from vagus_lab.mosquitto import Mosquitto, MqttRecorder
 from vagus_lab.polling import until
@@ -141,7 +142,7 @@ def test_rollback_and_second_upgrade_keep_everything(
     fleet: tuple[ControllerProcess, ScriptedNodes], broker: Mosquitto, webhook: WebhookReceiver, old_tree: Path
 ) -> None:
     controller, nodes = fleet
-    api = ApiRecorder(controller)
+    api, files_at_start = ApiRecorder(controller), set(controller.folder.rglob("*"))
     with ExitStack() as stack:
         monitor = WebhookReceiver()
         stack.callback(monitor.stop)
@@ -161,10 +162,12 @@ def test_rollback_and_second_upgrade_keep_everything(
         until(lambda: read_history(api)["chart"], "the first point of a chart", every_s=0.5)
         settings, history, rolled_back_at = read_settings(api), read_history(api), time.time()
         join_lines = api.get("/join-lines")
+        assert_new_files_are_protected(controller, files_at_start)
 
         switch_release(controller, api, previous_release.VERSION, previous_release.environment(old_tree))
         # The previous release need not show the fields that it does not know.
         assert list(differences(read_settings(api), settings)) == []
+        assert list(differences(api.get("/join-lines"), join_lines)) == []
         assert_fleet_is_kept(controller, api, history, secrets)
         assert_alert_is_delivered(nodes, webhook, "/after-rollback")
         until(lambda: channel(api, "ops")["last_sent_at"], "the delivery is recorded")
@@ -177,10 +180,18 @@ def test_rollback_and_second_upgrade_keep_everything(
         assert channel(api, "ops")["last_sent_at"] > rolled_back_at
         assert channel(api, "changed")["state"] == "works"
         assert read_settings(api) == settings
+        assert not list(controller.folder.glob("*.damaged"))
         assert api.get("/join-lines") == join_lines
         assert_fleet_is_kept(controller, api, history, secrets)
         assert_alert_is_delivered(nodes, webhook, "/after-upgrade")
         assert published_peering(controller, broker).every_pair is False
+
+
+def assert_new_files_are_protected(controller: ControllerProcess, before: set[Path]) -> None:
+    """Every route has been used by now, so this also finds a file that test_damaged_files.py never creates."""
+    written = {path for path in controller.folder.rglob("[!.]*") if path.is_file() and ".db" not in path.name}
+    unknown = written - before - {file.path for file in all_files(load(controller.folder / "controller.toml"))}
+    assert not [path for path in unknown if path.stat().st_size], "add these files to recovery/catalog.py"
 
 
 def channel(api: ApiRecorder, name: str) -> Any:

@@ -141,7 +141,7 @@ def test_agent_loads_state_file_of_earlier_release(release: Path, tmp_path: Path
     written = json.loads((release / "agent/state.json").read_text())
     assert error == ""
     assert "backup" in state.assignments.values()
-    assert {name: getattr(state, name) for name in written} == written
+    assert json.loads(msgspec.json.encode({name: getattr(state, name) for name in written})) == written
 
 
 def test_secrets_file_of_an_earlier_release_is_readable_with_and_without_encryption(

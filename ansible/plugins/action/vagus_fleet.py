@@ -243,6 +243,7 @@ class ActionModule(ActionBase):  # type: ignore[misc]
             *release_errors,
             *hosts.check_hosts(facts_by_host, fleet, hosts.release_version(str(release)), targets),
         ]
+        problems += joining.find_damage(facts_by_host)
         problems += joining.find_conflicts(joining.joined_nodes(facts_by_host), fleet, rotating=rotating)
         try:
             file = self._secrets_path(fleet, task_vars)

@@ -32,7 +32,7 @@ _FACTS_COMMAND: Final = (
     " elif grep -qsFx '[tailscale]' /etc/vagus/agent.toml; then echo off; fi);"
     " test -e /etc/vagus/agent.toml && ! grep -sFx -A1 '[steering]' /etc/vagus/agent.toml | grep -qFx 'enabled = false'"
     " && echo failover=yes;"
-    " printf 'joined=%%s\\n' \"$(cat /var/lib/vagus-controller/nodes.json 2>/dev/null | tr -d '\\n')\";"
+    " printf 'joined=%%s\\n' \"$(cat /var/lib/vagus-controller/nodes.json 2>/dev/null | tr -d '\\n' | tr '\\0' '?')\";"
 )
 
 

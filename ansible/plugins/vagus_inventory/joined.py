@@ -24,11 +24,22 @@ def joined_nodes(facts_by_host: Mapping[str, Mapping[str, str]]) -> list[Registr
         try:
             registry = msgspec.json.decode(host_facts.get("joined") or "{}", type=Registry)
         except msgspec.MsgspecError:
-            # Skip a corrupt registry without an error. The controller reports the corruption itself, and refuses to
-            # start.
+            # `find_damage` reports this.
             continue
         entries |= {entry.name: entry for entry in registry.nodes}
     return list(entries.values())
+
+
+def find_damage(facts_by_host: Mapping[str, Mapping[str, str]]) -> Iterator[str]:
+    """Yield an error for each damaged registry, because a playbook would remove its nodes' broker users."""
+    for host, host_facts in facts_by_host.items():
+        try:
+            msgspec.json.decode(host_facts.get("joined") or "{}", type=Registry)
+        except msgspec.MsgspecError:
+            yield (
+                f"{host}: /var/lib/vagus-controller/nodes.json is damaged: restart vagus-controller, which repairs the "
+                "file if it can, or restore the file from a backup"
+            )
 
 
 def fails_over(entry: RegistryEntry, fleet: InventoryFleet) -> bool:

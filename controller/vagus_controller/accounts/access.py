@@ -21,17 +21,24 @@ import msgspec
 from msgspec import Struct
 
 from vagus_controller.accounts import model
-from vagus_controller.accounts.files import SESSIONS_FILE, VERSION, AccountsFile, read_sessions
+from vagus_controller.accounts.files import (
+    VERSION,
+    AccountsFile,
+    first_password_file,
+    intact_accounts,
+    read_sessions,
+    sessions_file,
+)
 from vagus_controller.accounts.model import Accounts, Origin, Role, Token, User, digest
 from vagus_controller.accounts.passwords import PasswordPool, hash_password, needs_rehash, verify_password
 from vagus_controller.accounts.sessions import BrowserSession, SessionStore
 from vagus_controller.accounts.throttle import FailedSignIns, SignInThrottle
 from vagus_controller.config import HttpConfig
 from vagus_controller.models.records import Refused
-from vagus_runtime.durable import write
+from vagus_controller.storage.formats import compatible_file
+from vagus_controller.storage.state_file import DamagedFile, SaveError
 from vagus_runtime.settings import ConfigError, read_line
 from vagus_runtime.text import normalize_typography
-from vagus_runtime.versioned_file import SaveError, compatible_path
 
 log = logging.getLogger("vagus.accounts")
 
@@ -79,6 +86,10 @@ class WrongCredentials(Exception):
     """
 
 
+class AccountsUnreadable(WrongCredentials):
+    """A sign-in failed while the accounts file cannot be read, so the password may well be right."""
+
+
 class TooManyAttempts(Exception):
     def __init__(self, wait_s: float) -> None:
         self.wait_s = max(1, round(wait_s + 0.5))
@@ -106,7 +117,7 @@ class AccessManager:
         self._audit = audit
         self._clock = clock
         self._file = AccountsFile(self._directory)
-        self._sessions_file = compatible_path(self._directory / SESSIONS_FILE, VERSION)
+        self._sessions_file = compatible_file(sessions_file(self._directory), VERSION)
         self._accounts = Accounts()
         self._tokens: dict[str, Token] = {}
         self._sessions = SessionStore(http.session_idle_s, http.session_s)
@@ -120,11 +131,13 @@ class AccessManager:
         self._shift_task: asyncio.Future[None] | None = None
         self._accounts_error = ""
         self._sessions_error = ""
+        # Why the accounts file cannot be read, and how to fix that; "" if there is no problem.
+        self.read_error = ""
 
     @property
     def problems(self) -> list[str]:
         """Return the current problems with the account files; the list is empty if there are none."""
-        return [problem for problem in (self._accounts_error, self._sessions_error) if problem]
+        return [problem for problem in (self.read_error, self._accounts_error, self._sessions_error) if problem]
 
     @property
     def notes(self) -> list[str]:
@@ -151,13 +164,22 @@ class AccessManager:
         try:
             self._set_accounts(self._file.read())
         except ConfigError as error:
-            self._accounts_error = f"{error}. Until then nobody can sign in; the token in http.token_file still works"
-            log.error("%s", self._accounts_error)
+            self._on_read_error(error, "nobody can sign in")
             return
         if password:
             self._ensure_operator(password)
         elif not self._file.exists():
             self._create_first_operator()
+
+    def _on_read_error(self, error: ConfigError, effect: str) -> None:
+        remedy = ""
+        if isinstance(error, DamagedFile):
+            remedy = ", or move it away and restart, which deletes all users"
+            if not self._accounts.users and (intact := intact_accounts(error.remains)) != Accounts():
+                self._set_accounts(intact)
+                effect = "only the intact accounts work"
+        self.read_error = f"{error}{remedy}. Until then {effect}; the token in http.token_file still works"
+        log.error("%s", self.read_error)
 
     def _create_first_operator(self) -> None:
         """Create the user `operator` with a random password, and write the password to a private file.
@@ -166,7 +188,7 @@ class AccessManager:
         """
         password, file = secrets.token_urlsafe(12), self._file.first_password_path
         try:
-            write(file, f"{password}\n".encode())
+            first_password_file(self._directory).write(f"{password}\n".encode())
         except OSError as error:
             # Create no user whose password nobody knows. The next start then tries again.
             self._accounts_error = (
@@ -229,9 +251,9 @@ class AccessManager:
         if not self._sessions.dirty:
             return
         self._sessions.dirty = False
-        path = self._sessions_file
+        path = self._sessions_file.path
         try:
-            await asyncio.to_thread(write, path, msgspec.json.encode(self._sessions.state))
+            await asyncio.to_thread(self._sessions_file.write, msgspec.json.encode(self._sessions.state))
         except OSError as error:
             self._sessions.dirty = True
             if not self._sessions_error:
@@ -259,10 +281,9 @@ class AccessManager:
         try:
             self._set_accounts(self._file.read())
         except ConfigError as error:
-            self._accounts_error = f"{error}. Until then the previously loaded users stay valid"
-            log.error("%s", self._accounts_error)
+            self._on_read_error(error, "the previously loaded users stay valid")
             return
-        self._accounts_error = ""
+        self._accounts_error = self.read_error = ""
         self._audit_changes(_CONSOLE_ACTOR, old, self._accounts)
 
     def _audit_changes(self, actor: str, old: Accounts, new: Accounts) -> None:
@@ -360,6 +381,8 @@ class AccessManager:
             line = self._failures.add(name if user else "an unknown user", address, monotonic())
             if line:
                 self._audit("the page", "sign-in", f"user {name}" if user else "users", line, outcome="refused")
+            if self.read_error:
+                raise AccountsUnreadable
             raise WrongCredentials(_ROLLBACK_HINT if self._file.newer_path else "")
         assert user is not None
         self._throttle.refund_attempt(name, address, device_key, monotonic())
@@ -425,7 +448,7 @@ class AccessManager:
                 raise SaveError(f"{self._file.path}: nothing was changed: {reason}") from None
             cached = self._accounts
             self._set_accounts(new)
-            self._accounts_error = ""
+            self._accounts_error = self.read_error = ""
         # Another process may have changed the file since our last read. Record that process's changes before ours.
         self._audit_changes(_CONSOLE_ACTOR, cached, old)
         self._audit_changes(actor, old, new)

@@ -12,18 +12,17 @@ effect only after it is on disk.
 from __future__ import annotations
 
 import contextlib
-import fcntl
 import os
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from pathlib import Path
 from typing import Final
 
 import msgspec
 
-from vagus_controller.accounts.model import FIRST_USER, Accounts
+from vagus_controller.accounts.model import FIRST_USER, Accounts, Token, User
 from vagus_controller.accounts.sessions import SessionState
-from vagus_runtime.durable import open_directory, write
-from vagus_runtime.versioned_file import compatible_path, read
+from vagus_controller.storage import formats
+from vagus_controller.storage.state_file import StateFile
 
 ACCOUNTS_FILE: Final = "accounts.json"
 SESSIONS_FILE: Final = "sessions.json"
@@ -31,9 +30,40 @@ FIRST_PASSWORD_FILE: Final = "first-password"
 VERSION: Final = 1
 
 
+def accounts_file(folder: Path) -> StateFile:
+    return StateFile(folder, ACCOUNTS_FILE, formats.document_validator(Accounts, VERSION, "users"))
+
+
+def sessions_file(folder: Path) -> StateFile:
+    validate = formats.document_validator(SessionState, VERSION, "sessions")
+    return StateFile(folder, SESSIONS_FILE, validate, is_disposable=True)
+
+
+def first_password_file(folder: Path) -> StateFile:
+    return StateFile(folder, FIRST_PASSWORD_FILE, formats.validate_line, is_editable=True, is_disposable=True)
+
+
+def token_file(file: str) -> StateFile:
+    path = Path(file).absolute()
+    return StateFile(path.parent, path.name, _validate_token, is_editable=True, is_disposable=True)
+
+
+def _validate_token(data: bytes) -> None:
+    # An empty file asks for a new token.
+    if data:
+        formats.validate_line(data)
+
+
+def intact_accounts(remains: bytes) -> Accounts:
+    """Return the users and tokens that can still be read in a damaged accounts file."""
+    users, tokens = formats.intact_entries(remains, User), formats.intact_entries(remains, Token)
+    return Accounts(users=tuple(users), tokens=tuple(tokens))
+
+
 class AccountsFile:
     def __init__(self, directory: Path) -> None:
-        self.path = compatible_path(directory / ACCOUNTS_FILE, VERSION)
+        self._file = formats.compatible_file(accounts_file(directory), VERSION)
+        self.path = self._file.path
         self.newer_path = directory / ACCOUNTS_FILE if self.path.name != ACCOUNTS_FILE else None
         self.first_password_path = directory / FIRST_PASSWORD_FILE
         self._stamp: tuple[int, ...] | None = None
@@ -59,8 +89,7 @@ class AccountsFile:
         If the file is missing, return the last known accounts, which are initially empty.
         """
         self._stamp = self._read_stamp()
-        if self.exists():
-            self._accounts = read(self.path, Accounts, VERSION)
+        self._accounts = formats.read_document(self._file, Accounts, VERSION) or self._accounts
         return self._accounts
 
     def remember(self, accounts: Accounts) -> Accounts:
@@ -73,15 +102,15 @@ class AccountsFile:
 
         Raises `ConfigError`, `OSError`, and any exception from `change`.
         """
-        with _locked(self.path):
+        with self._file.locked():
             old = self.read()
             new = change(old)
-            write(self.path, msgspec.json.format(msgspec.json.encode(new), indent=1) + b"\n")
+            self._file.write_locked(msgspec.json.format(msgspec.json.encode(new), indent=1) + b"\n")
             self._stamp, self._accounts = self._read_stamp(), new
             if _invalidates_first_password(old, new):
                 # The change is already on disk, and a file that stays behind holds only an invalid password.
                 with contextlib.suppress(OSError):
-                    self.first_password_path.unlink()
+                    first_password_file(self._file.folder).delete()
         return old, new
 
 
@@ -90,17 +119,6 @@ def _invalidates_first_password(old: Accounts, new: Accounts) -> bool:
     return before is not None and (after is None or after.serial != before.serial)
 
 
-def read_sessions(path: Path) -> SessionState:
+def read_sessions(file: StateFile) -> SessionState:
     """Read the sessions file, or return empty `SessionState` if it is missing. Raises `ConfigError`."""
-    return read(path, SessionState, VERSION) if path.exists() else SessionState()
-
-
-@contextlib.contextmanager
-def _locked(path: Path) -> Iterator[None]:
-    """Hold a lock for `path` that works across processes.
-
-    The lock is on the directory and not on the file, because each change replaces the file.
-    """
-    with open_directory(path) as directory:
-        fcntl.flock(directory, fcntl.LOCK_EX)
-        yield
+    return formats.read_document(file, SessionState, VERSION) or SessionState()

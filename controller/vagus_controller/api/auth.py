@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import errno
 import logging
+import os
 import secrets
 from collections.abc import Callable
 from pathlib import Path
@@ -21,8 +22,10 @@ from litestar.exceptions import HTTPException
 from litestar.types import ASGIApp, Receive, Scope, Send
 
 from vagus_controller.accounts.access import AccessManager, Identity
+from vagus_controller.accounts.files import token_file
 from vagus_controller.api.connections import mark_authenticated
-from vagus_runtime import durable, settings, versioned_file
+from vagus_controller.storage.state_file import FileCondition
+from vagus_runtime import settings
 from vagus_runtime.settings import ConfigError
 
 ApiRequest = Request[object, object, State]
@@ -45,18 +48,21 @@ _SAFE_METHODS: Final = ("GET", "HEAD", "OPTIONS")
 def load_token(file: str) -> str:
     """Return the bearer token in `file`. Raises `ConfigError`.
 
-    A missing or blank file is created with a random token and mode 0600.
+    A file that is missing, empty or damaged beyond repair is created with a random token and mode 0600.
     """
-    path = Path(file)
-    if versioned_file.is_blank(path):
+    path, stored = Path(file), token_file(file)
+    is_damaged = stored.repair() in (FileCondition.LOST, FileCondition.RECOVERABLE)
+    if is_damaged or not os.path.lexists(path) or (path.is_file() and not path.stat().st_size):
         token = secrets.token_urlsafe(32)
         try:
-            durable.write(path, f"{token}\n".encode())
+            stored.write(f"{token}\n".encode())
         except OSError as error:
             problem = f"{path}: cannot create http.token_file: {error.strerror}"
-            if error.errno not in (errno.ENOSPC, errno.EDQUOT):
+            if not is_damaged and error.errno not in (errno.ENOSPC, errno.EDQUOT):
                 raise ConfigError([problem]) from None
-            logging.getLogger("vagus").error("%s; vagusctl needs it: free some space, then restart", problem)
+            logging.getLogger("vagus").error(
+                "%s; vagusctl needs it: free some space or check the disk, then restart", problem
+            )
         return token
     token = settings.read_line(path, secret=True)
     if len(token) < MIN_TOKEN_LENGTH or not token.isascii() or not token.isprintable() or " " in token:

@@ -7,16 +7,21 @@ from time import monotonic
 from typing import Final
 
 from vagus_controller.accounts.access import AccessManager
+from vagus_controller.accounts.files import ACCOUNTS_FILE
+from vagus_controller.core.detect.store.facts import FileFault, FileFaultKind
 from vagus_controller.core.engine import Engine
 from vagus_controller.history.archive import Archive
 from vagus_controller.history.event_log import EventLog
 from vagus_controller.history.store import HistoryStore
+from vagus_controller.joining import registry_file, shared_lines_file
 from vagus_controller.joining.joiner import Joiner
 from vagus_controller.joining.shared_joiner import SharedJoiner
 from vagus_controller.models.records import Severity
 from vagus_controller.mqtt.client import BrokerSession
 from vagus_controller.notify.dispatcher import Dispatcher
 from vagus_controller.notify.heartbeat import HeartbeatSender
+from vagus_controller.recovery.monitor import FileMonitor
+from vagus_controller.settings.files import SETTINGS_FILE
 from vagus_controller.settings.store import SettingsStore
 from vagus_controller.settings.targets import unmatched_warnings
 
@@ -35,10 +40,12 @@ class ControllerHealth:
     settings: SettingsStore
     dispatcher: Dispatcher
     heartbeat: HeartbeatSender
+    files: FileMonitor
     # None until the account files have been read.
     access: AccessManager | None = None
     # Warnings that have already been recorded as events.
     _reported_notes: set[str] = field(default_factory=set, init=False)
+    _reported_files: list[FileFault] = field(default_factory=list, init=False)
 
     def problems(self) -> list[str]:
         """Return the problems that keep this controller from working; the list is empty if it is healthy."""
@@ -46,12 +53,13 @@ class ControllerHealth:
         if not self.broker.connected:
             problems.append("no broker session")
         accounts = self.access.problems if self.access is not None else []
-        return problems + accounts + self.settings.problems + self.dispatcher.problems()
+        files = [fault.detail for fault in self._file_faults() if fault.kind is not FileFaultKind.REPAIRED]
+        return list(dict.fromkeys(problems + files + accounts + self.dispatcher.problems()))
 
     def notes(self) -> list[str]:
         """Return warnings for the operator about things that do not stop the controller from working."""
         config = self.engine.config
-        disks = (note for note in (self.store.note, self.archive.note) if note)
+        disks = (note for note in (self.store.note, self.archive.note, self.store.damage, self.archive.damage) if note)
         accounts = self.access.notes if self.access is not None else []
         # A notification can link to the web page only if `http.url` is set. Operators often add a notification channel
         # before they set the URL, so mention the missing URL.
@@ -64,7 +72,13 @@ class ControllerHealth:
 
         Warnings go into the event log so that they appear on the web page. The page does not show the daemon's own log.
         """
-        self.engine.on_disk_problems(self._disk_problems(), monotonic())
+        files = self._file_faults()
+        self.engine.on_disk_problems(self._disk_problems(), monotonic(), files)
+        # The verdict's own event names only the first file.
+        for fault in files if len(files) > 1 or self._reported_files or self._disk_problems() else ():
+            if fault not in self._reported_files:
+                self.event_log.event("controller", "store", self.engine.config.name, fault.detail, Severity.WARNING)
+        self._reported_files = files
         before, self._reported_notes = self._reported_notes, set(self.notes())
         for note in sorted(self._reported_notes - before):
             if note is _NO_LINKS:
@@ -73,8 +87,19 @@ class ControllerHealth:
                 self.event_log.warn(self.engine.config.name, note, "store")
 
     def _disk_problems(self) -> list[str]:
-        parts = (self.store.problem, self.archive.problem, self.joiner.problem, self.shared_joiner.problem)
-        return [problem for problem in parts if problem]
+        lists = (each.problem for each in (self.joiner, self.shared_joiner) if each.is_loaded)
+        return [problem for problem in (self.store.problem, self.archive.problem, *lists) if problem]
+
+    def _file_faults(self) -> list[FileFault]:
+        """Return the files that could not be loaded, and then the faults that the latest check has found in others."""
+        errors = {
+            SETTINGS_FILE: "".join(self.settings.problems),
+            ACCOUNTS_FILE: self.access.read_error if self.access is not None else "",
+            registry_file.FILE_NAME: "" if self.joiner.is_loaded else self.joiner.problem,
+            shared_lines_file.FILE_NAME: "" if self.shared_joiner.is_loaded else self.shared_joiner.problem,
+        }
+        unloaded = [FileFault(name, FileFaultKind.UNREADABLE, error) for name, error in errors.items() if error]
+        return unloaded + [fault for fault in self.files.faults if not errors.get(fault.name)]
 
     def _unmatched_settings(self) -> list[str]:
         """Return a warning for each setting that names an unknown node or site.

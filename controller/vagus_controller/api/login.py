@@ -11,7 +11,13 @@ from litestar.exceptions import HTTPException
 from litestar.handlers import HTTPRouteHandler
 from litestar.response import Response
 
-from vagus_controller.accounts.access import AccessManager, SignInSecrets, TooManyAttempts, WrongCredentials
+from vagus_controller.accounts.access import (
+    AccessManager,
+    AccountsUnreadable,
+    SignInSecrets,
+    TooManyAttempts,
+    WrongCredentials,
+)
 from vagus_controller.accounts.passwords import HasherBusy
 from vagus_controller.api import auth
 from vagus_controller.api.auth import ApiRequest, SiteOrigin
@@ -90,6 +96,12 @@ def login_routes(access: AccessManager, site: SiteOrigin, session_s: float, oidc
         device = auth.get_cookie(request.headers, auth.DEVICE_COOKIE)
         try:
             secrets = await access.sign_in(name.strip(), password, auth.client_address(request), device)
+        except AccountsUnreadable:
+            error_text = (
+                "Sign-in failed. The controller's accounts.json is damaged or unreadable, so your account may be "
+                "missing. On the controller, `sudo vagusctl incidents` shows what to do."
+            )
+            return render_login_form(error_text, 403, oidc=oidc, next_path=next_path)
         except WrongCredentials as error:
             error_text = f"Wrong username or password. {error}".strip()
             return render_login_form(error_text, 403, oidc=oidc, next_path=next_path)

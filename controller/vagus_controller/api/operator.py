@@ -45,6 +45,7 @@ class LiveOperator:
         clock: Callable[[], float],
         guide: Guide | None = None,
         heartbeat: HeartbeatSender | None = None,
+        has_lost_channels: Callable[[], bool] = bool,
     ) -> None:
         self._engine = engine
         self._commands = Commands(engine)
@@ -53,6 +54,7 @@ class LiveOperator:
         self._clock = clock
         self._guide = guide or Guide()
         self._heartbeat = heartbeat or HeartbeatSender(clock)
+        self._has_lost_channels = has_lost_channels
 
     # --- Views -------------------------------------------------------------------------------------------------------
 
@@ -72,7 +74,9 @@ class LiveOperator:
         )
 
     def delivery_faults(self) -> tuple[FaultView, ...]:
-        return delivery_faults(self._notifications.channels(), self._heartbeat.view)
+        return delivery_faults(
+            self._notifications.channels(), self._heartbeat.view, has_lost_channels=self._has_lost_channels()
+        )
 
     def agent(self, node: str) -> AgentView:
         return agent_view(self._engine.fleet, node, self._engine.machines.active_services(node))

@@ -18,7 +18,7 @@ from vagus_controller.accounts.passwords import HasherBusy
 from vagus_controller.api.page import render_template
 from vagus_controller.api.validation import describe_errors, wants_page
 from vagus_controller.models.records import Refused, View
-from vagus_runtime.versioned_file import SaveError
+from vagus_controller.storage.state_file import SaveError
 
 log = logging.getLogger("vagus.api")
 

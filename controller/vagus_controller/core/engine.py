@@ -46,9 +46,11 @@ from vagus_controller.core.detect.link.status import DEAD
 from vagus_controller.core.detect.liveness.detector import LivenessDetector
 from vagus_controller.core.detect.liveness.facts import LivenessState
 from vagus_controller.core.detect.load.detector import LoadDetector
-from vagus_controller.core.detect.machine.detector import MachineDetector, store_verdict
+from vagus_controller.core.detect.machine.detector import MachineDetector
 from vagus_controller.core.detect.machine.observation import Surroundings
 from vagus_controller.core.detect.quorum.detector import QuorumDetector
+from vagus_controller.core.detect.store.detector import store_verdict
+from vagus_controller.core.detect.store.facts import FileFault
 from vagus_controller.core.detect.thresholds import Thresholds
 from vagus_controller.core.detect.verdict import Verdict
 from vagus_controller.core.failover import guards_text, pauses_text, policy_text
@@ -837,10 +839,10 @@ class Engine:
     def _on_restart(self, restart: RestartView, will_retry: bool) -> None:
         self.incidents.tracker.on_restart(restart, will_retry=will_retry)
 
-    def on_disk_problems(self, problems: Sequence[str], now: float) -> None:
-        """Update the verdict on the controller's own disk. `problems` is empty while the disk works."""
+    def on_disk_problems(self, problems: Sequence[str], now: float, files: Sequence[FileFault] = ()) -> None:
+        """Update the verdict on the controller's own disk and files. `problems` is empty while the disk works."""
         previous = self._disk_verdict
-        self._disk_verdict = store_verdict(previous, self.config.name, problems, now)
+        self._disk_verdict = store_verdict(previous, self.config.name, problems, now, files)
         if self._disk_verdict is not previous:
             self._assessor.update([self._disk_verdict], now)
         self.outbox.verdicts([self._disk_verdict])

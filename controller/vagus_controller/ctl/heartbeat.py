@@ -16,7 +16,7 @@ from vagus_controller.models.views import HeartbeatView
 
 _STATE_NOTES: Final = {
     "off": "no heartbeat is set",
-    "withheld": "the controller is not connected to its MQTT broker",
+    "withheld": "the controller is not connected to its MQTT broker, or has lost its channels",
 }
 
 heartbeat = typer.Typer(rich_markup_mode=None, context_settings={"help_option_names": ["-h", "--help"]})

@@ -181,6 +181,11 @@ class Archive:
         return self._problem or self._database.hang_problem("charts are")
 
     @property
+    def damage(self) -> str:
+        """A warning that some data could not be read; otherwise ""."""
+        return self._database.damage
+
+    @property
     def note(self) -> str:
         """After a downgrade, a notice that chart data goes to a separate database; otherwise ""."""
         return self._database.rollback_note("charts are")
@@ -603,6 +608,7 @@ class Archive:
             try:
                 yield rollup.decode(_decompress(data))
             except (zlib.error, msgspec.MsgspecError, ValueError, RecursionError) as error:
+                self._database.report_damage()
                 log.warning("history: skipping a corrupt row of %s: %s", self._database.name, error)
 
     # --- error handling ----------------------------------------------------------------------------------------------

@@ -13,7 +13,7 @@ import sqlite3
 import threading
 import time
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 from urllib.parse import quote
@@ -70,6 +70,8 @@ class Database:
         self._version = version
         # If a newer release wrote the database, this is the database's schema version. Otherwise it is 0.
         self._newer_version = 0
+        # A warning about data that was lost although the database works; "" if there is none.
+        self.damage = ""
         self._log_limiter = LogRateLimiter(_LOG_INTERVAL_S)
         # For each thread that is waiting for the database: the thread's ID, and the time when the wait began.
         self._waiting_since: dict[int, float] = {}
@@ -90,6 +92,15 @@ class Database:
             f"{self._configured_name}: written by a newer release (schema {self._newer_version}, this release supports "
             f"{self._version}) and left unchanged. Until you upgrade again, {subject} kept in {self.name}"
         )
+
+    def report_damage(self) -> None:
+        self.damage = f"{self.name} was damaged, and vagus continues without the data that it cannot read"
+
+    def _check_emptied(self) -> None:
+        # SQLite treats an empty file as a new database.
+        with suppress(OSError):
+            if self.is_sqlite and not Path(self.name).stat().st_size:
+                self.report_damage()
 
     @contextmanager
     def opened(self) -> Iterator[tuple[Engine, Connection]]:
@@ -237,6 +248,7 @@ class Database:
 
         def work() -> None:
             with self.track_wait():
+                self._check_emptied()
                 setup()
             ready.set()
             loop()

@@ -43,19 +43,23 @@ class StatePersistence:
         load, engine = self._store.load_state, self._engine
         self.guide.restore(load("guide"), first_start=load("controller") is None)
         if (saved := self._load_incidents()) is not None and (error := engine.incidents.restore(saved, monotonic())):
-            log.error("the saved incidents are corrupt (%s): ongoing ones will be reopened", error)
+            self._skip("the saved incidents are corrupt (%s): ongoing ones will be reopened", error)
         self._restore_peering()
         if (saved := load("controller")) is not None and (error := engine.restore(saved, monotonic())):
-            log.error("the saved state is corrupt (%s): starting from the broker's retained messages", error)
+            self._skip("the saved state is corrupt (%s): starting from the broker's retained messages", error)
         engine.interrupted.add(self._store.open_entries(OPEN))
         if (saved := load("load")) is not None and (error := engine.load.restore(saved, monotonic())):
-            log.error("load baselines are corrupt (%s): relearning them", error)
+            self._skip("load baselines are corrupt (%s): relearning them", error)
         if (saved := load("health")) is not None and (error := engine.machines.restore(saved, monotonic())):
-            log.error("the history of disks and CPU jobs is corrupt (%s): relearning it", error)
+            self._skip("the history of disks and CPU jobs is corrupt (%s): relearning it", error)
         if (saved := load("faults")) is not None and (error := self._faults.restore(saved, monotonic())):
-            log.error("the saved faults of machines and certificates are corrupt (%s): finding them again", error)
+            self._skip("the saved faults of machines and certificates are corrupt (%s): finding them again", error)
         if (saved := load("availability")) is not None and (error := self._availability.restore(saved)):
-            log.error("the availability history is corrupt (%s); starting a new one", error)
+            self._skip("the availability history is corrupt (%s); starting a new one", error)
+
+    def _skip(self, message: str, detail: object) -> None:
+        log.error(message, detail)
+        self._store.report_damage()
 
     def _restore_peering(self) -> None:
         """Restore the choice of peers from its own key, because release 0.6 drops it from the engine's state."""
@@ -64,7 +68,7 @@ class StatePersistence:
         try:
             self._peering = from_json(saved, Peering)
         except msgspec.MsgspecError as error:
-            log.error("the saved choice of peers is corrupt (%s): using the one in the engine's state", error)
+            self._skip("the saved choice of peers is corrupt (%s): using the one in the engine's state", error)
         else:
             self._engine.rosters.peers.adopt(self._peering)
 
@@ -73,7 +77,7 @@ class StatePersistence:
             return None
         state, missing = incident_parts.join(head, self._store.load_parts("incidents"))
         if missing:
-            log.error("%d parts of the saved incidents are corrupt: ongoing incidents will be reopened", missing)
+            self._skip("%d parts of the saved incidents are corrupt: ongoing incidents will be reopened", missing)
         return state
 
     def save_engine(self) -> None:

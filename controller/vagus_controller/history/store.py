@@ -106,6 +106,14 @@ class HistoryStore:
         """Why history is not being saved and how to fix that; "" if saving works."""
         return self._problem or self._database.hang_problem("history is")
 
+    def report_damage(self) -> None:
+        self._database.report_damage()
+
+    @property
+    def damage(self) -> str:
+        """A warning that some data could not be read; otherwise ""."""
+        return self._database.damage
+
     @property
     def note(self) -> str:
         """After a downgrade, a notice that the history goes to a separate database; otherwise ""."""
@@ -298,7 +306,7 @@ class HistoryStore:
         ledger = journals.ledger.c
         recent = sa.select(*self._ledger.columns).where(ledger.id >= self._ledger.next_id - journals.MAX_WAITING)
         rows = self._read(recent.where(ledger.outcome.in_(open_outcomes)).order_by(ledger.id))
-        return [from_row(row, LedgerEntry) for row in rows]
+        return self._decode(rows, LedgerEntry)
 
     def wait_for_state(self, key: str, within_s: float) -> bool:
         """Wait up to `within_s` for the latest value of `key` to reach the disk. Return True if the value is on disk.
@@ -314,13 +322,16 @@ class HistoryStore:
             if key in self._unsaved:
                 return self._unsaved[key].value
         rows = self._read(sa.select(journals.state.c.value).where(journals.state.c.key == key))
+        if rows and not isinstance(rows[0]["value"], bytes | memoryview):
+            self.report_damage()
+            return None
         return bytes(rows[0]["value"]) if rows else None
 
     def load_parts(self, key: str) -> dict[str, bytes]:
         """Return the parts on disk of the value under `key`, by name. Damaged parts are left out."""
         parts = {}
         for row in self._read(sa.select(journals.state).where(journals.state.c.key.startswith(f"{key}/"))):
-            with suppress(zlib.error):
+            with suppress(zlib.error, TypeError):
                 parts[row["key"].removeprefix(f"{key}/")] = zlib.decompress(row["value"])
         return parts
 
@@ -346,11 +357,21 @@ class HistoryStore:
         with self._lock:
             waiting = journal.select_waiting(wanted)
             outcomes = dict(journal.outcomes)
-        by_id = {row["id"]: from_row(row, journal.kind) for row in self._read(journal.query(wanted))}
+        by_id = {entry.id: entry for entry in self._decode(self._read(journal.query(wanted)), journal.kind)}
         for entry_id in outcomes.keys() & by_id.keys():
             by_id[entry_id] = msgspec.structs.replace(by_id[entry_id], outcome=outcomes[entry_id])
         by_id |= {entry.id: entry for entry in waiting}
         return [by_id[entry_id] for entry_id in sorted(by_id, reverse=True)[: wanted.limit]]
+
+    def _decode(self, rows: list[dict[str, Any]], kind: type[E]) -> list[E]:
+        """Return the entries of the rows that are intact. SQLite does not notice a changed bit in a value."""
+        entries = []
+        for row in rows:
+            try:
+                entries.append(from_row(row, kind))
+            except (msgspec.ValidationError, TypeError):
+                self.report_damage()
+        return entries
 
     def _read(self, query: sa.Select[Any]) -> list[dict[str, Any]]:
         try:
@@ -359,7 +380,7 @@ class HistoryStore:
                     return []
                 # SQLAlchemy's column names are a subclass of str, which msgspec does not accept as keys.
                 return [{str(name): row[name] for name in row} for row in connection.execute(query).mappings()]
-        except (SQLAlchemyError, ValueError) as error:
+        except (SQLAlchemyError, TypeError, ValueError) as error:
             self._on_failure(error)
             return []
 

@@ -15,7 +15,7 @@ from vagus_controller.core.commands import Commands
 from vagus_controller.core.engine import Engine
 from vagus_controller.joining.joiner import Joiner
 from vagus_controller.settings.store import SettingsStore
-from vagus_runtime.versioned_file import SaveError
+from vagus_controller.storage.state_file import SaveError
 
 log = logging.getLogger("vagus.joining")
 

@@ -10,7 +10,7 @@ from __future__ import annotations
 import hashlib
 import re
 import secrets
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Mapping
 from pathlib import Path
 from typing import Annotated, Final, NamedTuple
 
@@ -28,9 +28,11 @@ from vagus_controller.joining.registry import LINE_LIFETIME_S, JoinLine, Registr
 from vagus_controller.joining.settings import agent_toml, tunnel_port
 from vagus_controller.models.records import Refused
 from vagus_controller.models.views import AddedView, JoiningView, LineView
+from vagus_controller.storage.state_file import DamagedFile
 from vagus_controller.upgrade import releases
 from vagus_install import bundle, names
 from vagus_protocol.signing import broker_password
+from vagus_runtime.settings import ConfigError
 
 _PIN: Final = re.compile(r"sha256//[A-Za-z0-9+/]{43}=")
 # After each change, write the registry file again after each of these delays, in seconds. systemd watches the file and
@@ -103,17 +105,20 @@ class Joiner:
         self._directory = config.http.accounts
         # Why the registry cannot be read or saved, and how to fix that; "" if there is no problem.
         self.problem = ""
+        intact = registry.Registry()
         try:
             loaded = (
                 registry_file.read_with_timeout(self._directory, START_TIMEOUT_S)
                 if config.join is not None
                 else registry.Registry()
             )
-        except registry_file.CorruptRegistry as error:
+        except ConfigError as error:
+            if isinstance(error, DamagedFile):
+                intact = registry_file.intact_nodes(error.remains)
             loaded, self.problem = None, f"{error}, then restart. Until then no node can be added or removed"
         # A registry that could not be read must not be overwritten.
         self.is_loaded = loaded is not None
-        self._registry = loaded or registry.Registry()
+        self._registry = loaded or intact
         if (join := config.join) is not None:
             # Release 0.2 stored endpoints without validating them. Drop any endpoint that is unusable.
             nodes = self._registry.nodes
@@ -340,6 +345,12 @@ class Joiner:
     def register(self, entry: RegistryEntry) -> None:
         """Save a node that has joined with a shared line."""
         self._save(registry.with_entry(self._registry, entry))
+
+    def mark_restricted(self, marks: Mapping[str, bool]) -> None:
+        """Record for each of these nodes whether it joined with a shared line. The next `tick` saves that."""
+        nodes = (replace(node, restricted=marks.get(node.name, node.restricted)) for node in self._registry.nodes)
+        self._registry = replace(self._registry, nodes=tuple(nodes))
+        self._rewrite_at.insert(0, 0.0)
 
     def build_files(self, entry: RegistryEntry, claim: Claim, kind: NodeKind) -> bytes:
         """Return the /etc/vagus files of a node that has joined, as a tar archive."""

@@ -78,6 +78,9 @@ class RegistryEntry(Struct, frozen=True, kw_only=True):
     guessed: bool = False
     # Whether the node is only monitored. It then keeps its Tailscale addresses, and has no `inner` and no `endpoint`.
     monitored: bool = False
+    # Whether the node joined with a shared line, so that its limits outlast the loss of `join-lines.json`. Release 0.7
+    # does not record this, and drops the field when it rewrites the registry.
+    restricted: bool | None = None
 
     @property
     def is_monitored(self) -> bool:
@@ -244,7 +247,7 @@ def claim(
         entry = replace(entry, addresses=addresses[: len(networks[0])], inner=addresses[len(networks[0]) :])
     if entry.guessed or not entry.endpoint:
         entry = replace(entry, endpoint=endpoint, guessed=bool(endpoint))
-    entry = replace(entry, line=replace(line, claimant=claimant), joined_at=now, here=is_local)
+    entry = replace(entry, line=replace(line, claimant=claimant), joined_at=now, here=is_local, restricted=False)
     return with_entry(registry, entry), entry
 
 

@@ -6,22 +6,46 @@ Only the daemon writes the file. `vagus-controller provision` reads it as root.
 from __future__ import annotations
 
 import threading
+from contextlib import suppress
+from ipaddress import ip_address
 from pathlib import Path
 
 import msgspec
 
-from vagus_controller.joining.registry import VERSION, Registry
-from vagus_protocol.json_text import from_json
+from vagus_controller.joining.registry import VERSION, Registry, RegistryEntry
+from vagus_controller.storage import formats
+from vagus_controller.storage.state_file import StateFile
 from vagus_protocol.topics import is_name
-from vagus_runtime import text
-from vagus_runtime.durable import write
 from vagus_runtime.settings import ConfigError
 
 FILE_NAME = "nodes.json"
 
 
-class CorruptRegistry(ConfigError):
-    """The registry file exists but cannot be read."""
+def state_file(directory: Path) -> StateFile:
+    return StateFile(directory, FILE_NAME, _validate, is_secret=False, is_permanent=True)
+
+
+def _validate(data: bytes) -> None:
+    formats.document_validator(Registry, VERSION, "nodes")(data)
+    for entry in () if formats.is_newer(data, VERSION) else formats.parse(data, Registry).nodes:
+        _validate_entry(entry)
+
+
+def _validate_entry(entry: RegistryEntry) -> None:
+    if not is_name(entry.name):
+        raise ValueError(f"{entry.name!r} is not a valid node name")
+    for address in (*entry.addresses, *entry.inner):
+        ip_address(address)
+
+
+def intact_nodes(remains: bytes) -> Registry:
+    """Return the joined nodes that can still be read in a damaged file, without their join lines."""
+    nodes = []
+    for entry in formats.intact_entries(remains, RegistryEntry):
+        with suppress(ValueError):
+            _validate_entry(entry)
+            nodes.append(msgspec.structs.replace(entry, line=None))
+    return Registry(nodes=tuple(node for node in nodes if node.joined_at is not None))
 
 
 def read(directory: Path) -> Registry:
@@ -30,18 +54,7 @@ def read(directory: Path) -> Registry:
     Raise `ConfigError` if the file is invalid or comes from a newer release. Treating such a file as empty would lock
     the joined nodes out of the fleet.
     """
-    path = directory / FILE_NAME
-    try:
-        registry = from_json(text.decode(text.read(path)[0]), Registry)
-    except text.MissingFile:
-        return Registry()
-    except (text.UnusableFile, msgspec.MsgspecError) as error:
-        raise CorruptRegistry([f"{path}: damaged ({error}): restore it from a backup"]) from None
-    if registry.v > VERSION:
-        raise ConfigError([f"{path}: written by a newer vagus-controller: upgrade to that version"])
-    if invalid_names := [entry.name for entry in registry.nodes if not is_name(entry.name)]:
-        raise ConfigError([f"{path}: {invalid_names[0]!r} is not a valid node name"])
-    return registry
+    return formats.read_document(state_file(directory), Registry, VERSION) or Registry()
 
 
 def read_with_timeout(directory: Path, timeout_s: float) -> Registry | None:
@@ -64,4 +77,4 @@ def read_with_timeout(directory: Path, timeout_s: float) -> Registry | None:
 
 def save(directory: Path, registry: Registry) -> None:
     """Write the registry and sync it to disk. Raise `OSError` on failure."""
-    write(directory / FILE_NAME, msgspec.json.format(msgspec.json.encode(registry), indent=1) + b"\n")
+    state_file(directory).write(msgspec.json.format(msgspec.json.encode(registry), indent=1) + b"\n")

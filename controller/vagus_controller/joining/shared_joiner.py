@@ -33,6 +33,7 @@ from vagus_controller.models import durations
 from vagus_controller.models.phrases import count as plural
 from vagus_controller.models.records import Refused, Severity
 from vagus_controller.models.shared_lines import CreatedLineView, SharedLineView
+from vagus_controller.storage.state_file import DamagedFile
 from vagus_controller.upgrade import releases
 from vagus_protocol.messages import Name
 from vagus_runtime.settings import ConfigError
@@ -85,11 +86,13 @@ class SharedJoiner:
         self.on_joined: Callable[[str], None] = lambda _: None
         # Why the lines cannot be read or saved, and how to fix that; "" if there is no problem.
         self.problem = ""
+        self._is_damaged = False
         loaded = self._load() if config.join is not None else SharedLines()
         # A file that could not be read must not be overwritten.
-        self._is_loaded = loaded is not None
+        self.is_loaded = loaded is not None
         self._lines = loaded or SharedLines()
         self._save_at = math.inf
+        self._marked: registry.Registry | None = None
         self._published: SharedLines | None = None
         # The result of `records`, after the two values from which it was built.
         self._records: tuple[object, object, Mapping[str, JoinRecord]] = (None, None, {})
@@ -108,12 +111,11 @@ class SharedJoiner:
         try:
             return result.result(START_TIMEOUT_S)
         except ConfigError as error:
-            cause = str(error)
+            self._is_damaged = isinstance(error, DamagedFile)
+            cause = f"{error}, or move it away to end all shared lines" if self._is_damaged else str(error)
         except TimeoutError:
             cause = f"{self._directory / shared_lines_file.FILE_NAME}: the disk is not responding: check it"
-        self.problem = (
-            f"{cause}, then restart. Until then shared join lines do not work, and their nodes count as ordinary nodes"
-        )
+        self.problem = f"{cause}, then restart. Until then shared join lines do not work. Their nodes keep their limits"
         return None
 
     # --- operator requests -------------------------------------------------------------------------------------------
@@ -173,14 +175,21 @@ class SharedJoiner:
         """Return the joiner's records, with the nodes of shared lines marked. The engine asks on every tick."""
         plain = self._joiner.records
         if self._records[0] is not plain or self._records[1] is not self._lines:
-            names = shared_lines.node_names(self._lines, self._joiner.node_list)
+            known = self._joiner.node_list
+            names = shared_lines.node_names(self._lines, known) | {node.name for node in known.nodes if node.restricted}
+            if not self.is_loaded:
+                names.update(shared_lines.missing_marks(None, known))
             marked = {name: record._replace(is_restricted=name in names) for name, record in plain.items()}
+            if not self._joiner.is_loaded:
+                for place in (place for line in self._lines.lines for place in line.places):
+                    marked.setdefault(place.name, JoinRecord(place.addresses, may_fail_over=False, is_restricted=True))
             self._records = plain, self._lines, marked
         return self._records[2]
 
     def tick(self, others: RegistryReplica) -> None:
         """Exchange the lines with the other controllers, and repeat a write that has failed."""
-        if not self._is_loaded:
+        self._mark_nodes()
+        if not self.is_loaded:
             return
         combined = self._lines
         for content in others.pop_lines():
@@ -286,6 +295,7 @@ class SharedJoiner:
             joined_at=place.joined_at,
             addresses=addresses,
             monitored=True,
+            restricted=True,
         )
         self._joiner.register(entry)
         self.on_joined(entry.name)
@@ -294,13 +304,20 @@ class SharedJoiner:
         self._audit(line.who, "add node", entry.name, reason)
         return entry
 
+    def _mark_nodes(self) -> None:
+        known = self._joiner.node_list
+        if known is not self._marked and self._joiner.is_loaded and (self.is_loaded or self._is_damaged):
+            self._marked = known
+            if marks := shared_lines.missing_marks(self._lines if self.is_loaded else None, known):
+                self._joiner.mark_restricted(marks)
+
     def _without_old_lines(self, lines: SharedLines) -> SharedLines:
         if not self._joiner.is_loaded:
             return lines
         return shared_lines.without_old_lines(lines, self._joiner.node_list, self._clock())
 
     def _require_loaded(self) -> None:
-        if not self._is_loaded:
+        if not self.is_loaded:
             raise Refused(self.problem)
 
     def _save(self, lines: SharedLines) -> None:

@@ -172,6 +172,17 @@ def node_names(lines: SharedLines, registry: Registry) -> set[str]:
     return {place.name for place in _places(lines) if joined_at.get(place.name) == place.joined_at}
 
 
+def missing_marks(lines: SharedLines | None, registry: Registry) -> dict[str, bool]:
+    """Return the value of `restricted` for each node that may have joined with a shared line, and lacks that mark.
+
+    If the lines are lost (None), every monitored node with a name like those of `choose_name` counts as restricted.
+    """
+    unmarked = (entry for entry in registry.nodes if entry.restricted is None and entry.joined_at is not None)
+    names = [entry.name for entry in unmarked if entry.is_monitored and re.search("-[0-9a-f]{4}$", entry.name)]
+    restricted = set(names) if lines is None else node_names(lines, registry)
+    return {name: name in restricted for name in names}
+
+
 def with_line(lines: SharedLines, line: SharedLine) -> SharedLines:
     """Add `line`, or merge it into the line with the same ID."""
     return merge(lines, SharedLines(lines=(line,)))

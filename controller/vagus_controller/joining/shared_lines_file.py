@@ -8,28 +8,26 @@ from typing import Final
 import msgspec
 
 from vagus_controller.joining.shared_lines import VERSION, SharedLines
+from vagus_controller.storage import formats
+from vagus_controller.storage.state_file import StateFile
 from vagus_protocol.json_text import from_json
-from vagus_runtime import text
-from vagus_runtime.durable import write
-from vagus_runtime.settings import ConfigError
 
 FILE_NAME: Final = "join-lines.json"
 
 
+def state_file(directory: Path) -> StateFile:
+    validate = formats.document_validator(SharedLines, VERSION, "lines")
+    return StateFile(directory, FILE_NAME, validate, is_secret=False, is_permanent=True)
+
+
 def read(directory: Path) -> SharedLines:
     """Return the lines, or none if the file is missing. Raise `ConfigError` if it is unusable."""
-    path = directory / FILE_NAME
-    try:
-        return decode(text.decode(text.read(path)[0]))
-    except text.MissingFile:
-        return SharedLines()
-    except (text.UnusableFile, ValueError) as error:
-        raise ConfigError([f"{path}: cannot be read ({error}): restore it from a backup, or move it away"]) from None
+    return formats.read_document(state_file(directory), SharedLines, VERSION) or SharedLines()
 
 
 def save(directory: Path, lines: SharedLines) -> None:
     """Write the lines and sync them to disk. Raise `OSError` on failure."""
-    write(directory / FILE_NAME, encode(lines) + b"\n")
+    state_file(directory).write(encode(lines) + b"\n")
 
 
 def encode(lines: SharedLines) -> bytes:

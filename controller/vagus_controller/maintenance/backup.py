@@ -27,8 +27,10 @@ from vagus_controller.maintenance import backup_file
 from vagus_controller.maintenance.backup_file import MAX_BYTES, Manifest, ManifestItem
 from vagus_controller.maintenance.machine import as_owner_of
 from vagus_controller.models.records import Refused
+from vagus_controller.recovery.catalog import all_files
+from vagus_controller.settings.files import URLS_DIRECTORY
 from vagus_controller.settings.loader import load, load_fleet_key
-from vagus_controller.settings.store import URLS_DIRECTORY
+from vagus_controller.storage.state_file import DamagedFile
 from vagus_install import record
 from vagus_install.machine import BROKER, CONTROLLER, UNITS
 from vagus_protocol import __version__
@@ -50,6 +52,7 @@ def back_up(settings: Path, target: Path, echo: Printer, *, standby_settings: st
     _check_target(target)
     echo("Reading settings, keys and accounts")
     contents: dict[str, bytes | Path] = {**_read_consistently(settings, config)}
+    _replace_damaged(contents, config, target, echo)
     if standby_settings:
         contents[str(settings)] = standby_settings.encode()
     installed = record.read(settings.parent)
@@ -85,6 +88,20 @@ def state_files(config: Config) -> list[Path]:
     """Return the paths of the controller's state files, apart from its databases."""
     folder = config.http.accounts
     return sorted((*folder.glob("[!.]*.json"), *(folder / URLS_DIRECTORY).glob("[!.]*")))
+
+
+def _replace_damaged(contents: dict[str, bytes | Path], config: Config, target: Path, echo: Printer) -> None:
+    """Take each damaged file from its second copy. If there is none, refuse to overwrite an earlier backup."""
+    for file in all_files(config):
+        if (path := os.path.normpath(file.path)) not in contents:
+            continue
+        try:
+            with as_owner_of(file.folder):
+                contents[path] = file.recover() or contents[path]
+        except DamagedFile as error:
+            if target.exists() and target.stat().st_size:
+                raise Refused(f"{error}. {target} may have it intact, and is kept: name another file") from None
+            echo(f"{path} is damaged, also in this backup: keep your earlier backups")
 
 
 def _check_target(target: Path) -> None:

@@ -8,8 +8,8 @@ from pathlib import Path
 
 from vagus_controller.config import Config, HttpConfig
 from vagus_controller.joining.provision import Printer
+from vagus_controller.settings.files import URLS_DIRECTORY
 from vagus_controller.settings.loader import ConfigError, load
-from vagus_controller.settings.store import URLS_DIRECTORY
 from vagus_runtime import bug_report
 
 

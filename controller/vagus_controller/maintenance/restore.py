@@ -20,6 +20,7 @@ from vagus_controller.maintenance.backup_file import Manifest, ManifestItem
 from vagus_controller.maintenance.setup import set_up
 from vagus_controller.maintenance.tar_reader import TarMember
 from vagus_controller.models.records import Refused
+from vagus_controller.recovery.catalog import all_files
 from vagus_controller.settings.loader import ConfigError, load, read_fleet_key
 from vagus_install import authority, consent, plans, record, survey
 from vagus_install.apply import InstallRun
@@ -176,6 +177,9 @@ def unpack(stream: IO[bytes], plan: RestorePlan) -> None:
                 os.chown(partial, *_owner(folder))
             partial.chmod(folder.mode)
             partial.rename(path)
+    for file in all_files(plan.config):
+        with machine.as_owner_of(file.folder):
+            file.copies.remove()
     # Delete stale write-ahead logs, which SQLite would apply to the restored database.
     logs = [Path(f"{item.path}-{suffix}") for item in items.values() if item.database for suffix in ("wal", "shm")]
     for stale in (*logs, *(path for path in state_files(plan.config) if str(path) not in items)):

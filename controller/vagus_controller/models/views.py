@@ -465,8 +465,9 @@ class ChannelView(View, frozen=True, kw_only=True):
 class HeartbeatView(View, frozen=True, kw_only=True):
     """The state of the heartbeat to an outside monitor, without the monitor's URL.
 
-    `state` is "idle" until the first attempt, and "withheld" while the controller has no broker. `failure` explains why
-    the last attempt failed. `in_file` means that the heartbeat can be changed only in the settings file.
+    `state` is "idle" until the first attempt, and "withheld" while the controller has no broker or has lost its
+    channels. `failure` explains why the last attempt failed. `in_file` means that the heartbeat can be changed only in
+    the settings file.
     """
 
     state: Literal["off", "idle", "works", "fails", "withheld"] = "off"

@@ -24,8 +24,9 @@ from typing import Any, Final
 
 import msgspec
 
-from vagus_protocol.json_text import from_json
-from vagus_runtime import durable
+from vagus_controller.storage import formats
+from vagus_controller.storage.state_file import StateFile
+from vagus_runtime.settings import ConfigError
 
 log = logging.getLogger("vagus.notify")
 
@@ -62,7 +63,7 @@ class DeliveryResolver:
     def keep_in(self, file: Path) -> None:
         """Load the addresses from `file`, and save them there when they change. Never waits for the disk."""
         self._loaded.clear()
-        threading.Thread(target=self._keep_file, args=(file,), name="vagus-addresses", daemon=True).start()
+        threading.Thread(target=self._keep_file, args=(cache_file(file),), name="vagus-addresses", daemon=True).start()
 
     def watch(self, hosts: Iterable[str]) -> None:
         """Handle these names from now on, and look up in the background those that are due. Call this regularly."""
@@ -141,10 +142,10 @@ class DeliveryResolver:
             self._due[name] = monotonic() + _REFRESH_S
             self._lookups.pop(name).set_result(None)
 
-    def _keep_file(self, file: Path) -> None:
+    def _keep_file(self, file: StateFile) -> None:
         # A missing or damaged file is replaced after the next lookup.
-        with suppress(OSError, msgspec.MsgspecError):
-            saved = from_json(file.read_bytes(), dict[str, list[str]])
+        with suppress(ConfigError):
+            saved = _parse_cache(file.read() or b"{}")
             with self._lock:
                 self._addresses = saved | self._addresses
         self._loaded.set()
@@ -155,12 +156,20 @@ class DeliveryResolver:
                 self._changed.clear()
                 content = msgspec.json.encode(self._addresses)
             try:
-                durable.write(file, content)
+                file.write(content)
                 failed = False
             except OSError as error:
                 if not failed:
-                    log.warning("%s: %s; the channels' addresses are kept in memory only", file, error.strerror)
+                    log.warning("%s: %s; the channels' addresses are kept in memory only", file.path, error.strerror)
                 failed = True
+
+
+def cache_file(path: Path) -> StateFile:
+    return StateFile(path.parent, path.name, _parse_cache, is_secret=False, is_disposable=True)
+
+
+def _parse_cache(data: bytes) -> dict[str, list[str]]:
+    return formats.parse(data, dict[str, list[str]])
 
 
 def _dns_name(host: str) -> str:

@@ -14,7 +14,7 @@ import asyncio
 import logging
 import math
 import secrets
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from pathlib import Path
 from typing import Final, Literal, Protocol, TypeVar
 
@@ -52,21 +52,24 @@ from vagus_controller.settings.additions import (
     set_health_rule,
     set_threshold,
 )
+from vagus_controller.settings.files import (
+    SETTINGS_FILE,
+    URLS_DIRECTORY,
+    VERSION,
+    intact_settings,
+    settings_file,
+    url_file,
+    url_files,
+)
 from vagus_controller.settings.stored_format import DecodedSettings, SettingsDocument, decode
 from vagus_controller.settings.toml_export import as_toml
+from vagus_controller.storage import formats
+from vagus_controller.storage.state_file import DamagedFile, FileCondition, SaveError, StateFile
 from vagus_protocol.messages import Mute, WindowOrder
-from vagus_runtime.durable import write
 from vagus_runtime.settings import ConfigError
-from vagus_runtime.versioned_file import SaveError, compatible_path, read
 
 log = logging.getLogger("vagus")
 
-SETTINGS_FILE: Final = "settings.json"
-URLS_DIRECTORY: Final = "channels"
-# The format version of settings.json, which stores some of the tables that `config.py` defines. After a rollback, the
-# previous release must still read this file. So do not raise the version, and add nothing that the previous release
-# rejects: put new data into a new file. See "Stored formats and protocols" in docs/contributing/architecture.md.
-VERSION: Final = 1
 _NO_FACTS: Final = SettingsFacts()
 _MAX_MUTES: Final = 200
 _OMISSION_REMEDY: Final = "If a newer release wrote it, upgrade again. Otherwise set it again"
@@ -99,8 +102,8 @@ class SettingsStore:
         standby_reason: Callable[[], str] = str,
     ) -> None:
         self.file_config = file_config
-        self._path = directory.absolute() / SETTINGS_FILE
-        self._urls_directory = self._path.with_name(URLS_DIRECTORY)
+        self._file = settings_file(directory.absolute())
+        self._urls_directory = self._file.path.with_name(URLS_DIRECTORY)
         self._apply = apply
         self._audit = audit
         self._clock = clock
@@ -108,23 +111,43 @@ class SettingsStore:
         self._change_lock = asyncio.Lock()
         self._versions = SettingsHistory()
         self._loaded = DecodedSettings()
+        # Whether `channels` has URLs whose channels may be in a part of settings.json that could not be loaded.
+        self._has_orphaned_urls = False
         self._load_error = (
-            f"{self._path}: the disk is not responding. Until it recovers, only the settings file applies"
+            f"{self._file.path}: the disk is not responding. Until it recovers, only the settings file applies"
         )
 
     def read(self) -> None:
         """Load the stored settings from disk. This call blocks."""
-        path, loaded, problem = compatible_path(self._path, VERSION), DecodedSettings(), ""
+        file, loaded, problem = formats.compatible_file(self._file, VERSION), DecodedSettings(), ""
+        is_deleted = file.repair() is FileCondition.DELETED
         try:
-            if path.exists():
-                loaded = decode(read(path, SettingsDocument, VERSION))
+            loaded = decode(formats.read_document(file, SettingsDocument, VERSION) or SettingsDocument())
+        except DamagedFile as error:
+            loaded = decode(intact_settings(error.remains))
+            effect = "no setting can be changed" if loaded.history.kept else "only the settings file applies"
+            problem = f"{error}, or move it away, and then restart. Until then {effect}"
         except ConfigError as error:
             problem = f"{error}. Until then only the settings file applies"
+        if problem:
             log.error("%s", problem)
-        self._path, self._loaded, self._versions, self._load_error = path, loaded, loaded.history, problem
-        # An entry that was skipped may name a URL file too.
-        if not (problem or loaded.omissions or loaded.originals) and path.name == SETTINGS_FILE:
+        urls = url_files(file.folder)
+        for url in urls:
+            url.repair()
+        self._file, self._loaded, self._versions, self._load_error = file, loaded, loaded.history, problem
+        if problem or is_deleted or loaded.omissions or file.name != SETTINGS_FILE:
+            paths = {str(url.path) for url in urls if url.path.name.rpartition("-")[0] != "heartbeat"}
+            self._has_orphaned_urls = bool(paths - {channel.url_file for channel in self.file_config.notify.channel})
+        # An entry that was skipped in an older version may name a URL file too.
+        elif not loaded.originals:
             self._delete_unused_urls()
+
+    def has_lost_channels(self, unreadable: Collection[str]) -> bool:
+        """Return whether the stored channels are lost. `unreadable` names the state files that cannot be read."""
+        if not (channels := self._versions.current.channels):
+            return self._has_orphaned_urls
+        paths = {str(self._file.folder / name) for name in unreadable}
+        return all(channel.url_file in paths for channel in channels)
 
     @property
     def problems(self) -> list[str]:
@@ -136,11 +159,11 @@ class SettingsStore:
 
         If `settings.json` has a newer format, this release uses a separate file, and a warning names that file.
         """
-        notes = [f"{self._path}: {omission}. {_OMISSION_REMEDY}" for omission in self._loaded.omissions]
-        if self._path.name != SETTINGS_FILE:
+        notes = [f"{self._file.path}: {omission}. {_OMISSION_REMEDY}" for omission in self._loaded.omissions]
+        if self._file.path.name != SETTINGS_FILE:
             notes.append(
-                f"{self._path.with_name(SETTINGS_FILE)}: written by a newer release. Until you upgrade again, "
-                f"settings from the page are stored in {self._path}"
+                f"{self._file.path.with_name(SETTINGS_FILE)}: written by a newer release. Until you upgrade again, "
+                f"settings from the page are stored in {self._file.path}"
             )
         return notes
 
@@ -208,17 +231,19 @@ class SettingsStore:
             raise SaveError(self._load_error)
 
     async def _save(self, versions: SettingsHistory) -> None:
-        await self._write(self._path, self._loaded.encode(versions))
+        await self._write(self._file, self._loaded.encode(versions))
         if versions.number != self._versions.number:
             self._loaded = replace(self._loaded, omissions=())
+        if versions.current.channels:
+            self._has_orphaned_urls = False
         self._versions = versions
         self._apply(self.config)
 
-    async def _write(self, path: Path, data: bytes) -> None:
+    async def _write(self, file: StateFile, data: bytes) -> None:
         try:
-            await asyncio.to_thread(write, path, data)
+            await asyncio.to_thread(file.write, data)
         except OSError as error:
-            raise SaveError(f"{path}: nothing was changed: {error.strerror}") from None
+            raise SaveError(f"{file.path}: nothing was changed: {error.strerror}") from None
 
     # --- notification channels and the heartbeat -----------------------------------------------------------------
 
@@ -284,13 +309,13 @@ class SettingsStore:
     async def _store_url(self, name: str, table: WithUrl) -> WithUrl:
         # Do not change the format of this file name. notify/sender.py recognizes from the name that a URL was set
         # through the API. Such a URL is not allowed to open local files.
-        file = self._urls_directory / f"{name}-{secrets.token_hex(4)}"
+        file = url_file(self._file.folder, f"{name}-{secrets.token_hex(4)}")
         try:
             self._urls_directory.mkdir(mode=0o700, exist_ok=True)
         except OSError as error:
             raise SaveError(f"{self._urls_directory}: nothing was changed: {error.strerror}") from None
         await self._write(file, table.url.encode() + b"\n")
-        return replace(table, url="", url_file=str(file))
+        return replace(table, url="", url_file=str(file.path))
 
     def _delete_unused_urls(self) -> None:
         """Delete unused URL files. A file is in use if the settings file or any stored version names it."""
@@ -301,7 +326,7 @@ class SettingsStore:
         try:
             for file in self._urls_directory.iterdir() if self._urls_directory.is_dir() else ():
                 if str(file) not in referenced:
-                    file.unlink()
+                    url_file(self._file.folder, file.name).delete()
         except OSError as error:
             log.warning("%s: cannot delete old channel URLs: %s", self._urls_directory, error.strerror)
 

@@ -9,8 +9,14 @@ from vagus_controller.models.records import Severity
 from vagus_controller.models.views import ChannelView, FaultView, HeartbeatView
 
 
-def delivery_faults(channels: Iterable[ChannelView], heartbeat: HeartbeatView) -> tuple[FaultView, ...]:
+def delivery_faults(
+    channels: Iterable[ChannelView], heartbeat: HeartbeatView, *, has_lost_channels: bool = False
+) -> tuple[FaultView, ...]:
     faults = []
+    if has_lost_channels:
+        reason = "they get no alerts, because settings.json or the files with their URLs cannot be used"
+        advice = "Restore a backup, or fix the file that `sudo vagusctl events` names and add the channels again."
+        faults.append(_fault("The controller has lost its notification channels", reason, advice))
     for channel in channels:
         if channel.failure:
             advice = f"Fix the cause, then run `sudo vagusctl notify test {channel.name}`."

@@ -19,6 +19,7 @@ from vagus_controller.history import journals
 from vagus_controller.joining import registry_file
 from vagus_controller.joining.registry import JoinLine, Registry, RegistryEntry
 from vagus_controller.models.views import HistoryQuery
+from vagus_controller.storage.state_file import FileCondition
 from vagus_lab.mosquitto import Mosquitto
 from vagus_lab.polling import until
 from vagus_lab.ports import free_port
@@ -142,6 +143,18 @@ def test_expired_install_command_is_removed_once_a_full_disk_has_space_again(sma
         finally:
             controller.stop()
     assert registry_file.read(small_disk).nodes == ()
+
+
+def test_state_file_is_repaired_on_a_full_disk_and_saved_without_room_for_its_copy(small_disk: Path) -> None:
+    file, nodes = registry_file.state_file(small_disk), Registry(nodes=(RegistryEntry(name="tokyo"),))
+    registry_file.save(small_disk, nodes)
+    file.path.write_bytes(bytes(file.path.stat().st_size))
+    fill_disk(small_disk / "ballast")
+    assert (file.repair(), registry_file.read(small_disk)) == (FileCondition.NO_COPY, nodes)
+    file.damaged_path.unlink()
+    registry_file.save(small_disk, Registry())
+    assert (file.copies.checksums(), registry_file.read(small_disk)) == ([], Registry())
+    assert file.repair() is FileCondition.INTACT
 
 
 def test_first_start_on_a_full_disk_leaves_no_empty_token_file(small_disk: Path) -> None:

@@ -25,6 +25,9 @@ STORED_TYPES: Final = {
     "accounts.json": "vagus_controller.accounts.model:Accounts",
     "sessions.json": "vagus_controller.accounts.sessions:SessionState",
     "nodes.json": "vagus_controller.joining.registry:Registry",
+    "join-lines.json": "vagus_controller.joining.shared_lines:SharedLines",
+    "saved deliveries": "vagus_controller.notify.saved_deliveries:_DeliveryStatus",
+    "saved peering": "vagus_protocol.messages:Peering",
     "events": "vagus_controller.models.views:EventEntry",
     "ledger": "vagus_controller.models.records:LedgerEntry",
     "incidents": "vagus_controller.models.records:IncidentView",
@@ -47,6 +50,9 @@ STORED_TYPES: Final = {
     "claims.json": "vagus_agent.uplink.claim_guard:_ClaimState",
     "pod-subnets.json": "vagus_agent.cluster.service:SubnetOwner",
     "ports.json": "vagus_agent.ports.service:SavedPort",
+    "restart-orders.json": "vagus_agent.repair.orders:_SavedOrders",
+    "attempts.json": "vagus_agent.repair.root.attempts_file:RestartAttempts",
+    "resolver.json": "vagus_agent.names.updater:_MachineMemory",
 }
 # For each constraint, a test of whether the new limit keeps within the old one.
 _CONSTRAINTS: Final = {

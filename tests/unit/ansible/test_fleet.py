@@ -512,6 +512,11 @@ def _joined(*entries: RegistryEntry) -> list[RegistryEntry]:
     return joined.joined_nodes({"vps": hosts.parse_facts({"stdout": f"machine=x86_64\njoined={registry_json}"})})
 
 
+def test_playbook_refuses_a_damaged_list_of_nodes() -> None:
+    [problem] = joined.find_damage({"vps": {"joined": '{"nodes": ['}, "a": {"joined": '{"nodes": []}'}, "b": {}})
+    assert problem.startswith("vps: ")
+
+
 def test_playbook_keeps_passwords_and_peers_of_nodes_outside_the_inventory(tmp_path: Any) -> None:
     fleet = valid_fleet({"vps": {"vagus_controller_settings": JOIN}})
     assert inventory_settings.validate(fleet) == []

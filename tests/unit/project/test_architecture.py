@@ -104,11 +104,11 @@ AGENT, CONTROLLER = "vagus_agent", "vagus_controller"
 LAYERS = {
     AGENT: "config schedule settings kernel collectors overlay names links wireguard routing netfilter access ports "
     "copies cluster unprotected repair failover uplink core shell diagnostics upgrade daemon __main__",
-    CONTROLLER: "models config core views history clock notify mqtt accounts upgrade settings joining api ctl "
-    "maintenance daemon __main__",
+    CONTROLLER: "models config core views storage history clock notify mqtt accounts upgrade settings joining "
+    "recovery api ctl maintenance daemon __main__",
     f"{CONTROLLER}.core": "clock skipping fleet detect outbox failover moves repair leader assessment incidents "
     "notifications engine_text engine commands_text commands survival",
-    f"{CONTROLLER}.core.detect": "verdict thresholds certificates liveness machine quorum load link kubernetes",
+    f"{CONTROLLER}.core.detect": "verdict thresholds store certificates liveness machine quorum load link kubernetes",
 }
 
 
@@ -429,6 +429,7 @@ WALL_CLOCK_EXEMPTIONS = {
     "vagus_controller.notify.dispatcher": "display",
     "vagus_controller.history.store": "retention by age must work across restarts",
     "vagus_controller.history.restore_marker": "another process wrote the marker, possibly before a reboot",
+    "vagus_controller.recovery.monitor": "the warning about a repaired file must expire across restarts",
     "vagus_controller.history.journals": "row numbers must keep growing across restarts",
     "vagus_controller.api": "display",
     "vagus_controller.accounts.access": "sessions and tokens must expire across restarts",

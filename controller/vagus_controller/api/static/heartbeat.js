@@ -17,7 +17,7 @@ const STATES = {
   idle: ['unknown', 'Nothing sent yet'],
   works: ['ok', 'Works'],
   fails: ['critical', 'Fails'],
-  withheld: ['warning', 'Withheld: the controller is not connected to its MQTT broker'],
+  withheld: ['warning', 'Withheld: the controller is not connected to its MQTT broker, or has lost its channels'],
 };
 
 let shown = null;

@@ -14,6 +14,7 @@ from vagus_controller.core.detect.machine import text as fault_text
 from vagus_controller.core.detect.machine.checks import BY_CODE
 from vagus_controller.core.detect.machine.fault import parse_fault
 from vagus_controller.core.detect.machine.variants import rule_name
+from vagus_controller.core.detect.store.facts import FileFaultKind
 from vagus_controller.core.detect.verdict import LoadFacts, QuorumFacts, stuck_tailscaled
 from vagus_controller.core.fleet.fleet import Fleet
 from vagus_controller.core.fleet.oom import TAILSCALE
@@ -764,7 +765,7 @@ def _blocks_upgrade(trouble: Trouble) -> bool:
     if isinstance(trouble.facts, LoadFacts):
         return not trouble.facts.is_lasting
     if trouble.key[0] != "machine" or trouble.state not in BY_CODE:
-        return True
+        return trouble.state != FileFaultKind.REPAIRED
     return (trouble.fault.check if trouble.fault is not None else BY_CODE[trouble.state]).blocks_upgrade
 
 

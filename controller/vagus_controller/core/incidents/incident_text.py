@@ -19,6 +19,7 @@ from vagus_controller.core.detect.link.tailnet_text import what_happened
 from vagus_controller.core.detect.machine import text as fault_text
 from vagus_controller.core.detect.machine.fault import parse_fault
 from vagus_controller.core.detect.quorum.text import OOM_KILLED, STATES, WRITES_REFUSED
+from vagus_controller.core.detect.store import text as store_text
 from vagus_controller.core.detect.verdict import (
     ControllerFacts,
     Facts,
@@ -362,7 +363,8 @@ def describe_cause(cause: IncidentCause, state: str, total: int, first: Trouble 
         place = f"at site {cause.target}" if cause.scope == "site" else "across the fleet"
         return f"load spikes {place}" + (f", on {count(total, 'node')}" if total else "")
     if cause.kind == "machine" and cause.scope == "fleet":
-        return f"{f'controller {first.key[1]}' if first else 'the controller'} cannot save its history"
+        phrase = store_text.phrase(state, first.facts if first else None)
+        return f"{f'controller {first.key[1]}' if first else 'the controller'} {phrase}"
     if cause.kind == "machine" and first is not None and first.key[0] == "machine":
         return machine_fault(first)
     if cause.kind == "machine":

@@ -17,7 +17,7 @@ import httpx
 import pytest
 
 import wording
-from accounts_under_test import PASSWORD, VIEWER, VIEWER_PASSWORD, no_audit
+from accounts_under_test import PASSWORD, VIEWER, VIEWER_PASSWORD, make_access, no_audit
 from contract.api_harness import TOKEN, ApiServer
 from contract.clients import PAGE_HEADERS, anonymous_client, assert_problem, read_events, sign_in, signed_in
 from unit.controller.history.store_harness import fill_disk
@@ -25,6 +25,7 @@ from vagus_controller.__main__ import main
 from vagus_controller.accounts import access as access_module
 from vagus_controller.accounts import passwords
 from vagus_controller.accounts.access import AccessManager
+from vagus_controller.accounts.files import accounts_file
 from vagus_controller.accounts.throttle import ADDRESS_LIMIT
 from vagus_controller.api import stream
 from vagus_controller.api.auth import DEVICE_COOKIE, SESSION_COOKIE
@@ -583,6 +584,17 @@ def test_api_token_still_works_when_the_accounts_file_is_corrupt(tmp_path: Path,
         assert str(file) in reported
         assert "move" in reported
     assert file.read_text() == damage
+
+
+def test_one_damaged_account_without_a_copy_locks_out_only_its_user(tmp_path: Path) -> None:
+    make_access(tmp_path, TOKEN)
+    file = accounts_file(tmp_path)
+    file.copies.remove()
+    file.path.write_text(file.path.read_text().replace('"viewer"', '"viewEr"'))
+    with ApiServer(tmp_path / "vagus.db") as api_server, anonymous_client(api_server) as client:
+        refused = sign_in(client, VIEWER, VIEWER_PASSWORD)
+        assert (refused.status_code, file.name in refused.text) == (403, True)
+        assert sign_in(client).status_code == 303
 
 
 def test_accounts_written_by_a_newer_release_survive_a_downgrade(tmp_path: Path) -> None:

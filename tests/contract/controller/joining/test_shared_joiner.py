@@ -220,7 +220,7 @@ def test_revocation_applies_on_a_full_disk_and_is_saved_later(controller, monkey
     assert controller.states() == [("revoked", 0)]
 
 
-@pytest.mark.parametrize("content", ["{", '{"v": 2}', "[" * 100_000], ids=["cut", "newer", "deep"])
+@pytest.mark.parametrize("content", ['{"lines', '{"v": 2}', "[" * 100_000], ids=["cut", "newer", "deep"])
 def test_unreadable_file_is_reported_and_left_alone(controller: Controller, content: str) -> None:
     secret, file = controller.create(), controller.folder / shared_lines_file.FILE_NAME
     file.write_text(content)
@@ -230,6 +230,33 @@ def test_unreadable_file_is_reported_and_left_alone(controller: Controller, cont
         controller.create()
     assert shared_lines_file.FILE_NAME in controller.shared.problem
     assert (controller.shared.has(secret), file.read_text()) == (False, content)
+
+
+@pytest.mark.parametrize("is_marked", [True, False], ids=["this release", "release 0.7"])
+def test_nodes_keep_their_limits_when_the_lines_are_lost(controller: Controller, is_marked: bool) -> None:
+    name = controller.join(controller.create(), machine(1))
+    if not is_marked:
+        nodes = controller.folder / registry_file.FILE_NAME
+        nodes.write_text(nodes.read_text().replace('"restricted"', '"unknown"'))
+    file = controller.folder / shared_lines_file.FILE_NAME
+    for lose in (lambda: file.write_text("lost"), file.unlink):
+        lose()
+        controller.start()
+        assert controller.shared.records[name].is_restricted
+        controller.tick()
+        controller.joiner.tick(0.0)
+
+
+def test_invalid_name_in_a_registry_without_a_copy_keeps_other_nodes_and_all_limits(controller: Controller) -> None:
+    secret, file = controller.create(), registry_file.state_file(controller.folder)
+    damaged, intact = (controller.join(secret, machine(number)) for number in (1, 2))
+    file.copies.remove()
+    file.path.write_text(content := file.path.read_text().replace(damaged, damaged.capitalize()))
+    controller.start()
+    controller.tick()
+    controller.joiner.tick(0.0)
+    assert (controller.joiner.names, file.path.read_text()) == ((intact,), content)
+    assert [controller.shared.records[name].is_restricted for name in (damaged, intact)] == [True, True]
 
 
 def test_standby_lists_and_revokes_a_line_but_admits_no_machine(tmp_path: Path) -> None:

@@ -13,6 +13,7 @@ from pathlib import Path
 import pytest
 
 from vagus_agent.failover.state_file import SelectorState, StateFile
+from vagus_controller.accounts.files import ACCOUNTS_FILE, AccountsFile
 from vagus_controller.accounts.model import Accounts
 from vagus_controller.ctl import client
 from vagus_controller.history import archive
@@ -20,7 +21,6 @@ from vagus_controller.joining import registry_file
 from vagus_controller.maintenance import backup_file
 from vagus_controller.maintenance.backup_file import Manifest, ManifestItem
 from vagus_controller.models.records import Refused
-from vagus_runtime import versioned_file
 from vagus_runtime.json_file import JsonFile
 from vagus_runtime.settings import ConfigError
 
@@ -91,11 +91,12 @@ def test_backup_keeps_long_and_non_ascii_paths_and_empty_files() -> None:
 
 
 def test_controller_error_names_the_deeply_nested_file(tmp_path: Path) -> None:
-    file = tmp_path / registry_file.FILE_NAME
-    file.touch(0o600)
-    file.write_bytes(DEEP)
-    assert versioned_file.compatible_path(file, 1) == file
-    for read in (lambda: registry_file.read(tmp_path), lambda: versioned_file.read(file, Accounts, 1)):
+    for file, read in (
+        (tmp_path / registry_file.FILE_NAME, lambda: registry_file.read(tmp_path)),
+        (tmp_path / ACCOUNTS_FILE, lambda: AccountsFile(tmp_path).read()),
+    ):
+        file.touch(0o600)
+        file.write_bytes(DEEP)
         with pytest.raises(ConfigError, match=f"{file}: .*nested too deeply"):
             read()
 

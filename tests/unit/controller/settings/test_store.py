@@ -19,10 +19,11 @@ from settings_under_test import FILE_CONFIG, make_settings_store
 from vagus_controller.config import Channel, Config, FailoverConfig, NotifyConfig, Threshold, Window
 from vagus_controller.core.detect.thresholds import Thresholds
 from vagus_controller.models.records import Refused
+from vagus_controller.settings.files import settings_file
 from vagus_controller.settings.store import SETTINGS_FILE, URLS_DIRECTORY, SettingsStore
 from vagus_controller.settings.targets import unmatched_warnings
+from vagus_controller.storage.state_file import SaveError
 from vagus_protocol.messages import WindowOrder
-from vagus_runtime.versioned_file import SaveError
 
 SUNDAY = Window(at="sun 02:00-04:00", reason="router firmware")
 TOKYO = Window(at="* 03:00-03:30", reason="backup", scope="site", target="tokyo")
@@ -102,14 +103,46 @@ def test_only_the_last_50_settings_versions_are_kept(tmp_path: Path) -> None:
 
 def test_damaged_stored_settings_are_reported_and_not_overwritten(tmp_path: Path) -> None:
     add_window(make_settings_store(tmp_path), SUNDAY)
-    (tmp_path / SETTINGS_FILE).write_text("{")
+    (tmp_path / SETTINGS_FILE).write_text("[")
     store = make_settings_store(tmp_path)
     assert store.config == FILE_CONFIG
     (problem,) = store.problems
     assert "damaged" in problem
     with pytest.raises(SaveError, match="damaged"):
         add_window(store, TOKYO)
-    assert (tmp_path / SETTINGS_FILE).read_text() == "{"
+    assert (tmp_path / SETTINGS_FILE).read_text() == "["
+
+
+@pytest.mark.parametrize(
+    ("damage", "channels"),
+    [
+        (lambda data: bytes(40) + data[40:], ["new"]),
+        (lambda data: data[: data.rindex(b',{"number"')], []),
+        (lambda data: data.replace(b'"kept"', b'"kepu"'), ["new"]),
+        (lambda data: data.replace(b'"channels"', b'"channelr"'), []),
+        (lambda data: data.replace(b'"v":1', b'"v":3'), []),
+    ],
+)
+def test_without_a_copy_the_newest_channels_survive_or_are_reported_as_lost(tmp_path: Path, damage, channels) -> None:
+    store, file = make_settings_store(tmp_path), settings_file(tmp_path)
+    for name in ("old", "new"):
+        asyncio.run(store.add_channel(Channel(name=name, url="json://127.0.0.1:9/x"), who="ines"))
+    asyncio.run(store.remove_channel("old", who="ines"))
+    file.copies.remove()
+    file.path.write_bytes(damage(file.path.read_bytes()))
+    store = make_settings_store(tmp_path)
+    assert [channel.name for channel in store.config.notify.channel] == channels
+    assert store.has_lost_channels(()) == (not channels)
+
+
+def test_channels_of_a_deleted_file_count_as_lost_until_one_is_added(tmp_path: Path) -> None:
+    channel = Channel(name="ops", url="json://127.0.0.1:9/x")
+    asyncio.run(make_settings_store(tmp_path).add_channel(channel, who="ines"))
+    (tmp_path / SETTINGS_FILE).unlink()
+    store = make_settings_store(tmp_path)
+    assert store.has_lost_channels(())
+    asyncio.run(store.add_channel(channel, who="ines"))
+    assert not store.has_lost_channels(())
 
 
 def test_settings_change_that_cannot_be_saved_is_not_applied(tmp_path: Path) -> None:
@@ -145,7 +178,7 @@ def test_file_with_a_notification_url_is_kept_while_any_settings_version_uses_it
     for hour in range(50):
         add_window(store, replace(SUNDAY, at=f"sun 00:{hour:02}-04:00"))
     versions = (tmp_path / SETTINGS_FILE).read_text()
-    (tmp_path / SETTINGS_FILE).write_text("{")
+    (tmp_path / SETTINGS_FILE).write_text("[")
     make_settings_store(tmp_path)
     assert file.exists(), "a restored copy of the settings would need this file"
     (tmp_path / SETTINGS_FILE).write_text(versions)

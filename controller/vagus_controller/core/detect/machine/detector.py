@@ -29,7 +29,7 @@ from vagus_controller.core.detect.machine.trends import SavedTrends, Trends
 from vagus_controller.core.detect.machine.variants import covering
 from vagus_controller.core.detect.machine.witnesses import Witnesses
 from vagus_controller.core.detect.thresholds import NO_THRESHOLDS, Thresholds
-from vagus_controller.core.detect.verdict import Verdict, next_verdict
+from vagus_controller.core.detect.verdict import Verdict
 from vagus_controller.core.fleet.facts import ClaimRefusal
 from vagus_controller.core.fleet.node import NodeState
 from vagus_controller.core.fleet.oom import SERVICE
@@ -265,13 +265,3 @@ def _ending(node: str, record: FaultRecord, state: str, now: float) -> Verdict:
     describe = text.recovery if state in (WELL, RECOVERED) else text.title_of
     reason = text.eased(node, record.subject) if state == EASED else describe(record.check.code, node, record.subject)
     return Verdict("machine", node, state, Severity.OK, reason, (), now, fault=fault_id(record.check, record.subject))
-
-
-def store_verdict(previous: Verdict | None, controller: str, problems: Sequence[str], now: float) -> Verdict:
-    """Return the verdict on the controller's own disk.
-
-    `problems` explains why data could not be saved, and how to fix that.
-    """
-    saved = ("saved", Severity.OK, text.SAVED)
-    state, severity, reason = ("unsaved", Severity.WARNING, problems[0]) if problems else saved
-    return next_verdict(previous, "store", controller, state, severity, reason, tuple(problems[1:]), now)

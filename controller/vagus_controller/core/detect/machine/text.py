@@ -14,7 +14,6 @@ from vagus_controller.core.detect.machine.label_text import SUBJECT_LABELS
 from vagus_controller.core.detect.machine.variants import MILDER_STAGES, parse_rule, rule_name
 from vagus_controller.models.phrases import printable, sentence
 
-SAVED: Final = "history is on disk"
 _HIDDEN: Final = "vagus cannot check this at the moment"
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from unit.controller.core.engine_harness import NODES, ControllerHarness
-from vagus_controller.core.detect.machine.detector import store_verdict
+from vagus_controller.core.detect.store.detector import store_verdict
 from vagus_controller.models.records import Severity
 from vagus_controller.views.snapshot import EngineSnapshot, summary
 from vagus_lab.offline import messages as build

@@ -1,0 +1,1 @@
+"""Rates the problems with the controller's own disk and files."""

@@ -1,0 +1,28 @@
+"""Turns the problems with the controller's own disk and files into one verdict."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from vagus_controller.core.detect.store import text
+from vagus_controller.core.detect.store.facts import FileFault, FileFaultKind, StoreFacts
+from vagus_controller.core.detect.verdict import Facts, Verdict, next_verdict
+from vagus_controller.models.records import Severity
+
+
+def store_verdict(
+    previous: Verdict | None, controller: str, problems: Sequence[str], now: float, files: Sequence[FileFault] = ()
+) -> Verdict:
+    """Return the verdict. `problems` explains why data could not be saved, and how to fix that."""
+    if not problems and not files:
+        return next_verdict(previous, "store", controller, "saved", Severity.OK, text.SAVED, (), now)
+    files = sorted(files, key=lambda file: list(FileFaultKind).index(file.kind))
+    details = [file.detail for file in files]
+    codes = (*(f"{file.kind}:{file.name}" for file in files), *(["unsaved"] if problems and files else []))
+    if problems and all(file.kind is FileFaultKind.REPAIRED for file in files):
+        state, reasons, facts = "unsaved", (*problems, *details), Facts(problems=codes)
+    else:
+        state, reasons = files[0].kind.value, (*details, *problems)
+        names = sorted({file.name for file in files if file.kind == state})
+        facts = StoreFacts(files=tuple(names), remedy=text.CHECK_DISK, problems=codes)
+    return next_verdict(previous, "store", controller, state, Severity.WARNING, reasons[0], reasons[1:], now, facts)

@@ -1,0 +1,1 @@
+"""Checks all state files while the controller runs, and describes any damage."""

@@ -1,0 +1,175 @@
+"""Damages every file that a real controller has written. The files are found by listing its folder."""
+
+from __future__ import annotations
+
+import os
+import shutil
+import subprocess
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+
+import pytest
+from msgspec.structs import replace
+
+from contract.controller_process import JOIN_SETTINGS, ControllerProcess, fetch_events
+from contract.rollback import usage
+from contract.rollback.api_recorder import ApiRecorder
+from contract.stored.record import sign_in
+from contract.webhook_receiver import WebhookReceiver
+from file_damage import DAMAGE, damage
+from vagus_controller.core.detect.store.facts import FileFaultKind
+from vagus_controller.history.store import HistoryStore
+from vagus_controller.joining import provision, registry_file
+from vagus_controller.maintenance import restore
+from vagus_controller.maintenance.backup import back_up
+from vagus_controller.models.records import Refused
+from vagus_controller.models.views import HistoryQuery
+from vagus_controller.recovery.monitor import FileMonitor
+from vagus_controller.settings.files import settings_file
+from vagus_controller.settings.loader import load
+from vagus_lab.mosquitto import Mosquitto
+from vagus_lab.polling import until
+from vagus_lab.ports import free_port
+
+pytestmark = pytest.mark.slow
+
+
+class UsedController(ControllerProcess):
+    def __init__(self, broker: Mosquitto, folder: Path) -> None:
+        self.state, self.settings, self.inbox = folder / "state", folder / "controller.toml", WebhookReceiver()
+        super().__init__(broker, folder, self.state)
+        self.state.mkdir()
+        (folder / "token").rename(self.state / "token")
+        (folder / "SHA256SUMS").touch()
+        join = JOIN_SETTINGS.format(port=free_port(), folder=folder).replace("10.99.0.0/24", "100.64.0.0/10")
+        self.extra = f'{join}keep_addresses = true\nrelease = "{folder}"\n'
+        self.write_settings(self.extra)
+        self.config = load(self.settings)
+        login = replace(self.config.mqtt, username="c", password_file=f"{folder}/password", ca_file=f"{folder}/ca.pem")
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setattr(provision, "_owners", lambda *names: dict.fromkeys(names, (os.geteuid(), os.getegid())))
+            provision.provision(replace(self.config, mqtt=login), folder, (), print)
+
+    @contextmanager
+    def running(self) -> Iterator[ApiRecorder]:
+        self.start()
+        try:
+            until(self.health, lambda: self.log, every_s=0.1)
+            yield ApiRecorder(self)
+        finally:
+            self.stop()
+
+    def files(self) -> list[Path]:
+        """Return every file that has content, except the databases. A link is another name of one of these files."""
+        paths = (path for path in sorted(self.state.rglob("*")) if path.is_file() and path.stat().st_size)
+        return [path for path in paths if path.suffix not in (".link", ".db", ".db-wal", ".db-shm")]
+
+
+@pytest.fixture(scope="module")
+def used(tmp_path_factory: pytest.TempPathFactory) -> Iterator[UsedController]:
+    with Mosquitto() as broker:
+        controller = UsedController(broker, tmp_path_factory.mktemp("used"))
+        try:
+            with controller.running() as api:
+                url = controller.inbox.url.replace("127.0.0.1", "localhost")
+                api.send("POST", "/notifications", name="phone", url=url, wait_s=0)
+                api.send("POST", "/notifications/test", channel="phone")
+                api.send("POST", "/joining", name="tokyo")
+                api.send("DELETE", f"/join-lines/{api.send('POST', '/join-lines', count=1)['id']}")
+                usage.add_accounts(api)
+            controller.state.rename(controller.folder / "intact")
+            yield controller
+        finally:
+            controller.inbox.stop()
+
+
+@pytest.fixture
+def controller(used: UsedController) -> UsedController:
+    shutil.rmtree(used.state, ignore_errors=True)
+    subprocess.run(["cp", "-a", used.folder / "intact", used.state], check=True)
+    used.write_settings(used.extra)
+    used.inbox.received.clear()
+    return used
+
+
+@pytest.mark.parametrize("keep_time", [True, False])
+@pytest.mark.parametrize("kind", DAMAGE)
+def test_each_file_in_turn_is_repaired_preserved_and_named(
+    controller: UsedController, kind: str, keep_time: bool
+) -> None:
+    def contents() -> dict[Path, tuple[bytes, int, int]]:
+        return {path: (path.read_bytes(), path.stat().st_mode, path.stat().st_uid) for path in controller.files()}
+
+    subprocess.run(["chown", "-R", "4242", controller.state], check=True)
+    intact, monitor = contents(), FileMonitor(controller.config)
+    assert len(intact) >= 18
+    for path in intact:
+        damaged = damage(path, DAMAGE[kind], keep_time=keep_time)
+        monitor.check()
+        assert [fault.kind for fault in monitor.faults] == [FileFaultKind.REPAIRED], f"is {path} in the catalog?"
+        assert Path(monitor.faults[0].name).name in path.name
+        [preserved] = controller.state.glob("*.damaged")
+        assert preserved.read_bytes() == damaged
+        preserved.unlink()
+        assert contents() == intact
+
+
+@pytest.mark.parametrize("kind", DAMAGE)
+def test_controller_starts_with_every_file_damaged_and_notifies(controller: UsedController, kind: str) -> None:
+    files = [path for path in controller.files() if path.suffix != ".copy"]
+    # A single bit may hit an unused part of a database, so the next test aims at the values.
+    files += [] if kind == "one bit" else controller.state.glob("*.db")
+    for path in files:
+        damage(path, DAMAGE[kind])
+    title = "has repaired damage to accounts.json" if kind == "one bit" else "cannot save its history"
+    with controller.running() as api:
+        assert sign_in(api.url, *usage.USER)
+        assert {user["name"] for user in api.get("/users")} == {"operator", usage.USER[0]}
+        assert [line["state"] for line in api.get("/join-lines")] == ["revoked"]
+        assert [node["name"] for node in api.get("/joining")["nodes"]] == ["tokyo"]
+        until(lambda: title in str(controller.inbox.received), lambda: controller.log, every_s=0.1)
+        reported = str(fetch_events(controller)) + controller.health()
+        assert [path for path in files if str(path) not in reported] == []
+
+
+@pytest.mark.parametrize(
+    "change", [lambda data: data.replace(b"info", b"ynfo"), lambda _: b""], ids=["one bit in a value", "emptied"]
+)
+def test_damage_that_sqlite_does_not_notice_is_reported(controller: UsedController, change) -> None:
+    damage(controller.state / "vagus.db", change)
+    store = HistoryStore(controller.config.store.url, 90, 1000)
+    store.start()
+    try:
+        store.events(HistoryQuery(100))
+        assert ("vagus.db" in store.damage, store.problem) == (True, "")
+    finally:
+        store.stop()
+
+
+def test_lost_channels_are_in_the_headline_and_stop_the_heartbeat(controller: UsedController) -> None:
+    for path in controller.files():
+        if "settings.json" in path.name:
+            damage(path, DAMAGE["zeroed"])
+    controller.write_settings(f'{controller.extra}[heartbeat]\nurl = "{controller.inbox.http_url}"\n')
+    with controller.running() as api:
+        until(lambda: api.get("/fleet")["leads"] and api.get("/incidents"), lambda: controller.log, every_s=0.2)
+        assert "lost its notification channels" in api.get("/fleet")["summary"]
+        assert "controller brain cannot read settings.json" in [each["title"] for each in api.get("/incidents")]
+        assert api.send("POST", "/heartbeat/test")["state"] == "withheld"
+    assert controller.inbox.received == []
+
+
+def test_backup_uses_the_copies_and_a_restore_discards_them(controller: UsedController, tmp_path: Path) -> None:
+    backup, settings = tmp_path / "backup.tar.gz", settings_file(controller.state)
+    intact = settings.read(), registry_file.read(controller.state)
+    for path in controller.state.glob("*.json"):
+        damage(path, DAMAGE["zeroed"])
+    back_up(controller.settings, backup, print)
+    settings.copies.remove()
+    with pytest.raises(Refused, match=settings.name):
+        back_up(controller.settings, backup, print)
+    with backup.open("rb") as stream:
+        restore.unpack(stream, restore.plan_restore(stream, backup, ""))
+    assert list(controller.state.glob(".*")) == []
+    assert (settings.read(), registry_file.read(controller.state)) == intact

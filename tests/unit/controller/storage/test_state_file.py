@@ -1,0 +1,104 @@
+"""Tests that a second copy repairs damage, and never undoes a deliberate change."""
+
+from __future__ import annotations
+
+import json
+import os
+from contextlib import suppress
+from pathlib import Path
+
+import pytest
+
+from file_damage import DAMAGE, damage, flip
+from vagus_controller.api.auth import load_token
+from vagus_controller.storage.state_file import DamagedFile, FileCondition, StateFile
+from vagus_runtime import durable
+
+OLD, NEW = b'{"user": "ann", "password": "old"}', b'{"user": "ann", "password": "new"}'
+
+
+@pytest.fixture
+def file(tmp_path: Path) -> StateFile:
+    file = StateFile(tmp_path, "state.json", json.loads)
+    file.write(OLD)
+    return file
+
+
+@pytest.mark.parametrize("keep_time", [True, False])
+def test_every_changed_bit_is_found(file: StateFile, keep_time: bool) -> None:
+    for bit in range(8 * len(OLD)):
+        damage(file.path, lambda _, bit=bit: flip(OLD, bit), keep_time=keep_time)
+        assert file.read() == OLD
+
+
+@pytest.mark.parametrize("kind", DAMAGE)
+@pytest.mark.parametrize("writes", [1, 2])
+def test_copy_is_not_used_after_an_earlier_release_wrote_the_file(file: StateFile, kind: str, writes: int) -> None:
+    # On ext4, the second write would get the original inode number again.
+    for _ in range(writes):
+        durable.write(file.path, NEW)
+    damaged = damage(file.path, DAMAGE[kind])
+    file.repair()
+    assert file.path.read_bytes() == damaged
+
+
+@pytest.mark.parametrize("write", [durable.write, Path.write_bytes])
+def test_change_by_another_program_is_kept_and_then_protected(file: StateFile, write) -> None:
+    write(file.path, NEW)
+    assert (file.repair(), file.damaged_path.exists()) == (FileCondition.INTACT, False)
+    damage(file.path, DAMAGE["zeroed"])
+    assert file.read() == NEW
+
+
+def test_edit_with_a_syntax_error_is_not_undone(file: StateFile) -> None:
+    file.path.write_bytes(b'{"user": "ann",}')
+    assert file.repair() is FileCondition.LOST
+
+
+def test_deleted_file_stays_deleted(file: StateFile) -> None:
+    file.path.unlink()
+    file.repair()
+    assert (file.read(), list(file.folder.iterdir())) == (None, [])
+
+
+def test_changed_bit_is_found_even_if_the_copy_is_damaged_too(file: StateFile) -> None:
+    for path in (file.path, *file.folder.glob(".*.copy")):
+        damage(path, lambda data: data.replace(b"ann", b"ano"))
+    with pytest.raises(DamagedFile):
+        file.read()
+
+
+def test_write_preserves_damage_and_leaves_no_old_secret(file: StateFile) -> None:
+    damaged = damage(file.path, DAMAGE["zeroed"])
+    file.write(NEW)
+    assert {path.read_bytes() for path in file.folder.iterdir()} == {NEW, damaged}
+
+
+@pytest.mark.parametrize("steps", range(14))
+def test_crash_during_a_write_leaves_a_matching_copy(file: StateFile, steps: int) -> None:
+    calls = []
+
+    def until_crash(function):
+        def call(*args, **kwargs):
+            calls.append(function)
+            if len(calls) > steps:
+                raise SystemExit
+            return function(*args, **kwargs)
+
+        return call
+
+    with pytest.MonkeyPatch.context() as patch, suppress(SystemExit):
+        for name in ("link", "unlink", "replace", "utime"):
+            patch.setattr(os, name, until_crash(getattr(os, name)))
+        file.write(NEW)
+    current = file.path.read_bytes()
+    assert steps < 13 or len(calls) <= steps, "the last case must cover the whole write"
+    damage(file.path, DAMAGE["zeroed"])
+    assert file.read() == current
+
+
+@pytest.mark.parametrize("withdraw", [Path.unlink, lambda path: path.write_bytes(b"")], ids=["deleted", "emptied"])
+def test_withdrawn_token_does_not_return(tmp_path: Path, withdraw) -> None:
+    old = load_token(str(tmp_path / "token"))
+    withdraw(tmp_path / "token")
+    assert load_token(str(tmp_path / "token")) != old
