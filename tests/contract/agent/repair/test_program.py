@@ -5,17 +5,21 @@ from __future__ import annotations
 import base64
 import json
 import os
+import socket
 import socketserver
+import struct
 import subprocess
 from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from functools import partial
+from ipaddress import ip_address
 
 import pytest
 
 from contract.fake_tailscaled import PEER, FakeTailscaled
 from vagus_agent.repair import program
 from vagus_agent.repair.request import RepairRequest
-from vagus_agent.repair.root import traffic, unit
+from vagus_agent.repair.root import line, traffic, unit
 from vagus_agent.repair.root.attempts_file import AttemptsFile
 from vagus_agent.repair.root.errors import CannotCheck
 from vagus_protocol.messages import RestartOutcome
@@ -49,7 +53,7 @@ class StuckNode:
         self.meanwhile()
         return self.key
 
-    def save_login(self, **changes: bool) -> None:
+    def save_login(self, **changes: object) -> None:
         prefs = {"WantRunning": True, "LoggedOut": False, "ControlURL": "http://127.0.0.1:8080", "RunSSH": False}
         entries = {"_machinekey": "key", "_current-profile": "p", "p": json.dumps(prefs | changes)}
         encoded = {key: base64.b64encode(value.encode()).decode() for key, value in entries.items()}
@@ -194,3 +198,39 @@ def test_new_process_that_starts_slowly_is_not_killed(node: StuckNode) -> None:
 def test_failed_restart_is_reported_and_counts(node: StuckNode, ends_with: str, commands: list[str]) -> None:
     node.ends_with = ends_with
     assert (node.ask(), node.commands, node.attempts.read().left) == (RestartOutcome.FAILED, commands, 1)
+
+
+@pytest.mark.parametrize("sent", [b"", b"restart k3s", b"\xff", b"check\n", b"restart\n"])
+def test_only_the_exact_request_restarts(node: StuckNode, sent: bytes, monkeypatch: pytest.MonkeyPatch) -> None:
+    agent, root = socket.socketpair()
+    with agent, root, monkeypatch.context() as patch:
+        agent.sendall(sent)
+        agent.shutdown(socket.SHUT_WR)
+        patch.setattr("sys.stdin", root)
+        patch.setattr("sys.stdout", root)
+        assert program.main([str(node.tailscaled.settings), str(node.folder)]) == 0
+        outcome = json.loads(agent.recv(4096)).get("outcome")
+    assert outcome == {b"check\n": None, b"restart\n": RestartOutcome.RESTARTED}.get(sent, RestartOutcome.UNCHECKED)
+    assert node.commands == [RESTART] * (sent == b"restart\n")
+
+
+def test_coordination_server_is_found_while_magicdns_is_dead(node: StuckNode, monkeypatch: pytest.MonkeyPatch) -> None:
+    def fail(*_arguments: object, **_options: object) -> None:
+        raise socket.gaierror
+
+    def answer_both_queries() -> None:
+        alias = b"\xc0\x0c" + struct.pack("!2HIH", 5, 1, 60, 4) + b"\x02lb\0"
+        address = b"\x02lb\0" + struct.pack("!2HIH", 1, 1, 60, 4) + socket.inet_aton("127.0.0.1")
+        for _ in range(2):
+            query, client = server.recvfrom(512)
+            server.sendto(query[:2] + struct.pack("!5H", 0x8180, 1, 2, 0, 0) + query[12:] + alias + address, client)
+
+    node.save_login(ControlURL="http://headscale.test:8080")
+    monkeypatch.setattr(socket, "getaddrinfo", fail)
+    monkeypatch.setattr(line, "name_servers", lambda _: [ip_address("127.0.0.1")])
+    assert node.ask() is RestartOutcome.LINE_DOWN
+    with socket.socket(type=socket.SOCK_DGRAM) as server, ThreadPoolExecutor() as pool:
+        server.bind(("127.0.0.1", 53))
+        server.settimeout(60)
+        pool.submit(answer_both_queries)
+        assert node.ask() is RestartOutcome.RESTARTED

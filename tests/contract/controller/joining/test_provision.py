@@ -13,6 +13,7 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import pytest
+from msgspec.structs import replace
 
 from sources import REPOSITORY
 from vagus_agent.settings.loader import load as load_agent
@@ -20,7 +21,8 @@ from vagus_agent.settings.loader import load_keys
 from vagus_controller.__main__ import main
 from vagus_controller.joining import provision, registry_file
 from vagus_controller.joining.registry import Registry, RegistryEntry
-from vagus_install import mosquitto
+from vagus_controller.settings.loader import load
+from vagus_install import authority, mosquitto
 from vagus_lab.polling import DEFAULT_TIMEOUT_S
 from vagus_lab.ports import free_port
 from vagus_protocol.signing import node_key
@@ -239,3 +241,35 @@ def test_home_assistant_gets_a_broker_user_when_enabled(run_provision: Provision
     assert "\nuser homeassistant\ntopic readwrite homeassistant/#\n" in (tmp_path / "broker/acl").read_text()
     assert "\nhomeassistant:$7$" in (tmp_path / "broker/passwords").read_text()
     assert (tmp_path / "broker/homeassistant-password").stat().st_mode & 0o777 == 0o600
+
+
+def test_removed_node_loses_its_broker_user_and_its_keys(run_provision: ProvisionRunner, tmp_path: Path) -> None:
+    assert run_provision("10.88.0.2") == 0
+    assert (tmp_path / "nodes/tokyo.tar").exists()
+    assert run_provision(change=('"tokyo"', '"lima"')) == 0
+    assert not (tmp_path / "nodes/tokyo.tar").exists()
+    assert "tokyo:" not in (tmp_path / "broker/passwords").read_text()
+
+
+@pytest.mark.parametrize("issuer", ["vagus", "owner"])
+def test_new_join_address_extends_only_a_certificate_from_vagus(
+    run_provision: ProvisionRunner, tmp_path: Path, issuer: str
+) -> None:
+    assert run_provision("old.example.org") == 0
+    file = tmp_path / "broker/certificate.pem"
+    if issuer == "owner":
+        file.write_text(
+            authority.issue_server_certificate(authority.create_ca(), ["old.example.org"], "")["certificate"]
+        )
+    join = f"""[join]
+address = "new.example.org"
+service_networks = ["10.99.0.0/24"]
+backup_networks = ["10.88.0.0/24"]
+certificate_file = "{tmp_path}/join.pem"
+"""
+    settings = tmp_path / "controller.toml"
+    settings.write_text(settings.read_text() + join)
+    config = load(settings)
+    provision.provision(replace(config, http=replace(config.http, accounts_dir=str(tmp_path))), tmp_path, (), print)
+    hosts = authority.certificate_hosts(file.read_text())
+    assert ("old.example.org" in hosts, "new.example.org" in hosts) == (True, issuer == "vagus")

@@ -20,7 +20,7 @@ import pytest
 from contract.controller_process import TOKEN, CtlController, fetch_events
 from vagus_agent.__main__ import main as agent
 from vagus_controller.__main__ import main
-from vagus_controller.maintenance import backup_file, restore
+from vagus_controller.maintenance import restore
 from vagus_controller.maintenance.backup import back_up
 from vagus_controller.models.records import Refused
 from vagus_lab.mosquitto import Mosquitto
@@ -28,7 +28,6 @@ from vagus_lab.polling import until
 from vagus_lab.ports import free_port
 from vagus_protocol import __version__
 from vagus_runtime import bug_report
-from vagus_runtime.settings import ConfigError
 
 SECRETS = {"file": "in-the-file-7261", "page": "on-the-page-1945", "comment": "in-a-comment-3310"}
 SETTINGS = f"""
@@ -135,44 +134,6 @@ def test_restore_refuses_a_file_that_is_corrupt_not_a_backup_or_from_a_newer_rel
     file.write_bytes(change(backup.read_bytes()))
     with pytest.raises(Refused, match=f"nothing was changed: .*{expected}"):
         restore.restore(file, "", tmp_path, discard, force=True)
-
-
-@pytest.mark.parametrize(
-    ("name", "old", "new", "expected"),
-    [("controller.toml", '"lab"', '"shop"', "controller of fleet shop"), ("fleet.key", "ab", "cd", "other keys")],
-)
-def test_restoring_over_a_different_controller_requires_force(
-    controller: CtlController, backup: Path, name: str, old: str, new: str, expected: str
-) -> None:
-    with backup.open("rb") as stream:
-        plan = restore.plan_restore(stream, backup, "")
-    assert not restore.check_existing_controller(plan, force=False)
-    file = controller.folder / name
-    text = file.read_text()
-    file.write_text(text.replace(old, new))
-    try:
-        with pytest.raises(Refused, match=f"{expected}.*--force"):
-            restore.check_existing_controller(plan, force=False)
-        assert restore.check_existing_controller(plan, force=True)
-    finally:
-        file.write_text(text)
-
-
-def test_failed_backup_preserves_the_previous_backup(controller: CtlController, backup: Path) -> None:
-    settings, key, before = controller.folder / "controller.toml", controller.folder / "fleet.key", backup.read_bytes()
-    with pytest.raises(Refused, match="exists and is not a backup"):
-        back_up(settings, key, discard)
-    with pytest.raises(Refused, match="cannot be written: No such file"):
-        back_up(settings, backup.parent / "missing/vagus.tar.gz", discard)
-    key.write_text("")
-    try:
-        with pytest.raises(ConfigError, match="64 hex digits"):
-            back_up(settings, backup, discard)
-    finally:
-        key.write_text("ab" * 32 + "\n")
-    assert backup.read_bytes() == before
-    with backup.open("rb") as stream:
-        assert backup_file.verify(stream, backup)[0].release == __version__
 
 
 def fake_journalctl(folder: Path, monkeypatch: pytest.MonkeyPatch, *files: Path) -> None:

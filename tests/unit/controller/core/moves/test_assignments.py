@@ -97,6 +97,25 @@ def test_move_is_published_first_as_a_trial_and_then_as_confirmed() -> None:
     assert confirmed[0].term > on_trial[0].term
 
 
+@pytest.mark.parametrize(
+    ("observed", "has_answered", "is_contested"),
+    [
+        ({"epoch": 2, "generation": 9}, False, False),
+        ({"epoch": 3, "generation": 0}, False, False),
+        ({"epoch": 3, "generation": 1}, True, False),
+        ({"epoch": 3, "generation": 2}, True, True),
+        ({"epoch": 3, "generation": 0, "refused_epoch": 3, "refused_generation": 1}, True, True),
+    ],
+)
+def test_answer_shows_whether_the_node_follows_another_controller_of_the_same_epoch(
+    observed: dict[str, int], has_answered: bool, is_contested: bool
+) -> None:
+    harness, assignments = PolicyHarness(), Assignments("t", "c", KEY)
+    assignments.renew("a", harness.fleet, harness.failover, 3)
+    answer = build.observed("a", session="s", paths={}, **observed)
+    assert (assignments.has_answered(answer), assignments.is_contested(answer, 3)) == (has_answered, is_contested)
+
+
 def predecessor_with(*entries: tuple[str, int, Assignment]) -> Predecessor:
     """Return a record of the previous leader's assignments, with one message per (node, generation, assignment)."""
     predecessor = Predecessor()
