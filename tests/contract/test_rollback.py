@@ -45,7 +45,8 @@ SETTINGS: Final = {
     "/windows": "",
     "/mutes": "",
     "/pauses": "expires_s",
-    "/settings/versions": "",
+    # Each release words `summary` itself, and has no label for the subject of a newer check. `what` is the stored text.
+    "/settings/versions": "summary",
     "/settings/toml": "",
     "/users": "",
     "/tokens": "used_at",
