@@ -18,6 +18,7 @@ LONGEST_CONTRACTS: Final = (
     "controller/notify/test_undelivered.py",
     "test_rollback.py",
     "test_stored.py",
+    "packaging/test_venv.py",
 )
 # The files in tests/unit that consist mostly of long simulations.
 SLOW_UNITS: Final = (

@@ -8,6 +8,7 @@ from __future__ import annotations
 import json
 import os
 import sys
+from collections import Counter
 from collections.abc import Iterable
 from dataclasses import asdict, dataclass, field
 from typing import TYPE_CHECKING
@@ -15,12 +16,16 @@ from typing import TYPE_CHECKING
 if TYPE_CHECKING:
     import pytest
 
+# A file that takes this many seconds is listed as slow.
+SLOW_FILE_S = 30
+
 
 @dataclass
 class TierResult:
     passed: int = 0
     failures: list[str] = field(default_factory=list)
     seconds: float = 0.0
+    file_seconds: dict[str, float] = field(default_factory=dict)
 
 
 class Recorder:
@@ -42,6 +47,8 @@ class Recorder:
             result.failures.append(_describe(report))
         elif report.passed and report.when == "call":
             result.passed += 1
+        file = report.nodeid.partition("::")[0]
+        result.file_seconds[file] = result.file_seconds.get(file, 0.0) + report.duration
         # The report of a crashed worker has no times.
         if report.start:
             self._starts[tier] = min(self._starts.get(tier, report.start), report.start)
@@ -81,5 +88,16 @@ def summarize(lines: Iterable[str], seconds: float) -> str:
     return "\n".join([*rows, *(f"FAILED {failure}" for failure in total.failures)]) + "\n"
 
 
+def list_slow_files(lines: Iterable[str]) -> str:
+    """Return the slow files in the recorded lines, slowest first. Their times include fixtures and waiting."""
+    files: Counter[str] = Counter()
+    for line in lines:
+        for fields in json.loads(line).values():
+            files.update(fields["file_seconds"])
+    rows = [f"{seconds:5.0f} s  {file}\n" for file, seconds in files.most_common() if seconds >= SLOW_FILE_S]
+    return f"Slowest files:\n{''.join(rows)}\n" if rows else ""
+
+
 if __name__ == "__main__":
-    sys.stdout.write(summarize(sys.stdin, float(sys.argv[1])))
+    recorded = sys.stdin.readlines()
+    sys.stdout.write(list_slow_files(recorded) + summarize(recorded, float(sys.argv[1])))

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import os
 import re
 import shutil
@@ -11,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from run_summary import summarize
+from run_summary import list_slow_files, summarize
 from sources import REPOSITORY
 
 _TESTS = """
@@ -52,6 +53,12 @@ def test_summary_adds_up_all_runs_and_names_every_failure(tmp_path: Path) -> Non
     assert summary[3::2] == ["FAILED tests/unit/test_it.py::test_fails", "FAILED tests/lab/test_it.py"]
     assert "no_such_module" in summary[6]
     assert "the-reason" in outputs["unit"], "the output of a failed subprocess is shown"
+
+
+def test_slow_files_are_added_up_across_runs_and_listed_slowest_first() -> None:
+    runs = [json.dumps({"lab": {"file_seconds": files}}) for files in ({"a": 40, "b": 25, "c": 1}, {"b": 25})]
+    assert list_slow_files(runs).split()[2:] == ["50", "s", "b", "40", "s", "a"]
+    assert list_slow_files(runs[1:]) == ""
 
 
 @pytest.mark.slow

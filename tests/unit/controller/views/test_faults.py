@@ -78,6 +78,12 @@ def test_lost_quorum_is_listed_first_with_recovery_advice() -> None:
     )
 
 
+def test_snapshot_includes_the_severities_of_quorum_and_failover() -> None:
+    view = run_scene(scenes.quorum_lost).view()
+    assert (view.quorum.severity, view.failover_severity) == (Severity.CRITICAL, Severity.OK)
+    assert Severity.CRITICAL in {member.severity for member in view.quorum.members}
+
+
 def test_unrelated_faults_are_listed_separately() -> None:
     faults = run_scene(scenes.bad_day).view().faults
     assert [(fault.kind, fault.targets, fault.pairs) for fault in faults] == [

@@ -7,10 +7,9 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from browser import reference_fleet, samples, scenes
+from browser import reference_fleet, samples
 from browser.reference_fleet import THREE, SimulatedFleet
 from browser.samples import BERLIN, OSAKA
-from browser.scenes import run_scene
 from static_snapshot import StaticSnapshot
 from vagus_controller.config import Threshold
 from vagus_controller.models.records import Severity
@@ -215,13 +214,6 @@ def test_etcd_member_is_rated_by_its_report_unless_its_node_is_gone(liveness, et
     quorum = replace(fleet.quorum, members=(replace(fleet.quorum.members[0], etcd=etcd),))
     [member] = samples.rated(replace(fleet, nodes=(node,), quorum=quorum)).quorum.members
     assert (member.severity, member.slow_read) == (severity, slow_read)
-
-
-@pytest.mark.slow
-def test_snapshot_includes_the_severities_of_quorum_and_failover() -> None:
-    view = run_scene(scenes.quorum_lost).view()
-    assert (view.quorum.severity, view.failover_severity) == (CRITICAL, OK)
-    assert CRITICAL in {member.severity for member in view.quorum.members}
 
 
 def test_failover_is_a_warning_during_maintenance_except_on_a_standby_controller() -> None:
