@@ -413,12 +413,12 @@ class Engine:
             self.restarts.on_report(report)
 
     def _surroundings(self, node: str) -> Surroundings:
-        cluster, load = self.cluster, self.load.verdicts.get(node)
+        cluster = self.cluster
         pressures = cluster.nodes[node].pressures if cluster.current and node in cluster.nodes else ()
         return Surroundings(
             pressures=pressures if cluster.current else None,
             api_error=cluster.errors.get(node, ""),
-            has_load_spike=load is not None and load.severity in (Severity.WARNING, Severity.CRITICAL),
+            has_load_spike=self.load.explains_busy_cpu(node),
             wall_offset=self._wall_offset,
             agent_version=presence.version if (presence := self.fleet.nodes[node].presence) else "",
             stalls=self.load.stalls(node),

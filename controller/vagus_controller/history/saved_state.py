@@ -92,6 +92,8 @@ class StatePersistence:
         # start would announce a recovery.
         if self._faults.has_changed():
             self._store.save_state("faults", self._faults.dump_state(monotonic()))
+        if self._engine.load.has_unsaved_news:
+            self._store.save_state("load", self._engine.load.dump_state(monotonic()))
         self._store.save_state("incidents", state, incident_parts.split)
 
     def save_incidents_whole(self) -> None:

@@ -142,6 +142,10 @@ class LoadFacts(Facts, frozen=True, gc=False, kw_only=True):
     per_core: float = 0.0
 
 
+class AcceptedLoad(Facts, frozen=True, gc=False, kw_only=True):
+    """Marks a normal load whose last spike did not subside, but became the usual load."""
+
+
 class QuorumFacts(Facts, frozen=True, gc=False, kw_only=True):
     """Facts about the etcd quorum.
 

@@ -290,6 +290,8 @@ def ending(cause: IncidentCause, causes: list[Trouble]) -> str:
         return f"now ignored: {join_limited(ignored)}"
     if eased := [trouble for trouble in causes if trouble.ending is Ending.EASED]:
         return fault_text.eased(cause.target, parse_fault(eased[0].key[1])[2])
+    if accepted := [trouble.subject for trouble in causes if trouble.ending is Ending.ACCEPTED]:
+        return f"the higher load on {join_limited(accepted)} now counts as usual"
     if any(trouble.ending is Ending.REPLACED for trouble in causes):
         return f"the fault on {cause.target} now has a separate incident"
     if {trouble.state for trouble in causes} == {"needs-approval"}:
@@ -359,7 +361,7 @@ def describe_cause(cause: IncidentCause, state: str, total: int, first: Trouble 
         return f"{place} {absence(state, 1)}"
     if cause.kind == "load":
         if cause.scope == "node":
-            return f"load spike on {cause.target}"
+            return f"{'much higher ' * bool(first and first.problems)}load spike on {cause.target}"
         place = f"at site {cause.target}" if cause.scope == "site" else "across the fleet"
         return f"load spikes {place}" + (f", on {count(total, 'node')}" if total else "")
     if cause.kind == "machine" and cause.scope == "fleet":

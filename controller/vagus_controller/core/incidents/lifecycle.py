@@ -47,7 +47,7 @@ from vagus_controller.core.detect.machine.checks import THRESHOLDS
 from vagus_controller.core.detect.machine.checks.memory import OUT_OF_MEMORY
 from vagus_controller.core.detect.machine.fault import EASED, IGNORED, REPLACED, MachineFault, parse_fault
 from vagus_controller.core.detect.thresholds import NO_LIMITS, NO_THRESHOLDS, Limits, Thresholds
-from vagus_controller.core.detect.verdict import Facts, LinkFacts, LoadFacts, QuorumFacts, Verdict
+from vagus_controller.core.detect.verdict import AcceptedLoad, Facts, LinkFacts, LoadFacts, QuorumFacts, Verdict
 from vagus_controller.core.failover.policy import FailoverPolicy
 from vagus_controller.core.fleet.fleet import Fleet, Pair
 from vagus_controller.core.fleet.mesh import SMALL_FLEET_NODES
@@ -285,6 +285,7 @@ class Incidents:
         if health == "good":
             has_new_limits = trouble is not None and trouble.limits != self._limits(trouble)
             ending = _FAULT_ENDINGS.get(verdict.state, verdict) if verdict.kind == "machine" else verdict
+            ending = Ending.ACCEPTED if isinstance(verdict.facts, AcceptedLoad) else ending
             self._end_trouble(key, Ending.THRESHOLD_CHANGED if has_new_limits else ending, now, at)
         elif incident is None or trouble is None:
             new_troubles.append(self._new_trouble(verdict, now))
@@ -912,7 +913,9 @@ def _facts_differ(old: Facts, new: Facts) -> bool:
     `old` and `new` are the details from the detector's previous and latest result. A change in a measured value alone
     is not enough.
     """
-    if isinstance(old, LoadFacts) and isinstance(new, LoadFacts) and old.is_lasting != new.is_lasting:
+    if old.problems != new.problems:
+        return True
+    if isinstance(old, LoadFacts) and isinstance(new, LoadFacts) and _load_stage(old) != _load_stage(new):
         return True
     if causes := spikes.causes(new, include_all=True):
         return set(causes) != set(spikes.causes(old, include_all=True))
@@ -922,7 +925,12 @@ def _facts_differ(old: Facts, new: Facts) -> bool:
         return True
     if isinstance(old, LinkFacts) and isinstance(new, LinkFacts) and old.unproven_ends != new.unproven_ends:
         return True
-    return (old.brief, old.remedy, old.problems) != (new.brief, new.remedy, new.problems)
+    return (old.brief, old.remedy) != (new.brief, new.remedy)
+
+
+def _load_stage(facts: LoadFacts) -> tuple[bool, int]:
+    """Return whether a spike is lasting, and its peak in steps of half a task per core."""
+    return facts.is_lasting, int(2 * facts.per_core)
 
 
 def _title_facts(facts: QuorumFacts) -> tuple[object, ...]:

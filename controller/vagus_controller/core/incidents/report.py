@@ -188,6 +188,7 @@ class Ending(Enum):
     IGNORED = auto()
     EASED = auto()
     REPLACED = auto()
+    ACCEPTED = auto()
 
 
 class IncidentEvent(Enum):

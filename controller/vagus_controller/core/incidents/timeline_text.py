@@ -21,6 +21,7 @@ _ENDINGS: Final = {
     Ending.IGNORED: "no longer reported, because it is now ignored",
     Ending.UNCONFIGURED: "no longer configured",
     Ending.EASED: "only an ignored fault remains",
+    Ending.ACCEPTED: "the load has stayed higher, and now counts as usual",
     Ending.REPLACED: "now reported in a separate incident",
 }
 _HEADINGS: Final = {

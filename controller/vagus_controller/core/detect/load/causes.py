@@ -8,7 +8,7 @@ started is probably an effect of the spike, and is listed last.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from typing import Final, NamedTuple
 
 from vagus_controller.core.detect.load.facts import SpikeCause
@@ -33,6 +33,8 @@ _PROCESS_EXTRA_CORES: Final = 0.3
 _RETRANSMITS: Final = 20.0
 _RETRANSMIT_SHARE: Final = 0.05
 _MAX_PROCESSES: Final = 3
+# A machine that computes for this share of its time is working, even if it also waits for a disk or for its host.
+_WORKING_SHARE: Final = 0.7
 
 
 class SpikeContext(NamedTuple):
@@ -87,10 +89,19 @@ def find_causes(report: Report, system: System, context: SpikeContext) -> list[S
 
 def does_harm(report: Report, election_s: float) -> bool:
     """Return whether a link is degraded, or etcd does not answer reads within its election timeout."""
+    return is_etcd_slow(report, election_s) or any(each.state is LinkState.DEGRADED for each in report.links)
+
+
+def is_etcd_slow(report: Report, election_s: float) -> bool:
     etcd = report.etcd
-    if etcd is not None and (etcd.fault == "late" or etcd.read_error or (etcd.read_s or 0.0) >= election_s):
-        return True
-    return any(each.state is LinkState.DEGRADED for each in report.links)
+    return etcd is not None and (etcd.fault == "late" or bool(etcd.read_error) or (etcd.read_s or 0.0) >= election_s)
+
+
+def is_cpu_work(found: Iterable[SpikeCause], system: System) -> bool:
+    """Return whether a spike's tasks mainly compute. Heat and under-voltage are reported by their own checks."""
+    kinds = {cause.kind for cause in found}
+    is_busy = (system.cpu_user or 0.0) + (system.cpu_system or 0.0) >= _WORKING_SHARE
+    return kinds.isdisjoint(("memory", "blocked", "retransmits")) and (is_busy or kinds.isdisjoint(("io", "steal")))
 
 
 def is_benign(report: Report, system: System, context: SpikeContext, election_s: float) -> bool:

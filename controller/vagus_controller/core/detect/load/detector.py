@@ -1,7 +1,8 @@
 """Detects load spikes and their causes from the nodes' reports, using a few hundred bytes of memory per node.
 
 This module takes one load sample from each report. `surge.py` decides whether the samples show that a node is much
-busier than usual, and `load/causes.py` finds the cause.
+busier than usual, and `load/causes.py` finds the cause. `progress.py` decides when a spike has become much higher, or
+has become the usual load.
 
 A sample is the number of running or blocked tasks. It comes from the first of these values that the report contains:
 
@@ -36,12 +37,13 @@ from vagus_controller.core.detect.load import causes, stall, text
 from vagus_controller.core.detect.load.causes import SpikeContext
 from vagus_controller.core.detect.load.facts import SpikeCause, SpikeKind
 from vagus_controller.core.detect.load.load1 import Load1
+from vagus_controller.core.detect.load.progress import Acceptance, SpikeProgress
 from vagus_controller.core.detect.load.stall import Stall
 from vagus_controller.core.detect.load.steal import Steal
 from vagus_controller.core.detect.load.surge import Surge
 from vagus_controller.core.detect.quorum import members
 from vagus_controller.core.detect.thresholds import NO_THRESHOLDS, Thresholds
-from vagus_controller.core.detect.verdict import LoadFacts, Verdict, next_verdict
+from vagus_controller.core.detect.verdict import AcceptedLoad, Facts, LoadFacts, Verdict, next_verdict
 from vagus_controller.core.fleet.node import NodeState
 from vagus_controller.models.records import Severity
 from vagus_protocol.json_text import from_json
@@ -79,8 +81,10 @@ _FIRST_CAUSE_S: Final = 30.0
 # After a spike of this many seconds, the next one with the same cause may not be notified for more than half an hour
 # (see `incidents/spikes.py`). It therefore cannot report a stall.
 _LONG_SPIKE_S: Final = 600.0
-# A spike of this many seconds may be a new workload, which would never end by itself.
+# A spike of this many seconds may be a new workload.
 _LASTING_S: Final = 1800.0
+# An accepted workload has ended once the average load is below this many tasks per core.
+_MIN_WORKLOAD: Final = 0.75
 
 
 class _SavedBaseline(msgspec.Struct, array_like=True):
@@ -98,6 +102,9 @@ class _SavedBaseline(msgspec.Struct, array_like=True):
     stalls: dict[str, tuple[float, float]] = {}
     covered: tuple[str, ...] = ()
     long_causes: tuple[str, ...] = ()
+    progress: SpikeProgress | None = None
+    was_accepted: bool = False
+    has_workload: bool = False
 
 
 class _SavedBaselines(msgspec.Struct):
@@ -118,9 +125,11 @@ class _NodeLoad:
         "cause_at",
         "covered",
         "culprits",
+        "has_workload",
         "load1",
         "long_causes",
         "processes",
+        "progress",
         "reported_level",
         "retransmits",
         "stalls",
@@ -129,6 +138,7 @@ class _NodeLoad:
         "throttled_at",
         "uptime",
         "verdict",
+        "was_accepted",
     )
 
     def __init__(self, config: Config) -> None:
@@ -139,6 +149,9 @@ class _NodeLoad:
         # The kinds of stall that the current spike reports, and the main causes of the node's long spikes.
         self.covered: tuple[str, ...] = ()
         self.long_causes: tuple[str, ...] = ()
+        self.progress: SpikeProgress | None = None
+        # Whether the last spike became the usual load, and whether an accepted workload still keeps the cores busy.
+        self.was_accepted = self.has_workload = False
         self.processes = _ProcessBaselines()
         self.at: float | None = None
         # The last time at which the reports were consistent with the spike's known cause.
@@ -172,11 +185,37 @@ class _NodeLoad:
             stalls,
             self.covered,
             self.long_causes,
+            self.progress,
+            self.was_accepted,
+            self.has_workload,
         )
 
     def restore(self, saved: _SavedBaseline) -> None:
         self.steal.episodes, self.covered, self.long_causes = saved.steals, saved.covered, saved.long_causes
         self.stalls = {kind: Stall(*each) for kind, each in saved.stalls.items()}
+        self.progress, self.was_accepted, self.has_workload = saved.progress, saved.was_accepted, saved.has_workload
+
+    def follow_spike(self, settings: LoadConfig, step: float, *, is_cpu_work: bool) -> None:
+        """Add `step` seconds to the current spike, and end the spike if its load is accepted."""
+        surge, self.was_accepted = self.surge, False
+        if self.progress is None:
+            self.progress = SpikeProgress(settings.enter_per_core, mean=surge.level, peak=surge.level)
+        is_stalled = self.is_held or any(each.is_waiting for each in self.stalls.values())
+        self.progress.observe(settings, surge.level, surge.average, step, is_cpu_work=is_cpu_work and not is_stalled)
+        if not is_stalled and (accepted := self.progress.acceptance(settings, surge.average)):
+            reason, level = accepted
+            surge.accept(level)
+            self.progress, self.was_accepted = None, True
+            self.has_workload |= reason is not Acceptance.MODERATE
+
+    def follow_calm(self, system: System, step: float) -> None:
+        """Add `step` seconds without a spike."""
+        if self.has_workload:
+            self.has_workload = self.surge.average * _core_scale(system) >= _MIN_WORKLOAD
+        if self.progress is not None:
+            self.progress.pause(step)
+            if self.progress.is_over:
+                self.progress = None
 
     def on_spike(self, cause: SpikeKind, lasted_s: float) -> None:
         """Note the main cause of a spike that was detected `lasted_s` seconds ago."""
@@ -251,8 +290,11 @@ class LoadDetector:
         # Each node's usual load, as saved by the controller's previous run. A node's entry is used and removed when the
         # node first reports system metrics.
         self._restored: dict[str, _SavedBaseline] = {}
+        # True if a spike has become much higher, or was accepted, since the last `dump_state`.
+        self.has_unsaved_news = False
 
     def dump_state(self, now: float) -> bytes:
+        self.has_unsaved_news = False
         nodes = {name: series.save() for name, series in self._series.items() if series.uptime}
         return msgspec.json.encode(_SavedBaselines(now, self._restored | nodes))
 
@@ -299,6 +341,11 @@ class LoadDetector:
         series = self._series.get(node)
         return series is not None and "memory" in series.covered and "memory" in series.stalls
 
+    def explains_busy_cpu(self, node: str) -> bool:
+        """Return whether the node has a spike, or a workload that was reported as one and then accepted."""
+        series = self._series.get(node)
+        return series is not None and (series.surge.active or series.has_workload)
+
     def pop_updates(self) -> list[Verdict]:
         """Return the load verdicts that changed since the last call."""
         updates, self._updates = self._updates, []
@@ -318,7 +365,10 @@ class LoadDetector:
             self._set_verdict(state.name, self._mark_unknown(series, state.name, "stopped", now))
 
     def _set_verdict(self, node: str, verdict: Verdict) -> Verdict:
-        if verdict is not self.verdicts.get(node):
+        if verdict is not (previous := self.verdicts.get(node)):
+            if previous is not None and previous.state == "spike":
+                facts = verdict.facts
+                self.has_unsaved_news |= isinstance(facts, AcceptedLoad) or facts.problems != previous.facts.problems
             self.verdicts[node] = verdict
             self._updates.append(verdict)
         return verdict
@@ -350,19 +400,25 @@ class LoadDetector:
             series.load1.reset()
         series.retransmits.update(system, step)
         stall.observe(series.stalls, system, step)
+        report_s = step
         for sample in report.samples:
             if sample.age_s < step:
                 earlier = replace(system, active_mean=sample.active_mean, load1=sample.load1)
                 self._sample(series, node, report, earlier, step - sample.age_s, now - sample.age_s)
                 step = sample.age_s
-        active = self._sample(series, node, report, system, step, now)
+        if self._sample(series, node, report, system, step, now):
+            is_cpu_work = causes.is_cpu_work(self.causes.get(node, ()), system)
+            is_cpu_work = is_cpu_work and not causes.is_etcd_slow(report, self._election_s(report))
+            series.follow_spike(self._settings(node), report_s, is_cpu_work=is_cpu_work)
+        else:
+            series.follow_calm(system, report_s)
         if not causes.is_throttled(system):
             series.throttled_at = None
         elif series.throttled_at is None:
             series.throttled_at = now
         if series.surge.started_at is None:
             series.processes.learn(system, now)
-        if active:
+        if series.surge.active:
             series.verdict = self._spike_verdict(series, node, report, system, now)
             series.reported_level = -1.0
         else:
@@ -372,7 +428,8 @@ class LoadDetector:
             if series.reported_level < 0.0 or abs(level - series.reported_level) >= _TEXT_UPDATE_STEP:
                 series.reported_level = level
                 reason = text.normal(level, usual)
-                series.verdict = next_verdict(series.verdict, "load", node, "normal", Severity.OK, reason, (), now)
+                facts = AcceptedLoad() if series.was_accepted else Facts()
+                series.verdict = next_verdict(series.verdict, "load", node, "normal", Severity.OK, reason, (), now, facts)
         assert series.verdict is not None
         return series.verdict
 
@@ -399,7 +456,9 @@ class LoadDetector:
         if len(saved.minutes) == len(surge.minutes.tobytes()):
             surge.minutes = array("f", saved.minutes)
         # Continue a spike that was reported before the restart, if the load is still high.
-        tasks = _level(_active_tasks(system), system)
+        # One low sample does not end a long spike.
+        is_lasting = saved.progress is not None and saved.progress.length_s >= _LASTING_S
+        tasks = _level(max(_active_tasks(system), system.load1 if is_lasting else 0.0), system)
         surge.active = saved.spike and tasks - surge.average > self._settings(node).exit_per_core
         return surge
 
@@ -446,7 +505,8 @@ class LoadDetector:
         return surge.update(settings, level, step, now, excused=excused, builds=builds, holds=series.is_held)
 
     def _spike_verdict(self, series: _NodeLoad, node: str, report: Report, system: System, now: float) -> Verdict:
-        surge = series.surge
+        surge, progress = series.surge, series.progress
+        assert progress is not None
         started_at = surge.started_at if surge.started_at is not None else now
         level, usual = _per_core(surge, system)
         found = causes.find_causes(report, system, _context(series, system, started_at))
@@ -480,7 +540,9 @@ class LoadDetector:
             kinds=tuple(cause.kind for cause in found),
             takers=() if is_thrashing else culprits or series.culprits,
             subsiding=ending,
-            is_lasting=lasted_s >= _LASTING_S,
+            is_lasting=progress.length_s >= _LASTING_S,
+            per_core=progress.peak * _core_scale(system),
+            problems=progress.codes,
         )
         return next_verdict(series.verdict, "load", node, "spike", Severity.WARNING, reason, evidence, now, facts)
 
@@ -514,12 +576,16 @@ def _level(tasks: float, system: System) -> float:
     return min(tasks / max(system.cores, MIN_CORES), _MAX_LEVEL)
 
 
+def _core_scale(system: System) -> float:
+    return max(system.cores, MIN_CORES) / system.cores
+
+
 def _per_core(surge: Surge, system: System) -> tuple[float, float]:
     """Return the current load and the usual load, both in tasks per real core.
 
     The values in `surge` assume at least `MIN_CORES` cores, so they are scaled up for a machine with fewer cores.
     """
-    scale = max(system.cores, MIN_CORES) / system.cores
+    scale = _core_scale(system)
     return surge.level * scale, surge.usual * scale
 
 

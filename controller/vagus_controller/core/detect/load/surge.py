@@ -12,8 +12,8 @@ The usual load (`usual`, also called the baseline) is the sum of two parts:
 - `average` is the average load of the last 15 minutes.
 - `minutes` holds the extra load seen at each minute of recent hours, such as the load of hourly cron jobs.
 
-Neither part is updated during a surge, so a surge ends only when the load falls. Hourly jobs are assumed to be
-short. Load that stays far above `average` for `_MAX_JOB_S` seconds is a surge at any minute.
+Neither part is updated during a surge, so a surge ends only when the load falls or is accepted. Hourly jobs are
+assumed to be short. Load that stays far above `average` for `_MAX_JOB_S` seconds is a surge at any minute.
 
 Minutes are counted on the monotonic clock, which cannot jump. It does not matter when the real hour starts.
 """
@@ -30,7 +30,7 @@ from vagus_controller.core.detect.verdict import Hysteresis
 _USUAL_TAU_S: Final = 900.0
 # Upper limit of the baseline in tasks per core. A machine that is always this busy is overloaded, and must not learn
 # that load as normal.
-_MAX_USUAL: Final = 3.0
+MAX_USUAL: Final = 3.0
 _MINUTES: Final = 60
 _MINUTE_S: Final = 60.0
 # The load of an hourly job is the current load minus the load this many minutes earlier. The subtraction keeps work
@@ -78,7 +78,7 @@ class Surge:
     def __init__(self, settings: LoadConfig, average: float) -> None:
         """Start from the baseline `average`, a known or estimated load in tasks per core."""
         self.active = False
-        self.level = self.usual = self.average = min(average, _MAX_USUAL)
+        self.level = self.usual = self.average = min(average, MAX_USUAL)
         self.started_at: float | None = None
         # The extra load that was seen at each minute of the hour.
         self.minutes = array("f", [0.0] * _MINUTES)
@@ -98,6 +98,12 @@ class Surge:
         self._sum = self._high_s = 0.0
         self.started_at = None
         self._recovery.reset()
+
+    def accept(self, level: float) -> None:
+        """End the surge, and make `level` the baseline."""
+        self.active = False
+        self.usual = self.average = min(level, MAX_USUAL)
+        self.reset()
 
     def update(
         self,
@@ -120,12 +126,12 @@ class Surge:
         minute = int(now // _MINUTE_S) % _MINUTES
         if minute != self._minute:
             self._start_minute(minute)
-        self.usual = min(self.average + self._hourly_load, _MAX_USUAL)
+        self.usual = min(self.average + self._hourly_load, MAX_USUAL)
         above_usual = level - excused - self.usual
         above_average = level - excused - self.average
         builds = builds and level < _BUILD_FACTOR * settings.enter_per_core
         if not excused and not self.active:
-            self.average = min(self.average + above_average * min(step / _USUAL_TAU_S, 1.0), _MAX_USUAL)
+            self.average = min(self.average + above_average * min(step / _USUAL_TAU_S, 1.0), MAX_USUAL)
             # Do not record a software build as an hourly job. The recorded load would hide a real spike at the same
             # minute of a later hour.
             self._minute_sum += 0.0 if builds else above_average * step

@@ -25,6 +25,7 @@ class Surroundings(NamedTuple):
 
     pressures: tuple[str, ...] | None = None
     api_error: str = ""
+    # Also true for a spike that was accepted as the usual load, for as long as that load continues.
     has_load_spike: bool = False
     wall_offset: float | None = None
     agent_version: str = ""
