@@ -63,6 +63,7 @@ from vagus_controller.core.fleet.local_health import LocalHealth
 from vagus_controller.core.fleet.pair import ordered, parse_pair, subject
 from vagus_controller.core.fleet.peering import PeerEvidence
 from vagus_controller.core.fleet.rosters import Rosters
+from vagus_controller.core.incidents.elections import count_elections
 from vagus_controller.core.incidents.grace import GracePeriods
 from vagus_controller.core.incidents.lifecycle import Incidents
 from vagus_controller.core.incidents.tap import IncidentTap
@@ -759,6 +760,7 @@ class Engine:
         )
         self._assessor.update(verdicts, now)
         self.outbox.verdicts(self._grace.filter(verdicts, now))
+        count_elections(self.quorum, self.assessment, self.incidents.tracker, now)
         self.incidents.tick(now, wall, leads=self.leadership.leads, epoch=self.leadership.epoch)
         self.outbox.changed()
 

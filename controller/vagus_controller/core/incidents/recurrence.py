@@ -68,14 +68,17 @@ class Recurrences:
                 self.memory.forget(_relapse_key(key))
 
     def add_event(self, incident: Incident, now: float) -> None:
-        """Count an event without a duration. `incident` is new, and has the event as its only problem."""
+        """Count an event without a duration. `incident` is new, and has the event as its only problem.
+
+        The event may be minutes old, because its detector first waits for an explanation.
+        """
         [trouble] = incident.troubles.values()
         incident.is_planned = any(map(self._in_maintenance, nodes_of(trouble.key) or ("",)))
         self._identify(incident, [trouble])
         if incident.record.series:
-            occurrence = Occurrence(trouble.active_since, now, trouble.severity, is_brief=True)
+            occurrence = Occurrence(trouble.active_since, trouble.active_since, trouble.severity, is_brief=True)
             self.memory.add(incident.record.series, occurrence)
-            self._recall(incident, occurrence, now)
+            self._recall(incident, occurrence, occurrence.ended)
 
     def forget(self, incident: Incident) -> None:
         """End the incident's series, because its fault is not watched any more."""

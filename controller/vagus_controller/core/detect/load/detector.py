@@ -429,7 +429,9 @@ class LoadDetector:
                 series.reported_level = level
                 reason = text.normal(level, usual)
                 facts = AcceptedLoad() if series.was_accepted else Facts()
-                series.verdict = next_verdict(series.verdict, "load", node, "normal", Severity.OK, reason, (), now, facts)
+                series.verdict = next_verdict(
+                    series.verdict, "load", node, "normal", Severity.OK, reason, (), now, facts
+                )
         assert series.verdict is not None
         return series.verdict
 

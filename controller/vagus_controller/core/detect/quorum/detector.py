@@ -8,7 +8,7 @@ verdict has one of these states:
   a single voter is healthy too.
 - "at-risk": there is a quorum or an election is running, but the quorum would not survive one more failure.
 - "churning": there is a quorum, but the leader or the Raft term changed 3 times in 5 minutes. The election that ends a
-  loss of quorum does not count as a change.
+  loss of quorum does not count as a change, and neither does a planned one (see `elections.py`).
 - "lost": no voter serves reads, and the voters that are not failing are too few to form a majority.
 - "unknown": too few voters report, or too few agents can query their member. This state becomes a warning after a
   minute. It becomes critical instead if no member serves reads and at least one member is known to fail or hang.
@@ -44,6 +44,7 @@ from vagus_controller.config import Config
 from vagus_controller.core.detect.certificates.facts import ExpiringCertificate, ExpiryStage
 from vagus_controller.core.detect.liveness.detector import check_peers, is_gone_after_shutdown
 from vagus_controller.core.detect.quorum import members, ranking, text
+from vagus_controller.core.detect.quorum.elections import ElectionWatch
 from vagus_controller.core.detect.quorum.facts import (
     NOSPACE,
     Alarm,
@@ -73,8 +74,6 @@ from vagus_controller.core.fleet.oom import ETCD
 from vagus_controller.models.records import SEVERITY_ORDER, Severity
 from vagus_protocol.messages import Etcd, EtcdMember
 
-_CHURN_CHANGES: Final = 3
-_CHURN_WINDOW_S: Final = 300.0
 _HISTORY_S: Final = 3600.0
 # Maximum number of leader changes remembered. This bounds memory, and is far above the threshold for churning.
 _MAX_CHANGES: Final = 1000
@@ -152,8 +151,7 @@ class QuorumDetector:
         self._leadership: tuple[str, int] | None = None
         self._leadership_at = 0.0
         self._changes: deque[float] = deque(maxlen=_MAX_CHANGES)
-        # Times of the leader changes that were not caused by a loss of quorum.
-        self._churn: deque[float] = deque(maxlen=_MAX_CHANGES)
+        self.elections = ElectionWatch()
         self._leaderless_since: float | None = None
         # The time since which some voting member has been waiting for an election.
         self._electing_since: float | None = None
@@ -194,11 +192,14 @@ class QuorumDetector:
         voters = self._allow_for_election(self._collect_voters(fleet, hosts, now), now)
         self._member_nodes = frozenset(voter.node for voter in voters if voter.node is not None)
         self._track_leadership(voters, now)
+        self.elections.observe(fleet, voters, self.timers, now)
         tally = self._tally_voters(voters, now)
         state = _STATE[tally.outcome]
         severity = self._severity(fleet, state, voters, now)
         healthy = state in ("none", "healthy") and severity in (Severity.OK, Severity.INFO)
         causes = QuorumCauses() if healthy else members.find_causes(fleet, voters, self.timers, now)
+        if tally.churn:
+            causes = self.elections.with_past_causes(causes)
         strangers, split = self._find_strangers(reports, now), self._find_split(voters, now)
         findings = ranking.rank_findings(self._collect_findings(fleet, voters, split, strangers, now))
         facts = _build_facts(tally, voters, causes, findings, severity, self.election_timers)
@@ -252,6 +253,18 @@ class QuorumDetector:
         """Return a description of each etcd membership change since the last call."""
         changes, self._membership_log.pending = self._membership_log.pending, []
         return [text.member_change(change) for change in changes]
+
+    def pop_elections(self) -> list[Verdict]:
+        """Return a warning for each unplanned, unexplained election since the last call. `since` is its time."""
+        verdicts = []
+        for election in self.elections.pop_unexplained():
+            brief, remedy = text.past_election_cause(election.causes)
+            facts = QuorumFacts(brief=brief, remedy=remedy, leader_changes=1, unexplained=not election.causes.found)
+            reason = text.election(brief)
+            verdicts.append(
+                Verdict("quorum", self._subject, "churning", Severity.WARNING, reason, (), election.at, facts)
+            )
+        return verdicts
 
     @property
     def leader_changed_at(self) -> float | None:
@@ -463,7 +476,7 @@ class QuorumDetector:
             self._leadership, self._leadership_at = (leader, term), now
             self._changes.append(now)
             if self._verdict is None or self._verdict.state != "lost":
-                self._churn.append(now)
+                self.elections.add(now)
         elif term < current[1] and now - self._leadership_at > _FORGET_TERM_S:
             self._leadership, self._leadership_at = (leader, term), now
 
@@ -513,8 +526,8 @@ class QuorumDetector:
             return Tally(QuorumOutcome.FEW_READ)
         margin = max(counts["reads"] - majority, 0)
         leader = self._name(self._leadership[0]) if self._leadership is not None else None
-        churn = tuple(at for at in self._churn if at > now - _CHURN_WINDOW_S)
-        if len(churn) >= _CHURN_CHANGES:
+        churn = tuple(election.at for election in self.elections.recent)
+        if self.elections.is_churning:
             return Tally(QuorumOutcome.CHURNING, margin, leader, churn)
         if margin or count == 1:
             return Tally(QuorumOutcome.HEALTHY if margin else QuorumOutcome.SINGLE, margin, leader)
@@ -547,9 +560,11 @@ def _build_facts(
     others = [text.with_remedy(each) for each in findings if each is not cause]
     if leading is not None and severity is Severity.WARNING:
         others.insert(0, text.state_summary(tally, voters))
+    known = text.election_cause(causes) if tally.churn and cause is None else None
+    brief, remedy = known or (text.brief(tally, voters, cause), text.remedy(cause))
     return QuorumFacts(
-        brief=text.brief(tally, voters, cause),
-        remedy=text.remedy(cause),
+        brief=brief,
+        remedy=remedy,
         problems=tuple(sorted(set(map(ranking.finding_code, findings)))),
         leader_changes=len(tally.churn),
         unexplained=bool(tally.churn) and not causes.found,

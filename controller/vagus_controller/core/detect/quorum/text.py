@@ -36,7 +36,16 @@ from vagus_controller.core.detect.quorum.facts import (
     VoterStatus,
 )
 from vagus_controller.models.durations import seconds
-from vagus_controller.models.phrases import count, format_ms, join_and, join_limited, limit_lines, path_label, sentence
+from vagus_controller.models.phrases import (
+    count,
+    format_ms,
+    join_and,
+    join_limited,
+    limit_lines,
+    path_label,
+    path_name,
+    sentence,
+)
 
 _STATUS: Final = {
     VoterStatus.NEW_LEADER: "answers, and its leader has just changed",
@@ -115,6 +124,11 @@ _CHANGES: Final = {
     "removed": "{name} was removed from the cluster (member {member_id})",
     "promoted": "{name} was promoted from learner to voter",
 }
+# The cause and the remedy of an election for which the members' links, disks and load offer no reason.
+_UNEXPLAINED_ELECTION: Final = (
+    "its members lost contact with the leader",
+    "check etcd's log on the members (with k3s, the log of k3s), because their links, disks and load show no cause",
+)
 _HEALTHY: Final = (QuorumOutcome.HEALTHY, QuorumOutcome.SINGLE)
 _FAILING: Final = (QuorumOutcome.NO_MARGIN, QuorumOutcome.LEADERLESS, QuorumOutcome.LOST)
 
@@ -188,6 +202,38 @@ def brief(tally: Tally, voters: Sequence[Voter], cause: EtcdFinding | None) -> s
     if cause is not None:
         return finding_brief(cause)
     return ", and ".join(_member_problems(voters)) if tally.outcome in _HEALTHY else _headline(tally, voters)
+
+
+def election(cause: str) -> str:
+    return f"etcd elected a leader, because {cause}"
+
+
+def past_election_cause(causes: QuorumCauses) -> tuple[str, str]:
+    """Return a cause, and a remedy that repeats it. A notification between two elections has only the remedy."""
+    if (known := election_cause(causes)) is None:
+        return _UNEXPLAINED_ELECTION
+    cause, fix = known
+    return cause, f"{fix}. Likely cause: {cause}"
+
+
+def election_cause(causes: QuorumCauses) -> tuple[str, str] | None:
+    """Return the most likely cause of elections and its remedy, or None if no cause is known."""
+    first = next(iter(causes.starved), None)
+    # A link may always have been a little slow. A disk that stalls for a second is the better explanation.
+    is_stall = first is not None and first.resource == "disk" and first.value >= 1.0
+    if causes.blamed and not is_stall:
+        pair, _, path = causes.blamed[0].subject.partition("/")
+        link = f"{path_name(path)} between {' and '.join(pair.split('--'))}"
+        problem = "is too slow" if causes.blamed[0].loss is None else "loses too many packets"
+        return (
+            f"{link} {problem} for etcd",
+            "improve the link, or raise etcd's heartbeat interval and election timeout",
+        )
+    if first is None:
+        return None
+    if first.resource in ("disk", "pressure"):
+        return _starved(first), f"move etcd's data on {first.node} to an SSD, or stop other heavy writes to its disk"
+    return _starved(first), f"move other work away from {first.node}"
 
 
 def finding_brief(finding: EtcdFinding) -> str:
