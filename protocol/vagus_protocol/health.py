@@ -22,6 +22,10 @@ CONNTRACK_USED: Final = 0.9
 DEFAULT_LIMIT_C: Final = 80.0
 # A machine is waiting if it loses this share of its time.
 LOST_SHARE: Final = 0.5
+# A disk is idle if it is busy for less than this share of the time.
+_IDLE_DISK: Final = 0.2
+# The load average shows waiting tasks if it exceeds the busy cores by this much. A smaller difference can be noise.
+_WAITING_TASKS: Final = 1.5
 # A machine thrashes if all its tasks wait for memory for this share of the time.
 _MEMORY_PRESSURE: Final = 0.25
 # Without pressure statistics, it thrashes if it is waiting with less than this share and these bytes available.
@@ -72,7 +76,16 @@ def is_thrashing(system: System) -> bool:
     return (system.cpu_iowait or 0.0) + (system.cpu_system or 0.0) >= LOST_SHARE
 
 
+def are_disks_idle(system: System) -> bool:
+    return bool(system.disk_io) and all(disk.busy is not None and disk.busy < _IDLE_DISK for disk in system.disk_io)
+
+
 def is_waiting_for_disk(system: System) -> bool:
+    # Some kernels count a program that sleeps in io_uring as waiting for I/O. Unlike the tasks that wait for network
+    # storage, such a program does not add to the load average.
+    running = ((system.cpu_user or 0.0) + (system.cpu_system or 0.0)) * system.cores
+    if are_disks_idle(system) and system.load1 - running < _WAITING_TASKS:
+        return False
     pressure = system.psi_io.full if system.psi_io is not None else None
     return max(system.cpu_iowait or 0.0, pressure or 0.0) >= LOST_SHARE
 

@@ -140,6 +140,7 @@ class SystemProbe:
         self._ticks: dict[int, _ProcessCounters] = {}
         self._devices: dict[str, _DiskCounters] = {}
         self._disks: frozenset[str] = frozenset()
+        self._has_zfs = False
         # The received and sent byte counters of each interface at the last read.
         self._traffic: dict[str, tuple[int, int]] = {}
         self._interfaces = self._paths
@@ -341,8 +342,17 @@ class SystemProbe:
         if found is None:
             return _MemoryUsage(None, None, None, None)
         memory, swap = found
+        available = min(memory.available + self._zfs_cache_bytes(), memory.total)
         # Report None rather than 0 bytes if the machine has no swap.
-        return _MemoryUsage(memory.total, memory.available, swap.total or None, swap.used if swap.total else None)
+        return _MemoryUsage(memory.total, available, swap.total or None, swap.used if swap.total else None)
+
+    def _zfs_cache_bytes(self) -> int:
+        """Return the part of ZFS's cache that it frees on demand. The kernel counts that cache as used memory."""
+        if not self._has_zfs:
+            return 0
+        rows = map(str.split, (self._read_text(f"{self._proc}/spl/kstat/zfs/arcstats") or "").splitlines())
+        values = {row[0]: parse_int(row[2]) for row in rows if len(row) == 3 and row[0] in ("size", "c_min")}
+        return max((values.get("size") or 0) - (values.get("c_min") or 0), 0)
 
     def _query_psutil(self, file: str, query: Callable[[], T]) -> T | None:
         """Run a psutil query that reads `file` in /proc. Return None if it fails or hangs."""
@@ -472,6 +482,7 @@ class SystemProbe:
         The interface of a default route always counts, because the LAN of a container is a virtual device.
         """
         self._disks = self._with_device("block")
+        self._has_zfs = os.path.isdir(f"{self._proc}/spl/kstat/zfs")
         uplinks = self._find_uplinks()
         self._interfaces = self._paths | self._with_device("class/net") | frozenset(uplinks)
         self._sensors.discover()

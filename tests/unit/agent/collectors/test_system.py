@@ -121,6 +121,12 @@ def test_probe_reads_plausible_metrics_from_the_real_host() -> None:
     assert len(boot_id()) == 36
 
 
+@pytest.mark.parametrize(("size", "freed"), [("1000000000", 900_000_000), ("5", 0), ("?", 0)])
+def test_zfs_cache_above_its_minimum_counts_as_available_memory(host: FakeHost, size: str, freed: int) -> None:
+    host.write("proc/spl/kstat/zfs/arcstats", f"9 1 0x01 147\nname type data\nc_min 4 100000000\nsize 4 {size}\n")
+    assert host.make_probe().read(100.0).memory_available_bytes == 1942180 * 1024 + freed
+
+
 def test_probe_parses_the_metrics_of_an_overloaded_pi(host: FakeHost) -> None:
     probe = host.make_probe()
     first = probe.read(100.0)

@@ -14,7 +14,7 @@ from typing import Final, NamedTuple
 from vagus_controller.core.detect.load.facts import SpikeCause
 from vagus_controller.core.detect.load.stall import busiest_disk
 from vagus_controller.core.fleet.connection import RELAYED
-from vagus_protocol.health import is_thrashing
+from vagus_protocol.health import are_disks_idle, is_thrashing
 from vagus_protocol.messages import Link, LinkState, Process, Report, System
 
 # A load spike is blamed on disks, memory or CPU steal when these thresholds are reached. `_MIN_MEMORY_AVAILABLE` is a
@@ -144,7 +144,7 @@ def _find_io_wait(system: System, context: SpikeContext) -> SpikeCause | None:
     io_pressure = (system.psi_io is not None and system.psi_io.some >= _IO_SHARE) or (
         system.cpu_iowait is not None and system.cpu_iowait >= _IO_SHARE
     )
-    if not mostly_blocked and not io_pressure:
+    if not mostly_blocked and (not io_pressure or are_disks_idle(system)):
         return None
     if (
         mostly_blocked

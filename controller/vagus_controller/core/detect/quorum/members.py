@@ -47,6 +47,7 @@ from vagus_controller.core.fleet.connection import RELAYED
 from vagus_controller.core.fleet.fleet import Fleet
 from vagus_controller.core.fleet.node import LinkSeen
 from vagus_controller.models.records import Severity
+from vagus_protocol.health import is_waiting_for_disk
 from vagus_protocol.messages import Certificate, Etcd, EtcdMember, LinkState, System
 from vagus_protocol.metrics import MEMORY_USED, memory_used
 from vagus_protocol.tailscale import TAILSCALE_RANGES
@@ -173,7 +174,7 @@ def find_starved_members(fleet: Fleet, nodes: list[str], now: float) -> list[Sta
         )
         if slow is not None and (slow.await_s or 0.0) >= _DISK_S:
             findings.append(StarvedMember(name, "disk", slow.await_s or 0.0, slow.device))
-        elif system.psi_io is not None and (system.psi_io.full or 0.0) >= _PSI:
+        elif system.psi_io is not None and (system.psi_io.full or 0.0) >= _PSI and is_waiting_for_disk(system):
             findings.append(StarvedMember(name, "pressure", system.psi_io.full or 0.0))
         tasks = ((system.runnable or 0) + (system.blocked or 0)) / system.cores
         if tasks >= _TASKS_PER_CORE:

@@ -10,6 +10,7 @@ from vagus_controller.core.detect.machine.observation import Observation
 from vagus_controller.core.fleet.oom import SERVICE
 from vagus_controller.models.durations import seconds
 from vagus_controller.models.phrases import join_limited
+from vagus_protocol.health import are_disks_idle
 from vagus_protocol.metrics import MEMORY_USED, memory_used
 
 OUT_OF_MEMORY: Final = "out-of-memory"
@@ -48,7 +49,12 @@ def _thrashing(seen: Observation) -> Iterator[tuple[str, Thrashing]]:
 def _slow_disk(seen: Observation) -> Iterator[tuple[str, SlowDisk]]:
     if seen.system is not None and (lasted_s := seen.around.stalls.get("io")):
         disk = max(seen.system.disk_io, key=lambda each: each.busy or 0.0, default=None)
-        yield "io", SlowDisk(lasted_s, disk.device if disk is not None and disk.busy else "")
+        yield (
+            "io",
+            SlowDisk(
+                lasted_s, disk.device if disk is not None and disk.busy and not are_disks_idle(seen.system) else ""
+            ),
+        )
 
 
 def _may_be_stuck(seen: Observation, _subject: str) -> bool:
