@@ -291,6 +291,8 @@ _STALLS_TEST_MACHINE: Final = "the machine that runs the tests would have to sta
 # The rows whose commands no test pastes, with the reason.
 NOT_CAUSED: Final = {
     "unknown-service-state/UnknownUnit": "it takes 15 minutes, and is otherwise a consequence of blind-spot/NoSystemd",
+    "expired-certificate/ClusterCertificate": _NEEDS_CLUSTER,
+    "expiring-certificate/ClusterCertificate": _NEEDS_CLUSTER,
     "kubernetes-api-failure/ApiServerDown": _NEEDS_CLUSTER,
     "kubernetes-pressure/DiskPressure": _NEEDS_CLUSTER,
     "kubernetes-pressure/NodePressure": _NEEDS_CLUSTER,

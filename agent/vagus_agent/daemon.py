@@ -251,6 +251,7 @@ class Agent:
             self._checks.run(),
             self._units.run(),
             self._kubernetes.run(),
+            self._kubernetes.certificates.run(),
             self._certificates.run(),
             self._obstacles.run(lambda: self._core.check_routes_soon(monotonic())),
             self._ports.run(self._etcd_state),

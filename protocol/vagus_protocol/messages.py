@@ -925,6 +925,8 @@ class Report(Payload, frozen=True, kw_only=True):
     relayed: tuple[Relayed, ...] = ()
     # The certificates of the agent's MQTT connections that expire soon or have expired.
     certificates: tuple[Certificate, ...] = ()
+    # The node's Kubernetes certificate that expires first, if that is soon. None while some cannot be read.
+    cluster_certificates: tuple[Certificate, ...] | None = ()
     # The node's pod networks. Empty on a node without flannel.
     pods: tuple[PodNetwork, ...] = ()
     # The Kubernetes Nodes. The agent includes the list when it changes, and repeats it every `KUBERNETES_REPEAT_S`

@@ -162,5 +162,7 @@ def test_schedules_have_every_code_that_needs_more_than_one_reading() -> None:
     """For the other codes, the unit tests in test_checks.py derive a hidden fault and its recovery from the sample."""
     # The simulated nodes claim no addresses, their fleet is small, and a fan's speed has no default threshold.
     left_out = {"refused-address", "left-out", "high-fan-speed"}
+    # They have neither etcd nor certificates. test_engine_cluster_health.py tests how those faults last and end.
+    left_out |= {"slow-etcd-disk", "expired-certificate", "expiring-certificate"}
     needed = {sample.code for sample in SAMPLES if not sample.readings} - left_out
     assert needed <= {kind.code for kind in schedule.KINDS.values()} <= checks.BY_CODE.keys()

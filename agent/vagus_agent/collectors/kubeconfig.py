@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import Final, NamedTuple
 from urllib.parse import urlsplit
 
-from vagus_runtime import text, tls
+from vagus_runtime import certificates, text, tls
 from vagus_runtime.text import UnusableFile
 
 _PEM_KEYS: Final = ("certificate-authority", "client-certificate", "client-key")
@@ -34,6 +34,14 @@ class ApiAccess(NamedTuple):
     name: str
     context: ssl.SSLContext
     token: str
+    # The expiry of the client certificate, if there is one.
+    expiries: tuple[certificates.Expiry, ...] = ()
+
+
+class PemFiles(NamedTuple):
+    ca_file: str = ""
+    cert_file: str = ""
+    key_file: str = ""
 
 
 def load(file: Path) -> ApiAccess:
@@ -83,10 +91,12 @@ def _build_access(file: Path, entries: dict[str, str]) -> ApiAccess:
             context = tls.context(authority, certificate, key)
         except UnusableFile as error:
             raise UnusableFile(f"has an unusable certificate or key: {error}") from None
+        found = certificates.client_expiries(PemFiles(cert_file=certificate))
+        expiries = tuple(expiry._replace(where=file.name) for expiry in found)
     # Python 3.13 enables strict X.509 checks. kubectl is not that strict, so a working cluster's CA may fail the
     # checks.
     context.verify_flags &= ~ssl.VERIFY_X509_STRICT
-    return ApiAccess(host, port, entries.get("tls-server-name") or host, context, token)
+    return ApiAccess(host, port, entries.get("tls-server-name") or host, context, token, expiries)
 
 
 def _pem_file(file: Path, entries: dict[str, str], key: str, stack: ExitStack) -> str:

@@ -20,6 +20,7 @@ from msgspec import Struct
 
 from vagus_agent import config
 from vagus_agent.collectors import http, kubeconfig
+from vagus_agent.collectors.cluster_certificates import ClusterCertificates
 from vagus_agent.schedule import ticks
 from vagus_protocol.messages import KUBERNETES_REPEAT_S, MAX_KUBERNETES_NODES, Kubernetes, KubernetesNode
 from vagus_protocol.schemas import prepared
@@ -78,6 +79,7 @@ class KubernetesProbe:
     def __init__(self, settings: config.KubernetesConfig) -> None:
         self._interval_s = settings.interval_s
         self._file = Path(settings.kubeconfig) if settings.kubeconfig else _credential_path()
+        self.certificates = ClusterCertificates(self._file)
         self._access: kubeconfig.ApiAccess | None = None
         self._latest: Kubernetes | None = None
         self._sent: Kubernetes | None = None

@@ -188,6 +188,7 @@ class Reporter:
             unwritten=unwritten,
             relayed=sources.wireguard.relayed,
             certificates=tuple(map(to_report, sources.certificates.expiring())),
+            cluster_certificates=sources.kubernetes.certificates.report(),
             pods=sources.cluster.report(now),
             unprotected=sources.unprotected.report(),
             copies=sources.copies.report(),

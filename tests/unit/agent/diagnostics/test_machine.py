@@ -98,6 +98,9 @@ NOT_SHOWN = {
     "network-stalls": "only the reports of several nodes show which end delays the packets",
     "unknown-service-state": "only the controller knows which services are required",
     "kubernetes-pressure": "most agents do not read the Kubernetes Nodes; the disk or memory behind it is shown",
+    "slow-etcd-disk": "it takes hours of reports to find, which the controller keeps",
+    "expired-certificate": "the agent sends the expiry only to the controller",
+    "expiring-certificate": "the agent sends the expiry only to the controller",
     "busy-cpu": "it is a fault only in comparison with the node's history, which the controller keeps",
     **{each.state: "only the owner can set its threshold" for each in SENSORS if each.threshold is None},
 }

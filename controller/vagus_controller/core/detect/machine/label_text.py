@@ -33,6 +33,7 @@ SUBJECT_LABELS: Final = {
     "conntrack": "the conntrack table",
     "cpu": "CPU use",
     "dns": "DNS",
+    "etcd-disk": "etcd's disk",
     "fleet-size": "the fleet's size",
     "io": "disk I/O",
     "kubernetes": "Kubernetes",

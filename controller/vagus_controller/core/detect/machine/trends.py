@@ -7,6 +7,7 @@ from typing import Final
 import msgspec
 
 from vagus_controller.core.detect.machine.cpu import CpuWatch, SavedCpu
+from vagus_controller.core.detect.machine.etcd_disk import EtcdDiskWatch
 from vagus_controller.core.detect.machine.forecast import DiskForecast, SavedForecast
 from vagus_controller.core.detect.machine.units import UnitWatch
 from vagus_controller.core.fleet.oom import OomHistory
@@ -14,6 +15,8 @@ from vagus_protocol.messages import Report
 
 # A report counts as current for at least this many seconds.
 _CURRENT_S: Final = 60.0
+# For this many seconds after a boot, a busy disk and a slow etcd member are normal.
+_BOOT_S: Final = 300.0
 
 
 class SavedTrends(msgspec.Struct, frozen=True):
@@ -31,6 +34,7 @@ class Trends:
     def __init__(self) -> None:
         self.units = UnitWatch()
         self.cpu = CpuWatch()
+        self.etcd_disk: EtcdDiskWatch | None = None
         self.oom = OomHistory()
         self.forecasts: dict[str, DiskForecast] = {}
         self.step_s = self.watched_s = self.kills_counted_s = 0.0
@@ -51,6 +55,7 @@ class Trends:
         self.oom.observe(report, now)
         has_count = report.system is not None and report.system.oom_kills is not None
         self.kills_counted_s = min(self.kills_counted_s + self.step_s, self.watched_s) if has_count else 0.0
+        self._observe_etcd_disk(report, now)
         if (system := report.system) is None:
             return
         if system.cpu_user is not None and system.cpu_system is not None:
@@ -59,6 +64,14 @@ class Trends:
         self.forecasts = {mount: self.forecasts.get(mount) or DiskForecast() for mount in mounts}
         for disk in system.disks:
             self.forecasts[disk.mount].observe(disk.free_bytes, now)
+
+    def _observe_etcd_disk(self, report: Report, now: float) -> None:
+        system = report.system
+        if report.etcd is not None and system is not None and system.disk_io and not 0 < system.uptime_s < _BOOT_S:
+            self.etcd_disk = self.etcd_disk or EtcdDiskWatch()
+            self.etcd_disk.observe(report.etcd, system.disk_io, self.step_s, now)
+        elif self.etcd_disk is not None:
+            self.etcd_disk.finding = None
 
     def save(self, now: float) -> SavedTrends:
         """Return what takes long to learn: the usual CPU jobs and the history of the disks."""

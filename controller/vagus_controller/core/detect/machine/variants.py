@@ -50,6 +50,7 @@ _SPECIAL: Final[dict[str, dict[str, Callable[[Any], bool]]]] = {
 MILDER_STAGES: Final = {
     "full-disk": ("disk-full-soon", "disk-above-threshold", "low-disk-space"),
     "disk-full-soon": ("low-disk-space",),
+    "expired-certificate": ("expiring-certificate",),
     "no-inodes": ("low-inodes",),
     "few-spare-blocks": ("worn-disk",),
     "several-disks-lost": ("degraded-raid",),

@@ -12,6 +12,7 @@ from typing import Any, Final
 from vagus_controller.core.detect.machine.check import Check
 from vagus_controller.core.detect.machine.checks import (
     blind_spots,
+    cluster,
     hardware,
     memory,
     mounts,
@@ -31,6 +32,7 @@ CHECKS: Final[tuple[Check[Any], ...]] = (
     *hardware.CHECKS,
     *network.CHECKS,
     *services.CHECKS,
+    *cluster.CHECKS,
     *system.CHECKS,
     *blind_spots.CHECKS,
 )

@@ -12,6 +12,7 @@ from vagus_controller.config import HealthRule, Threshold
 from vagus_controller.core.fleet.facts import ClaimRefusal
 from vagus_lab.offline import messages as build
 from vagus_protocol.messages import (
+    Certificate,
     ClaimCode,
     DamagedMount,
     DegradedPool,
@@ -99,6 +100,10 @@ def _leave_out(harness: HealthHarness) -> None:
     harness.engine.rosters.peers.is_left_out = lambda node: node == "a"
 
 
+def _certificate(expires_s: float) -> dict[str, Any]:
+    return {"cluster_certificates": (Certificate(where="127.0.0.1:6443", expires_s=expires_s),)}
+
+
 _VOLUME = "/var/lib/kubelet/pods/1/volumes/kubernetes.io~csi/db/mount"
 _PRESSURE = {"kubernetes": cluster(pressures=("MemoryPressure",))}
 
@@ -173,6 +178,12 @@ SAMPLES = (
         {"kubernetes": cluster(pressures=("DiskPressure",))},
     ),
     Sample("kubernetes-pressure", "NodePressure", "kubernetes", {"kubernetes": None}, _PRESSURE),
+    Sample(
+        *("slow-etcd-disk", "SlowEtcdDisk", "etcd-disk"),
+        {"etcd": build.member("a"), "disk_io": (DiskIo(device="mmcblk0", busy=0.8, write_bps=5e4, await_s=0.3),)},
+    ),
+    Sample("expired-certificate", "ClusterCertificate", "certificates", _certificate(-60.0)),
+    Sample("expiring-certificate", "ClusterCertificate", "certificates", _certificate(500_000.0)),
     Sample("busy-cpu", "BusyCpu", "cpu", {"cpu_user": 0.97}),
     Sample("stolen-cpu", "StolenCpu", "cpu", {"cpu_steal": 0.9}),
     Sample("wrong-clock", "WrongClock", "clock", {"clock_ahead_s": -90}),

@@ -30,6 +30,7 @@ EXCLUSIVE = (
     {"kubernetes-pressure-DiskPressure", "kubernetes-pressure-NodePressure"},
     {"failed-service-StoppedUnit", "unknown-service-state-UnknownUnit"},
     {"failed-service-StoppedUnit", "blind-spot-NoSystemd"},
+    {"expired-certificate-ClusterCertificate", "expiring-certificate-ClusterCertificate"},
     {"io-stall-Thrashing", "io-stall-SlowDisk"},
     # Together, these two are thrashing.
     {"low-memory-LowMemory", "io-stall-SlowDisk"},

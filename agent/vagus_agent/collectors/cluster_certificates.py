@@ -1,0 +1,67 @@
+"""Finds out when the node's Kubernetes certificates expire. Those of k3s last a year, unless k3s restarts.
+
+An agent with a kubeconfig checks its own certificate and that of the API server. A k3s worker has no kubeconfig, but
+its kubelet shows any client a certificate, which k3s issues together with the worker's other ones.
+"""
+
+from __future__ import annotations
+
+import os
+from contextlib import suppress
+from pathlib import Path
+from typing import Final
+
+from vagus_agent.collectors import kubeconfig
+from vagus_agent.collectors.certificates import to_report
+from vagus_agent.schedule import ticks
+from vagus_protocol.messages import Certificate
+from vagus_runtime import certificates, threads
+from vagus_runtime.certificates import Expiry
+from vagus_runtime.text import UnusableFile
+
+# k3s creates this directory on every node, and its uninstall script removes it.
+_K3S_RUN: Final = "/run/k3s"
+_KUBELET_PORT: Final = 10250
+_RECHECK_S: Final = 300.0
+_TIMEOUT_S: Final = 5.0
+
+
+class ClusterCertificates:
+    def __init__(self, file: Path | None, k3s_run: str = _K3S_RUN, kubelet_port: int = _KUBELET_PORT) -> None:
+        self._kubeconfig, self._k3s_run, self._kubelet_port = file, k3s_run, kubelet_port
+        self._first: Expiry | None = None
+        self._is_complete = False
+
+    def report(self) -> tuple[Certificate, ...] | None:
+        """Return the certificate that expires first, if that is soon. Otherwise return None if any is unread."""
+        first = self._first
+        if first is not None and first.left_s < certificates.EXPIRES_SOON_S:
+            return (to_report(first),)
+        return () if self._is_complete else None
+
+    async def run(self) -> None:
+        while True:
+            if self._kubeconfig is None and not self._has_k3s():
+                self._first, self._is_complete = None, True
+            else:
+                self._first, self._is_complete = await threads.run("cluster-certificates", self._read)
+            is_valid = self._first is not None and self.report() == ()
+            await ticks.sleep(certificates.CHECK_INTERVAL_S if is_valid else _RECHECK_S)
+
+    def _has_k3s(self) -> bool:
+        """The directory is in memory, so this call cannot hang."""
+        return os.path.isdir(self._k3s_run)
+
+    def _read(self) -> tuple[Expiry | None, bool]:
+        """Return the certificate that expires first, and whether every server has answered. This call blocks."""
+        servers = [("127.0.0.1", self._kubelet_port)] if self._has_k3s() else []
+        found: list[Expiry] = []
+        is_loaded = self._kubeconfig is None
+        if self._kubeconfig is not None:
+            with suppress(UnusableFile):
+                access, is_loaded = kubeconfig.load(self._kubeconfig), True
+                servers.append((access.host, access.port))
+                found += access.expiries
+        served = [certificates.server_expiries(*server, kubeconfig.PemFiles(), _TIMEOUT_S) for server in servers]
+        found += (expiry for expiries in served for expiry in expiries)
+        return min(found, key=lambda expiry: expiry.at, default=None), is_loaded and all(served)

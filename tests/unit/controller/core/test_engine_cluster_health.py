@@ -1,0 +1,55 @@
+"""Tests the notifications about an etcd member's disk, and about the certificates of Kubernetes."""
+
+from __future__ import annotations
+
+import pytest
+
+from unit.controller.core.health_harness import Fault, HealthHarness, on_a
+from vagus_lab.offline import messages as build
+from vagus_protocol.messages import Certificate, DiskIo
+
+DAY = 86_400
+SSD = DiskIo(device="sda", busy=0.02, write_bps=5e4, await_s=0.001)
+
+
+def member(await_s: float, *others: DiskIo, read_s: float = 0.004, write_bps: float = 5e4) -> Fault:
+    card = DiskIo(device="mmcblk0", busy=0.6, write_bps=write_bps, await_s=await_s)
+    return on_a(etcd=build.member("a", read_s=read_s), disk_io=(card, *others))
+
+
+def expires(left_s: float, clock_ahead_s: float = 0) -> Fault:
+    certificate = Certificate(where="127.0.0.1:6443", expires_s=left_s)
+    return on_a(cluster_certificates=(certificate,), clock_ahead_s=clock_ahead_s)
+
+
+@pytest.mark.parametrize("stall", [member(7.5), member(7.5, SSD, read_s=1.5)], ids=["only disk", "etcd suffers"])
+def test_second_stall_is_notified_and_ends_only_after_hours_without_one(stall: Fault) -> None:
+    harness, calm = HealthHarness(), member(0.095)
+    assert harness.live(120, calm) + harness.live(20, stall) + harness.live(180, calm) == []
+    [sent] = harness.live(10, stall) + harness.live(60, calm)
+    assert sent.title.endswith("the disk of a is too slow for etcd")
+    assert "mmcblk0 take up to 7.5 s" in sent.text
+    assert "SSD" in sent.text
+    harness.restart()
+    harness.step_s = 120
+    assert "over" not in {each.what for each in harness.live(6000, calm)}
+    assert [each.what for each in harness.live(2400, calm)] == ["over"]
+
+
+@pytest.mark.parametrize(
+    "fault",
+    [member(0.06), member(3.0, SSD), member(3.0, write_bps=9e6), on_a(disk_io=(DiskIo(device="sda", await_s=3.0),))],
+    ids=["ordinary card", "another disk", "large copy", "no etcd"],
+)
+def test_disk_that_does_not_delay_etcd_is_silent(fault: Fault) -> None:
+    assert HealthHarness(step_s=60).live(1800, fault) == []
+
+
+def test_certificate_gets_worse_when_it_expires_and_stays_reported_while_unreadable() -> None:
+    harness = HealthHarness(step_s=60)
+    assert harness.live(600, expires(14.5 * DAY)) + harness.live(300, expires(-DAY, 300 * DAY)) == []
+    [began] = harness.live(600, expires(13 * DAY))
+    [worse] = harness.live(600, expires(-60))
+    assert (worse.what, worse.incident) == ("worse", began.incident)
+    assert harness.live(600, on_a(cluster_certificates=None)) == []
+    assert [each.what for each in harness.live(600)] == ["over"]
