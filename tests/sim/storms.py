@@ -158,6 +158,7 @@ class StormFleet(Faults):
         state = TrueState(
             at=self._now,
             faults=tuple(map(str, self._active)),
+            culprits=schedule.culprits(self._active),
             unreachable=nodes_with(self._active, OFFLINE),
             silent=nodes_with(self._active, NO_AGENT) | self.broker.cut,
             dead_links=frozenset((pair, path) for pair, path in links if not self.network.both_ways(*pair, path)),

@@ -28,6 +28,7 @@ CASES = {
     "agent stops while its pair is cut off": (0, "overlay-pair:c,d:0:140 backup-pair:c,d:0:140 agent-stop:d:60:80"),
     "agent dies while the controller is down": (0, "controller-kill::0:40 agent-kill:e:20:130"),
     "Tailscale recovers while the agent is stopped": (0, "overlay-cut:c:0:30 agent-stop:c:15:150"),
+    "two paths fail while a node is off": (0, "backup-cut:c:0:150 power-cut:b:10:170 overlay-cut:b,c,d,e:20:150"),
     "lost quorum": (1, "etcd-stop:c:0:130 etcd-stop:d:0:130"),
 }
 
@@ -36,6 +37,10 @@ Mutation = Callable[[SentNotification], SentNotification]
 
 def saying(text: str) -> Mutation:
     return lambda sent: sent if sent.resolves else sent._replace(text=text)
+
+
+def titled(title: str) -> Mutation:
+    return lambda sent: sent._replace(title=title)
 
 
 def downgraded(sent: SentNotification) -> SentNotification:
@@ -57,6 +62,11 @@ MUTANTS: list[tuple[str, str, Mutation]] = [
     ("false-critical", "two agents stop and one returns", lambda sent: sent._replace(critical=True)),
     ("false-interruption", "failover", saying("Impact: Traffic that uses this path is interrupted.")),
     ("false-failure", "failover", lambda sent: sent._replace(title=sent.title.replace("overlay", "backup"))),
+    ("false-blame", "failover", titled("warning: the overlay of d is down")),
+    ("false-blame", "two paths fail while a node is off", titled("critical: the backup path of e is down")),
+    ("false-blame", "two paths fail while a node is off", titled("warning: Tailscale on d is down")),
+    ("false-blame", "both paths of a pair fail", titled("critical: every path of c is down")),
+    ("false-blame", "clean shutdown", titled("critical: d is unreachable")),
     ("missed-outage", "clean shutdown", downgraded),
     ("missed-outage", "both paths of a pair fail", downgraded),
     ("missed-outage", "lost quorum", downgraded),

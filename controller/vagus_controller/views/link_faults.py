@@ -40,6 +40,8 @@ class LinkFaults:
         self._troubles: dict[tuple[str, str], list[Pair]] = defaultdict(list)
         # The pairs that have no usable path.
         self._lost: set[Pair] = set()
+        # For each path, the pairs whose relay is offline.
+        self._without_relay: dict[str, set[Pair]] = defaultdict(set)
         self._explained: set[Pair] = set()
         # The pairs that the tailnet's access rules do not connect.
         self._hidden: list[Pair] = []
@@ -51,6 +53,7 @@ class LinkFaults:
                 self._problems[pair][path] = problem
             elif path and problem.cause is not None and problem.cause[1] not in pair:
                 self.lost_relays[problem.cause[1]] += 1
+                self._without_relay[path].add(pair)
                 self._explained.add(pair)
         for pair in dict.fromkeys((*engine.links.dead(), *engine.links.hindered())):
             self._classify(pair)
@@ -128,7 +131,9 @@ class LinkFaults:
                 yield self._link_fault(group, "", Condition.DOWN)
         for (path, state), pairs in self._troubles.items():
             also = [pair for pair in lost if state == Condition.DOWN and self._engine.fleet.paths_of(pair)[0] == path]
-            for group in groups([*pairs, *also]):
+            explained = (self._lost | self._without_relay[path]).difference(pairs, also)
+            present = (pair for pair in explained if self._gone.isdisjoint(pair))
+            for group in groups([*pairs, *also], present):
                 if group.scope != "pair":
                     lost -= set(group.pairs)
                     yield self._link_fault(group, path, state)

@@ -10,7 +10,7 @@ the outages that no controller could report. Not knowing never excuses a false s
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence, Set
 from dataclasses import dataclass
 from itertools import combinations
 from typing import Final, NamedTuple
@@ -26,6 +26,9 @@ PATHS: Final = ("overlay", "backup")
 _PATH_WORDS: Final = {"overlay": "tailscale|overlay|every path", "backup": "backup|every path"}
 _REASSURANCE: Final = re.compile(r"no traffic is lost|not urgent", re.IGNORECASE)
 _INTERRUPTION: Final = re.compile(r"is interrupted|no traffic gets through|cannot be reached", re.IGNORECASE)
+_BLAMED_PATH: Final = re.compile(r"(Tailscale|overlay|backup path|every path) (?:on|at|of) (?:site )?(\S+) is down")
+# The links of a wider fault die one by one, so they must point to one node in this many states to justify its blame.
+_LOOKALIKE_STATES: Final = 3
 _UNCERTAIN: Final = re.compile(r"\b(whether|if)\b", re.IGNORECASE)
 
 Pair = tuple[str, str]
@@ -49,6 +52,11 @@ class TrueState:
     controller_down: bool = False
     # The broker is not running, or its machine has no network.
     broker_down: bool = False
+    # Each (node, path) that has a fault at the node itself. Without this knowledge, blame is not checked.
+    culprits: frozenset[tuple[str, str]] | None = None
+
+    def at_fault(self, path: str) -> frozenset[str]:
+        return self.unreachable | {node for node, broken in self.culprits or () if broken == path}
 
     def __str__(self) -> str:
         lists = {
@@ -243,12 +251,49 @@ def _unrecovered_links(record: RunRecord, sent: SentNotification, subject: _Subj
     yield from (f"{a}--{b}/{path} is dead" for (a, b), path in dead)
 
 
+def _false_blame(record: RunRecord, sent: SentNotification, state: TrueState) -> Iterator[str]:
+    # After "now only", a title names the pairs itself.
+    if state.culprits is None or sent.resolves or "(now only" in sent.title:
+        return
+    for words, place in _BLAMED_PATH.findall(sent.title):
+        subject = _subject(f"{words} {place}", record.sites)
+        if not any(_deserves_blame(record, subject.nodes, path, state.at) for path in subject.paths):
+            yield f"nothing singles out {place}"
+    for place in () if state.broker_down else re.findall(r"(\S+) is unreachable", sent.title):
+        for node in _subject(place, record.sites).nodes - state.unreachable:
+            links = _links_between({node}, record.sites.keys() - state.silent, PATHS)
+            if node not in state.silent or not links <= state.dead_links:
+                yield f"{node} can be reached"
+
+
+def _links_between(nodes: Set[str], peers: Set[str], paths: Sequence[str]) -> set[tuple[Pair, str]]:
+    return {((min(a, b), max(a, b)), path) for a in nodes for b in peers if a != b for path in paths}
+
+
+def _deserves_blame(record: RunRecord, nodes: frozenset[str], path: str, at: float) -> bool:
+    """Return whether `path` has a fault at `nodes`, or whether other faults look exactly like one.
+
+    Earlier states count for as long as all of those links have stayed dead, because nobody could see a repair.
+    """
+    others, lookalikes = record.sites.keys() - nodes, 0
+    for state in reversed(record.between(0.0, at)):
+        if nodes & state.at_fault(path):
+            return True
+        if not _links_between(nodes, others - state.silent, [path]) <= state.dead_links:
+            break
+        witnesses = others - state.at_fault(path)
+        dead_to = {peer for peer in witnesses if _links_between(nodes, {peer}, [path]) <= state.dead_links}
+        lookalikes += not _links_between(dead_to, dead_to, [path]) <= state.dead_links
+    return lookalikes >= _LOOKALIKE_STATES
+
+
 _STATEMENT_CHECKS: Final = {
     "false-reassurance": _false_reassurance,
     "false-recovery": _false_recovery,
     "false-critical": _false_critical,
     "false-interruption": _false_interruption,
     "false-failure": _false_failure,
+    "false-blame": _false_blame,
 }
 CHECKS: Final = (*_STATEMENT_CHECKS, "missed-outage", "noisy-blip")
 

@@ -17,7 +17,7 @@ from typing import Final
 from vagus_lab.soak.fleet import SITES, VPS, SoakLab
 from vagus_lab.soak.judge import PATHS, Pair, RunRecord, SentNotification, TrueState
 from vagus_lab.soak.memory import MemoryReading, read_memory
-from vagus_lab.soak.schedule import NO_AGENT, OFFLINE, TimedFault, nodes_with
+from vagus_lab.soak.schedule import NO_AGENT, OFFLINE, TimedFault, culprits, nodes_with
 from vagus_lab.soak.traffic import ROUTED
 
 PAIRS: Final = tuple(combinations(sorted(SITES), 2))
@@ -131,6 +131,7 @@ class SoakRecording:
         return TrueState(
             at=at,
             faults=tuple(map(str, active)),
+            culprits=culprits(active),
             unreachable=nodes_with(active, OFFLINE),
             silent=nodes_with(active, (*NO_AGENT, *OFFLINE)),
             dead_links=frozenset((pair, path) for path in PATHS for pair in self._dead_pairs(path, at)),

@@ -73,6 +73,13 @@ def nodes_with(faults: Iterable[TimedFault], kinds: str | tuple[str, ...]) -> fr
     return frozenset(node for fault in faults if fault.kind.startswith(kinds) for node in fault.nodes)
 
 
+def culprits(faults: Iterable[TimedFault]) -> frozenset[tuple[str, str]]:
+    """Return each (node, path) for which a fault of that node alone breaks the path."""
+    paths = {"overlay": "overlay", "tailscaled": "overlay", "backup": "backup"}
+    parts = ((fault.nodes[0], fault.kind.partition("-")[0]) for fault in faults if len(fault.nodes) == 1)
+    return frozenset((node, paths[part]) for node, part in parts if part in paths)
+
+
 def draw(seed: int, seconds: float, choices: Sequence[FaultChoice]) -> list[TimedFault]:
     """Return a single blip, followed by storms with calm periods between them. No fault starts after `seconds`."""
     rng = random.Random(seed)

@@ -7,7 +7,7 @@ here for which places a pair belongs to, and for when a place has failed.
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable, Collection, Iterable
+from collections.abc import Callable, Collection, Iterable, Mapping
 from functools import cached_property
 from typing import Final, NamedTuple
 
@@ -19,7 +19,7 @@ from vagus_controller.models.records import FaultScope
 MIN_SCOPE_SHARE: Final = 0.8
 # The kinds of cause that failing pairs can share. If two causes explain the same number of pairs, the kind that comes
 # first in this list wins.
-_NARROWEST_FIRST: Final[tuple[FaultScope, ...]] = ("node", "site", "sites", "fleet")
+_NARROWEST_FIRST: Final[tuple[FaultScope, ...]] = ("node", "site", "fleet", "sites")
 # Each round of grouping finds one common cause, and has to count all remaining pairs again. That is slow, so the number
 # of rounds is limited. The pairs that remain after the last round are listed individually.
 _MAX_ROUNDS: Final = 12
@@ -91,26 +91,46 @@ class Grouping:
     def _layout(self) -> SiteLayout:
         return SiteLayout.of({(self._site_of(a), self._site_of(b)) for a, b in self._all_pairs()})
 
-    def groups(self, pairs: Collection[Pair]) -> list[Group]:
+    def groups(self, pairs: Collection[Pair], explained: Iterable[Pair] = ()) -> list[Group]:
         """Split `pairs` into groups by probable cause.
 
         Causes of the same kind are merged. For example, the pairs of two failed nodes form a single group.
+
+        The pairs in `explained` fail for another reason, so they count neither for nor against a place. Nor do the
+        pairs of a cause that has already been found.
         """
         remaining = sorted(pairs)
+        left_out = self._count(explained)
         by_scope: dict[FaultScope, tuple[list[str], list[Pair]]] = {}
         for _ in range(_MAX_ROUNDS):
             counts = self._count(remaining) if len(remaining) > 1 else {}
-            covered = [place for place, count in counts.items() if has_failed(count, self._sizes[place])]
-            if not covered:
+            failed = {
+                place: count
+                for place, count in counts.items()
+                if has_failed(count, self._sizes[place] - left_out[place])
+            }
+            ranked = sorted(failed, key=lambda place: (-counts[place], _NARROWEST_FIRST.index(place[0]), place[1]))
+            best = next((place for place in ranked if self._stands_out(place, remaining, failed)), None)
+            if best is None:
                 break
-            scope, target = min(covered, key=lambda place: (-counts[place], _NARROWEST_FIRST.index(place[0]), place[1]))
+            scope, target = best
             targets, members = by_scope.setdefault(scope, ([], []))
             targets += [target] if target else []
             matched = {pair for pair in remaining if (scope, target) in self._places(pair)}
             members += sorted(matched)
+            left_out += self._count(matched)
             remaining = [pair for pair in remaining if pair not in matched]
         shared = [Group(scope, tuple(sorted(targets)), members) for scope, (targets, members) in by_scope.items()]
         return [*shared, pair_by_pair(remaining)] if remaining else shared
+
+    def _stands_out(self, place: Place, pairs: list[Pair], failed: Mapping[Place, int]) -> bool:
+        """Return false for a node or site if the other end of each of its `pairs` explains just as many failures."""
+        scope, target = place
+        if scope not in ("node", "site"):
+            return True
+        ends = ({*(pair if scope == "node" else map(self._site_of, pair))} for pair in pairs)
+        others = (other for both in ends if target in both for other in both - {target})
+        return any(failed.get((scope, other), 0) < failed[place] for other in others)
 
     def is_complete(self, group: Group) -> bool:
         """Return whether the group has all pairs of the places that it names."""

@@ -31,6 +31,7 @@ incident in these cases:
 - A wider cause is found, such as the outage of a whole site. The incident for the wider cause takes over the troubles
   that the cause explains.
 - A node or pair recovers, but a wider cause explains its remaining troubles.
+- The links no longer point to the place that their incident blames (see `blame.py`).
 - A different failure damages etcd's quorum again. The quorum's trouble moves to the incident of that failure.
 - A trouble continues after its cause has ended. The trouble is then assigned again, as if it were new.
 """
@@ -47,7 +48,7 @@ from vagus_controller.core.detect.link.status import UNUSABLE
 from vagus_controller.core.detect.verdict import LoadFacts, QuorumFacts, awaiting_restart
 from vagus_controller.core.failover.policy import FailoverPolicy
 from vagus_controller.core.fleet.fleet import Fleet, Pair
-from vagus_controller.core.incidents import machine_causes, partitions
+from vagus_controller.core.incidents import blame, machine_causes, partitions
 from vagus_controller.core.incidents.incident import Incident
 from vagus_controller.core.incidents.report import IncidentEvent
 from vagus_controller.core.incidents.scopes import KIND_ORDER, Because, IncidentCause, Scopes, Trouble, own_cause
@@ -68,6 +69,9 @@ _MAX_PARTITION_LINKS: Final = 200
 # Tailscale needs this many seconds to restore its direct connections after a node returns. The node's link problems in
 # this time still belong to the incident of the node's outage.
 _RECONNECT_GRACE_S: Final = 60.0
+# The blame of each incident is checked this often, in seconds. It must fail two checks in a row, because the links of
+# one fault recover one by one.
+_BLAME_REVIEW_S: Final = 5.0
 # Links in these states cannot cause quorum problems or high load.
 _HARMLESS: Final = ("up", "unproven", "riding-backup", "overloaded")
 # These processes work harder when a link is bad or etcd keeps electing leaders. High load from these processes, or from
@@ -94,7 +98,7 @@ class Correlation:
         members: Callable[[], frozenset[str]],
         missing: Callable[[], frozenset[str]],
     ) -> None:
-        self.scopes = Scopes(fleet)
+        self.scopes = Scopes(fleet, lambda scope: scope in self._by_cause and self._by_cause[scope].is_open)
         self.live: dict[int, Incident] = {}
         self.merged: list[tuple[Incident, Incident]] = []
         self._fleet = fleet
@@ -105,6 +109,10 @@ class Correlation:
         # The subset of `_by_cause` that holds the incidents about network partitions.
         self._partitions: dict[IncidentCause, Incident] = {}
         self._incident_by_key: dict[Key, Incident] = {}
+        # The incidents that have just lost new links to a better explanation, and those that failed the last review.
+        self._weakened: dict[int, Incident] = {}
+        self._doubted: list[Incident] = []
+        self._review_at = -math.inf
 
     def incident_for(self, key: Key) -> Incident | None:
         return self._incident_by_key.get(key)
@@ -171,6 +179,8 @@ class Correlation:
                 self._absorb_overloaded(trouble, incident, at)
             elif trouble.key[0] == "machine":
                 self._absorb_effects(trouble, at)
+        if not released:
+            self._review_blame(now, at)
         self._detect_partitions({trouble.key for trouble in new_troubles if trouble.key[0] == "link"}, now, at)
         quorum = self.active_trouble(("quorum", self._fleet.config.fleet))
         if quorum is not None and now - quorum.detected_at <= _QUORUM_SETTLE_S:
@@ -244,7 +254,11 @@ class Correlation:
         self.scopes.remove(trouble)
         incident = self._incident_by_key[trouble.key]
         cause = incident.cause
-        if (cause.kind, cause.scope) == ("link", "pair"):
+        if cause.kind == "link" and cause.scope in ("node", "site") and not cause.path:
+            # Once only one path is left, its links may fail merely because that path is down everywhere.
+            if not blame.only_path(_active_causes(incident)):
+                return
+        elif (cause.kind, cause.scope) == ("link", "pair"):
             if self.scopes.has_failed(cause):
                 return
         elif (cause.kind, cause.scope) != ("liveness", "node") or not incident.is_cause(trouble):
@@ -560,6 +574,8 @@ class Correlation:
             if source is None:
                 self._move(unplaced.pop(key), target, at)
             elif source is not target:
+                if now - source.troubles[key].detected_at <= _BEFORE_LAST_REPORT_S:
+                    self._weakened[id(source)] = source
                 self._move(source.troubles[key], target, at)
                 sources[id(source)] = source
         for source in sources.values():
@@ -658,36 +674,62 @@ class Correlation:
         for source in sources.values():
             cause = source.cause
             whole = not is_stopped and cause.scope in ("pair", "node") and node in cause.target.split("--")
-            if not whole:
-                self._narrow(source, at)
+            self._weakened[id(source)] = source
             self._merge(source, target, at, whole=whole)
 
-    def _narrow(self, incident: Incident, at: float) -> None:
-        """Undo the widening of an incident's cause (for example from one pair to a whole site), if it proves wrong.
-
-        When a node dies, all its links fail. Together with an existing link outage, these links can look like a wider
-        outage, such as the failure of a whole site. Call this after the dead node's links have moved to the node's own
-        incident.
-        """
-        remaining, former = (
-            [trouble for trouble in incident.active_troubles() if trouble.key[0] == "link"],
-            incident.former,
-        )
-        if incident.cause.kind != "link" or self.scopes.is_covered_by(
-            incident.cause, sum(map(incident.is_cause, remaining))
-        ):
+    def _review_blame(self, now: float, at: float) -> None:
+        """Correct the incidents that blame a node, a site or the fleet without enough evidence."""
+        verdicts = self._failover.links.verdicts
+        weakened, self._weakened = self._weakened, {}
+        for incident in filter(self._blames_a_place, weakened.values()):
+            cause = incident.cause._replace(path=blame.only_path(filter(incident.is_cause, incident.troubles.values())))
+            if cause not in self._by_cause:
+                self._change_cause(incident, cause)
+            moved_out = filter(None, map(self.active_trouble, incident.moved_out))
+            is_ambiguous = blame.rests_on_one_pair(incident, moved_out, self._fleet)
+            if is_ambiguous or blame.is_contradicted(incident, self.scopes, verdicts):
+                self._narrow(incident, now, at)
+        if now < self._review_at:
             return
-        self._move_to_wider(incident, at)
-        if (
-            former is not None
-            and former not in self._by_cause
-            and all(former in trouble.scopes for trouble in remaining)
-        ):
-            del self._by_cause[incident.cause]
-            self._by_cause[former] = incident
-            if former.scope == "apart":
-                self._partitions[former] = incident
-            incident.narrow(former)
+        doubted, self._doubted, self._review_at = self._doubted, [], now + _BLAME_REVIEW_S
+        for incident in filter(self._blames_a_place, list(self.live.values())):
+            if blame.is_contradicted(incident, self.scopes, verdicts):
+                self._doubted.append(incident)
+                if incident in doubted:
+                    self._narrow(incident, now, at)
+
+    def _blames_a_place(self, incident: Incident) -> bool:
+        is_current = self._by_cause.get(incident.cause) is incident and blame.blames_a_place(incident.cause)
+        return is_current and bool(_active_causes(incident))
+
+    def _narrow(self, incident: Incident, now: float, at: float) -> None:
+        """Replace an incident's cause, which has proved wrong, with a smaller place or with the failing pairs.
+
+        If its links have several causes, the incident keeps the cause of the oldest link.
+        """
+        links = sorted(_active_causes(incident), key=lambda link: link.detected_at)
+        causes = {}
+        for link in links:
+            wider = self._wider_incident(link, exclude=incident)
+            cause = wider.cause if wider is not None else self.scopes.cause(link)
+            if cause is not None and cause != incident.cause:
+                causes[link] = cause
+        if rest := [link for link in links if link not in causes]:
+            shared = blame.cause_for_pairs(rest)
+            causes |= {link: shared or own_cause(link.key) for link in rest}
+        if kept := next((causes[link] for link in links if causes[link] not in self._by_cause), None):
+            self._change_cause(incident, kept)
+        for link in links:
+            if causes[link] != kept:
+                self._move(link, self._get_or_create(causes[link], now, at), at)
+        if kept is None:
+            self._merge(incident, self._by_cause[causes[links[0]]], at)
+
+    def _change_cause(self, incident: Incident, cause: IncidentCause) -> None:
+        self._by_cause[cause] = self._by_cause.pop(incident.cause)
+        if cause.scope == "apart":
+            self._partitions[cause] = incident
+        incident.narrow(cause)
 
     def _merge(self, source: Incident, target: Incident, at: float, *, whole: bool = False) -> None:
         """Merge the incident `source` into `target`, if `source` no longer has a cause of its own.
@@ -715,7 +757,6 @@ class Correlation:
             target.adopt_steps(source)
         elif target.record.id == 0 and source.is_open:
             # Keep the ID of `source`, because operators already know the incident by that number.
-            target.former = source.cause
             target.take_over(source)
             target.add_event(IncidentEvent.EXPLAINED, at, detail=source.record.title)
         else:
@@ -723,6 +764,10 @@ class Correlation:
                 IncidentEvent.MERGED, at, source.record.worst, who=str(source.record.id), detail=source.record.title
             )
             self.merged.append((source, target))
+
+
+def _active_causes(incident: Incident) -> list[Trouble]:
+    return list(filter(incident.is_cause, incident.active_troubles()))
 
 
 def _name(trouble: Trouble) -> str:

@@ -175,9 +175,6 @@ class Incident:
         self.changed = False
         # True while the controller has no contact with the fleet, once that has been published.
         self.suspended = False
-        # The cause that the incident had before a larger one replaced it, for example when an outage of one node seemed
-        # to spread to a whole site. The old cause is restored if the larger one proves wrong.
-        self.former: IncidentCause | None = None
         # The nodes whose tailscaled was probably killed for lack of memory.
         self._oom_killed: list[str] = []
         # Entries that have not been added to the timeline yet. They are grouped by (kind, topic), so that similar
@@ -437,7 +434,7 @@ class Incident:
 
         The saved worst state and title describe the old cause, so they are cleared.
         """
-        self.record.cause, self.former = cause, None
+        self.record.cause = cause
         self.record.peak, self.record.peak_title, self.record.most = (0, 0, 0), "", 0
         self.changed = True
 

@@ -17,14 +17,15 @@ A node that stops reporting belongs to the scope of its site. A load spike belon
 the whole fleet.
 
 Two kinds of problem count neither for nor against a common cause: old problems, and problems that already have an
-explanation, such as the dead links of a dead node. Dead links that share no scope may still form a network partition
-(`partitions.py`).
+explanation, such as the dead links of a dead node. Nor do the links that nobody measures. A node or site is blamed only
+on the evidence of at least two pairs. Dead links that share no scope may still form a partition (`partitions.py`).
 """
 
 from __future__ import annotations
 
 import math
 from collections import Counter, deque
+from collections.abc import Callable, Iterator
 from typing import Final, Literal, NamedTuple
 
 from vagus_controller.core.assessment.places import MIN_SCOPE_SHARE, SiteLayout, has_failed
@@ -40,8 +41,8 @@ from vagus_controller.core.assessment.rating import NOT_REPORTING
 from vagus_controller.core.detect.link.status import DEAD, UNUSABLE, Condition
 from vagus_controller.core.detect.machine.fault import MachineFault
 from vagus_controller.core.detect.thresholds import NO_LIMITS
-from vagus_controller.core.detect.verdict import Facts, LinkFacts, QuorumFacts, Verdict
-from vagus_controller.core.fleet.fleet import Fleet
+from vagus_controller.core.detect.verdict import Facts, LinkFacts, QuorumFacts, Verdict, lockouts_of, stuck_tailscaled
+from vagus_controller.core.fleet.fleet import Fleet, Pair
 from vagus_controller.core.incidents.report import Ending
 from vagus_controller.models.records import CauseView
 
@@ -224,6 +225,10 @@ class Trouble:
         """Whether this is a link that became slow or lossy while one of its nodes was overloaded."""
         return self.state == Condition.OVERLOADED or (isinstance(self.facts, LinkFacts) and self.facts.has_busy_end)
 
+    def is_diagnosed_on(self, node: str) -> bool:
+        """Return whether the node's own Tailscale is known to cause this link's problem."""
+        return node in stuck_tailscaled(self.facts) or any(each.node == node for each in lockouts_of(self.facts))
+
     @property
     def grade(self) -> str:
         return grade(self.key[0], self.state)
@@ -271,29 +276,41 @@ def own_cause(key: Key) -> IncidentCause:
 
 
 class Scopes:
-    """Counts the problems in each scope (such as all links of a site), to find the scopes that failed as a whole."""
+    """Counts the problems in each scope (such as all links of a site), to find the scopes that failed as a whole.
 
-    def __init__(self, fleet: Fleet) -> None:
+    `is_blamed(scope)` returns whether operators can already see an incident about that scope.
+    """
+
+    def __init__(self, fleet: Fleet, is_blamed: Callable[[IncidentCause], bool] = lambda _: False) -> None:
+        self._is_blamed = is_blamed
         self._fleet = fleet
         self._topology = -1
         self._sizes: Counter[IncidentCause] = Counter()
         self._layout = SiteLayout()
         self._counts: Counter[IncidentCause] = Counter()
-        self._fresh: dict[IncidentCause, dict[Key, None]] = {}
+        self._fresh: dict[IncidentCause, dict[Key, Trouble]] = {}
+        # The number of problems in each scope that are both fresh and counted.
+        self._evidence: Counter[IncidentCause] = Counter()
+        self._active: dict[Key, Trouble] = {}
+        # A cache for `_measured_size`.
+        self._unmeasured: Counter[IncidentCause] | None = None
         self._ages: deque[tuple[float, Trouble]] = deque()
 
     def add(self, trouble: Trouble, now: float, *, explained: bool = False) -> None:
         self._refresh_sizes()
-        trouble.scopes, trouble.counted = self._scopes(trouble)
+        trouble.scopes, trouble.counted = self._scopes(trouble.key, trouble.relays)
+        self._active[trouble.key], self._unmeasured = trouble, None
         self._counts.update(trouble.counted)
         if explained:
             return
         for scope in trouble.scopes:
-            self._fresh.setdefault(scope, {})[trouble.key] = None
+            self._fresh.setdefault(scope, {})[trouble.key] = trouble
+        self._evidence.update(trouble.counted)
         self._ages.append((now, trouble))
 
     def remove(self, trouble: Trouble) -> None:
         self.mark_explained(trouble)
+        self._active.pop(trouble.key, None)
         for scope in trouble.counted:
             self._counts[scope] -= 1
             if not self._counts[scope]:
@@ -307,12 +324,14 @@ class Scopes:
         """
         for scope in trouble.scopes:
             fresh = self._fresh.get(scope)
-            if fresh is not None:
-                fresh.pop(trouble.key, None)
+            if fresh is not None and fresh.get(trouble.key) is trouble:
+                del fresh[trouble.key]
+                self._evidence[scope] -= scope in trouble.counted
                 if not fresh:
-                    del self._fresh[scope]
+                    del self._fresh[scope], self._evidence[scope]
 
     def expire(self, now: float) -> None:
+        self._unmeasured = None
         while self._ages and now - self._ages[0][0] > SIMULTANEOUS_S:
             at, trouble = self._ages.popleft()
             # `_ages` may hold an outdated entry for a problem that was detected again later. Such a problem is not old,
@@ -322,7 +341,7 @@ class Scopes:
 
     def has_failed(self, scope: IncidentCause) -> bool:
         """Return whether nearly all links or nodes in the scope have a problem. A single problem is never enough."""
-        return has_failed(self._counts[scope], self.size(scope))
+        return has_failed(self._counts[scope], self._measured_size(scope))
 
     def is_covered_by(self, scope: IncidentCause, own: int) -> bool:
         """Return whether one incident still has enough problems in `scope` (such as a site) to blame the whole scope.
@@ -330,7 +349,7 @@ class Scopes:
         `own` is the number of problems that the incident has in the scope. They must affect nearly all of the scope's
         links or nodes, not counting those whose problems have other causes.
         """
-        return own >= MIN_SCOPE_SHARE * (self.size(scope) - (self._counts[scope] - own))
+        return own >= MIN_SCOPE_SHARE * (self._measured_size(scope) - (self._counts[scope] - own))
 
     def fresh(self, scope: IncidentCause) -> list[Key]:
         """Return the problems in `scope` (such as a site) that began recently and have no other explanation."""
@@ -343,9 +362,12 @@ class Scopes:
             for scope in trouble.scopes
             if len(fresh := self._fresh.get(scope, ())) > 1 and trouble.key in fresh and self.has_failed(scope)
         ]
+        candidates.sort()
+        while candidates and not self._has_evidence(candidates[-1][3]):
+            candidates.pop()
         if not candidates:
             return None
-        best = max(candidates)
+        best = candidates[-1]
         same = [candidate for candidate in candidates if candidate[:3] == best[:3]]
         if best[3].scope == "site" and len(same) > 1:
             # The sites at both ends of the link explain the problem equally well. Choose the whole fleet as the cause,
@@ -354,15 +376,50 @@ class Scopes:
             return max(wider, default=best)[3]
         return best[3]
 
+    def _has_evidence(self, scope: IncidentCause) -> bool:
+        """Return whether the scope has failed even without the links that another fault explains."""
+        if scope.kind != "link" or scope.scope == "pair":
+            return True
+        if not self.is_covered_by(scope, self._evidence[scope]):
+            return False
+        if scope.scope not in ("node", "site"):
+            return True
+        own = [
+            each
+            for each in self._fresh[scope].values()
+            if scope in each.counted and not self._is_fault_of_other_end(each, scope)
+        ]
+        pairs_by_path = Counter(parse_link(each.key[1])[1] for each in own)
+        return max(pairs_by_path.values(), default=0) > 1 and self.is_covered_by(scope, len(own))
+
+    def _is_fault_of_other_end(self, link: Trouble, scope: IncidentCause) -> bool:
+        """Return whether the node or site at the link's other end has failed earlier, or has lost more links."""
+        if link.is_diagnosed_on(scope.target):
+            return False
+        pair, path = parse_link(link.key[1])
+        site_of = self._fleet.site_of
+        peer = pair[(pair[0] if scope.scope == "node" else site_of(pair[0])) == scope.target]
+        places = [IncidentCause("link", "node", peer, path)]
+        if site_of(pair[0]) != site_of(pair[1]):
+            places.append(IncidentCause("link", "site", site_of(peer), path))
+        own = self._evidence[scope._replace(path=path)]
+        return any(
+            (self._evidence[place] > own or self._is_blamed(place) or self._is_blamed(place._replace(path="")))
+            and self.has_failed(place)
+            for place in places
+        )
+
     # --- topology ----------------------------------------------------------------------------------------------------
 
-    def _scopes(self, trouble: Trouble) -> tuple[tuple[IncidentCause, ...], tuple[IncidentCause, ...]]:
+    def _scopes(
+        self, key: Key, relays: tuple[str, ...] = ()
+    ) -> tuple[tuple[IncidentCause, ...], tuple[IncidentCause, ...]]:
         """Return the scopes (such as a node, a site or the fleet) of a problem, as two tuples.
 
         The first tuple holds all scopes that contain the problem. The second holds only the scopes for which the
         problem is evidence that the whole scope has failed.
         """
-        kind, subject = trouble.key
+        kind, subject = key
         nodes = self._fleet.nodes
         if kind == "link":
             (a, b), path = parse_link(subject)
@@ -371,8 +428,8 @@ class Scopes:
             near += [IncidentCause("link", "node", node, via) for node in (a, b) for via in (path, "")]
             far = [IncidentCause("link", *place, via) for place in self._layout.wide_places(x, y) for via in (path, "")]
             all_scopes = (*near, *far)
-            relays = [IncidentCause("link", "node", relay, via) for relay in trouble.relays for via in (path, "")]
-            return (*all_scopes, *relays), all_scopes if self._layout.is_evidence(x, y) else tuple(near)
+            relayed = [IncidentCause("link", "node", relay, via) for relay in relays for via in (path, "")]
+            return (*all_scopes, *relayed), all_scopes if self._layout.is_evidence(x, y) else tuple(near)
         site = nodes[subject].site if subject in nodes else ""
         scopes: tuple[IncidentCause, ...] = ()
         if kind == "liveness" and site:
@@ -393,6 +450,28 @@ class Scopes:
             paths = [self._fleet.paths_of(pair) for pair in pairs]
             return sum(scope.path in pair_paths if scope.path else len(pair_paths) for pair_paths in paths)
         return self._sizes[scope]
+
+    def links(self, scope: IncidentCause) -> Iterator[tuple[Pair, str]]:
+        """Yield each (pair, path) that counts for or against a scope of links."""
+        for pair in self._fleet.pairs_of(scope.target) if scope.scope == "node" else self._fleet.pairs():
+            sites = self._fleet.site_of(pair[0]), self._fleet.site_of(pair[1])
+            if scope.scope == "node" or (
+                self._layout.is_evidence(*sites) and scope[1:3] in self._layout.wide_places(*sites)
+            ):
+                yield from ((pair, path) for path in self._fleet.paths_of(pair) if scope.path in ("", path))
+
+    def _measured_size(self, scope: IncidentCause) -> int:
+        """Return the scope's size without the links between two silent nodes, which would count as working."""
+        size = self.size(scope)
+        if scope.kind != "link" or scope.scope in ("pair", "node"):
+            return size
+        if self._unmeasured is None:
+            absences = filter(None, (self._active.get(("liveness", node)) for node in self._fleet.nodes))
+            silent = {each.key[1] for each in absences if each.state in NOT_REPORTING}
+            pairs = {pair for node in silent for pair in self._fleet.pairs_of(node) if silent.issuperset(pair)}
+            keys = (("link", f"{a}--{b}/{path}") for a, b in pairs for path in self._fleet.paths_of((a, b)))
+            self._unmeasured = Counter(each for key in keys if key not in self._active for each in self._scopes(key)[1])
+        return size - self._unmeasured[scope]
 
     def _refresh_sizes(self) -> None:
         """Count the links or nodes in each site-wide and fleet-wide scope, once per topology change."""
