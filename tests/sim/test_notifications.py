@@ -29,6 +29,7 @@ CASES = {
     "agent dies while the controller is down": (0, "controller-kill::0:40 agent-kill:e:20:130"),
     "Tailscale recovers while the agent is stopped": (0, "overlay-cut:c:0:30 agent-stop:c:15:150"),
     "two paths fail while a node is off": (0, "backup-cut:c:0:150 power-cut:b:10:170 overlay-cut:b,c,d,e:20:150"),
+    "recurring outage": (0, "uplink-down:c:0:85 uplink-down:c:140:85 uplink-down:c:280:85 uplink-down:c:450:250"),
     "lost quorum": (1, "etcd-stop:c:0:130 etcd-stop:d:0:130"),
 }
 
@@ -71,6 +72,7 @@ MUTANTS: list[tuple[str, str, Mutation]] = [
     ("missed-outage", "both paths of a pair fail", downgraded),
     ("missed-outage", "lost quorum", downgraded),
     ("missed-outage", "clean shutdown", lambda sent: sent._replace(at=sent.at + 65)),
+    ("missed-outage", "recurring outage", lambda sent: downgraded(sent) if sent.at > 450 else sent),
     ("noisy-blip", "failover", lambda sent: sent if sent.resolves else sent._replace(at=5.0)),
 ]
 

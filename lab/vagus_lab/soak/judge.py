@@ -12,7 +12,7 @@ from __future__ import annotations
 import re
 from collections.abc import Iterator, Mapping, Sequence, Set
 from dataclasses import dataclass
-from itertools import combinations
+from itertools import combinations, groupby
 from typing import Final, NamedTuple
 
 # The longest time that a change takes to reach a notification: 10 s until the next ping to a peer without an agent,
@@ -81,8 +81,17 @@ class SentNotification(NamedTuple):
     text: str
 
     @property
+    def closes(self) -> bool:
+        return "This problem is over" in self.text or "The fault has not returned" in self.text
+
+    @property
     def resolves(self) -> bool:
-        return "This problem is over" in self.text
+        """Whether it says that the fault is gone, for good or for now."""
+        return self.closes or "The fault is gone for now" in self.text
+
+    @property
+    def expects_repeats(self) -> bool:
+        return "Repeats are reported only if they are worse" in self.text
 
     def lines(self, *labels: str) -> str:
         """Return the lines of the text that start with one of `labels`."""
@@ -262,7 +271,7 @@ def _false_blame(record: RunRecord, sent: SentNotification, state: TrueState) ->
     for place in () if state.broker_down else re.findall(r"(\S+) is unreachable", sent.title):
         for node in _subject(place, record.sites).nodes - state.unreachable:
             links = _links_between({node}, record.sites.keys() - state.silent, PATHS)
-            if node not in state.silent or not links <= state.dead_links:
+            if node not in state.silent or any(pair not in state.interrupted for pair, _ in links):
                 yield f"{node} can be reached"
 
 
@@ -308,7 +317,7 @@ def _open_notifications(record: RunRecord, at: float) -> list[SentNotification]:
             latest[sent.incident] = sent
         elif "reported earlier is resolved" in sent.text:
             latest = {number: other for number, other in latest.items() if f"Incident {number}:" in sent.text}
-    return [sent for sent in latest.values() if not sent.resolves]
+    return [sent for sent in latest.values() if not sent.closes]
 
 
 def _has_lost_contact(record: RunRecord, state: TrueState) -> bool:
@@ -346,17 +355,31 @@ def _mentions(record: RunRecord, sent: SentNotification, outage: tuple[str, ...]
     return outage == ("etcd",) and subject.etcd
 
 
+def _is_usual_repeat(record: RunRecord, outage: tuple[str, ...], start: float, state: TrueState) -> bool:
+    """Return whether the owner knows that this outage repeats, and it is not yet much longer than an earlier one."""
+    announced = (sent for sent in _open_notifications(record, state.at) if sent.expects_repeats)
+    if outage == ("etcd",) or not any(_mentions(record, sent, outage, state) for sent in announced):
+        return False
+    runs = groupby(record.between(0.0, start), lambda past: outage in _knowable_outages(record, past))
+    spans = [[past.at for past in run] for is_outage, run in runs if is_outage]
+    *earlier, current = spans
+    return len(earlier) > 1 and state.at - current[0] < 2 * max(span[-1] - span[0] for span in earlier) + 2 * LAG_S
+
+
 def _missed_outages(record: RunRecord) -> Iterator[FailedCheck]:
     """Find the outages without an open critical alert. That includes those whose alert was closed or downgraded."""
     since: dict[tuple[str, ...], float] = {}
     for state in record.states:
-        alerts = [sent for sent in _open_notifications(record, state.at) if sent.critical]
+        alerts = [sent for sent in _open_notifications(record, state.at) if sent.critical and not sent.resolves]
         since = {
             outage: since.get(outage, state.at)
             for outage in _knowable_outages(record, state)
             if not any(_mentions(record, sent, outage, state) for sent in alerts)
         }
-        if missed := sorted(outage for outage, start in since.items() if state.at - start >= OUTAGE_S):
+        overdue = {outage: start for outage, start in since.items() if state.at - start >= OUTAGE_S}
+        if missed := sorted(
+            each for each, start in overdue.items() if not _is_usual_repeat(record, each, start, state)
+        ):
             since |= dict.fromkeys(missed, float("inf"))
             latest = next((sent for sent in reversed(record.notifications) if sent.at <= state.at), None)
             reason = f"no critical alert for {OUTAGE_S:.0f} s about {', '.join(map(' '.join, missed))}"

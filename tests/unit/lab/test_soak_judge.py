@@ -98,6 +98,17 @@ def test_outage_of_two_minutes_needs_an_open_critical_alert(truth, title):
         assert failed([(300, truth)], *sent) == ["missed-outage"]
 
 
+def test_only_a_usual_repeat_of_an_announced_outage_needs_no_alert():
+    text = "The fault is gone for now.\nNote: Repeats are reported only if they are worse or last much longer."
+    earlier, sent = [(100, A_DOWN), (50, HEALTHY)] * 3, warning("pi-a is unreachable, 3 times", text, at=440)
+    assert failed([*earlier, (200, A_DOWN)], sent) == []
+    assert failed([*earlier, (200, A_DOWN)]) == ["missed-outage"]
+    assert failed([*earlier, (260, A_DOWN)], sent) == ["missed-outage"]
+    assert failed([*earlier, (130, state(down=["pi-b"]))], sent) == ["missed-outage"]
+    assert failed([*earlier, (130, state(cut=[AB]))], sent) == ["missed-outage"]
+    assert failed(earlier, sent._replace(at=390)) == ["false-recovery"]
+
+
 def test_alert_about_one_node_does_not_cover_another():
     assert failed([(200, state(down=["pi-a", "pi-b"]))], critical("pi-a is unreachable")) == ["missed-outage"]
 
