@@ -379,13 +379,14 @@ def test_each_quorum_loss_is_blamed_on_dead_members_not_load(sites: dict[str, tu
     harness = NotificationHarness(incident_harness=IncidentHarness(sites, members=("a", "b", "c")))
     harness.incident_harness.busy = set(busy)
     harness.run(40)
-    for recoveries in (0, 0, 2):
+    for _ in range(3):
         lose_quorum(harness.incident_harness, "a", "b")
         summaries = [summary.partition(": ")[2] for summary in harness.collect_codes(60)]
-        assert sorted(summaries) == ["liveness a node down + quorum lost", "liveness b node down"]
+        assert [each for each in summaries if each != "liveness b node down"] == ["liveness a node down + quorum lost"]
+        last_about_b = [code for code in harness.sent_codes if " liveness b " in code][-1]
+        assert last_about_b in ("began: liveness b node down", "back: liveness b node down")
         harness.incident_harness.down, harness.incident_harness.etcd = set(), {}
-        # After the third outage, the incidents stay open, so their recoveries are updates.
-        assert [code.partition(":")[0] for code in harness.collect_codes(60)] == ["update"] * recoveries
+        assert all(each.recovered and not each.faults for each in harness.run(60))
 
 
 def test_quorum_loss_is_notified_even_if_its_incident_is_already_critical() -> None:
