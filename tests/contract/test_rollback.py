@@ -5,8 +5,11 @@ The previous release comes from git. docs/contributing/architecture.md has the r
 
 from __future__ import annotations
 
+import json
 import os
 import shutil
+import subprocess
+import sys
 import time
 from collections.abc import Iterator
 from contextlib import ExitStack
@@ -19,7 +22,7 @@ from msgspec.structs import replace
 import previous_release
 from contract.controller_process import JOIN_SETTINGS, ControllerProcess
 from contract.recordings import differences
-from contract.rollback import stored_types, usage
+from contract.rollback import open_incidents, stored_types, usage
 from contract.rollback.api_recorder import ApiRecorder
 from contract.rollback.scripted_nodes import ScriptedNodes
 from contract.stored.record import sign_in
@@ -103,6 +106,27 @@ def test_new_field_or_value_that_the_previous_release_rejects_is_found(
         "settings.json.kept[].additions.health[].action: new value 'restart'",
         "incidents.timeline[].kind: new value 'repair'",
     }
+
+
+def test_open_incidents_survive_the_upgrade_and_a_rollback(old_tree: Path, tmp_path: Path) -> None:
+    def run(environ: dict[str, str], events: str) -> Any:
+        command = [sys.executable, "-P", open_incidents.__file__, tmp_path / "state", events]
+        return json.loads(subprocess.run(command, env=os.environ | environ, capture_output=True, check=True).stdout)
+
+    old = previous_release.environment(old_tree)
+    known, _ = run(old, "acknowledge::900:0")
+    assert {node: who for node, (_, who) in known.items()} == {"a": "owner", "b": "owner"}
+
+    incidents, [warning] = run({}, "drop-out:c:600:40 drop-out:c:1800:40 drop-out:c:3000:40")
+    assert "c keeps dropping out" in warning
+    assert incidents.pop("c")
+    assert incidents == known
+
+    # The previous release knows no recurring incidents, and closes one whose fault is absent.
+    incidents, [recovery] = run(old, "")
+    assert "c is back" in recovery
+    assert incidents == known
+    assert run({}, "") == [known, []]
 
 
 @pytest.fixture
