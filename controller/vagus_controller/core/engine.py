@@ -218,7 +218,7 @@ class Engine:
             self.quorum.missing,
             self._thresholds,
             self._is_in_window,
-            self.machines.ignores,
+            self.machines,
         )
         notification_policy = NotificationPolicy(
             config.notify,

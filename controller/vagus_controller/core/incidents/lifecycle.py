@@ -45,6 +45,7 @@ from vagus_controller.core.assessment.rating import Assessor, is_removed
 from vagus_controller.core.detect.liveness.detector import INSTALL_S
 from vagus_controller.core.detect.machine.checks import THRESHOLDS
 from vagus_controller.core.detect.machine.checks.memory import OUT_OF_MEMORY
+from vagus_controller.core.detect.machine.detector import MachineDetector
 from vagus_controller.core.detect.machine.fault import EASED, IGNORED, REPLACED, MachineFault, parse_fault
 from vagus_controller.core.detect.thresholds import NO_LIMITS, NO_THRESHOLDS, Limits, Thresholds
 from vagus_controller.core.detect.verdict import AcceptedLoad, Facts, LinkFacts, LoadFacts, QuorumFacts, Verdict
@@ -53,6 +54,7 @@ from vagus_controller.core.fleet.fleet import Fleet, Pair
 from vagus_controller.core.fleet.mesh import SMALL_FLEET_NODES
 from vagus_controller.core.incidents import acknowledgement, restarts, spikes, timeline_text
 from vagus_controller.core.incidents.correlation import Correlation
+from vagus_controller.core.incidents.dormancy import Dormancy
 from vagus_controller.core.incidents.incident import Incident, IncidentState
 from vagus_controller.core.incidents.occurrences import REMEMBER_S
 from vagus_controller.core.incidents.past import PastIncidents
@@ -128,7 +130,7 @@ class Incidents:
         missing: Callable[[], frozenset[str]] = frozenset,
         thresholds: Thresholds = NO_THRESHOLDS,
         in_maintenance: Callable[[str], bool] = lambda _node: False,
-        ignores: Callable[[str, str, str], bool] = lambda _node, _subject, _variant: False,
+        machines: MachineDetector | None = None,
     ) -> None:
         self._fleet = fleet
         self._failover = failover
@@ -155,7 +157,7 @@ class Incidents:
         self._late: set[str] = set()
         self._assessor = assessor
         self._thresholds = thresholds
-        self._ignores = ignores
+        self._dormancy = Dormancy(fleet, self._correlation, self._limits, machines or MachineDetector())
         self._traffic_flows = False
         self._restored: list[Verdict] = []
         self._no_contact = True
@@ -599,47 +601,25 @@ class Incidents:
         if 0.0 <= (step_s := now - self._dormant_reviewed_at) < _REVIEW_S:
             return
         self._dormant_reviewed_at = now
-        self._end_ignored(now, at)
+        knows_all_nodes = not self._no_contact and now - self._restored_at >= MAX_SETTLE_S
+        recurring = (each for each in self._correlation.live.values() if each.is_open and each.record.recurring)
+        for incident in (*(each for each in recurring if not each.active_troubles()), *self._past.dormant()):
+            if ending := self._dormancy.ending(incident, knows_all_nodes=knows_all_nodes):
+                self._stop_watching(incident, ending, now, at)
         for incident in self._past.dormant():
-            causes = list(filter(incident.is_cause, incident.troubles.values()))
-            if any(trouble.limits != self._limits(trouble) for trouble in causes):
-                self._stop_watching(incident, Ending.THRESHOLD_CHANGED, now, at)
-            elif causes and all(self._has_left(trouble, now) for trouble in causes):
-                self._stop_watching(incident, Ending.UNCONFIGURED, now, at)
-            elif self._no_contact or not all(map(self._is_seen_to_be_absent, causes)):
+            if self._no_contact or not self._dormancy.is_seen_to_be_absent(incident):
                 # Only the time in which the fault could have been seen shows that it is gone.
                 incident.quiet_since = min(now - incident.idle_s(now) + max(step_s, 0.0), now)
             elif incident.idle_s(now) >= incident.series.quiet_s:
                 self._close_as_over(incident, now, at)
+            # The series must outlive the incident. Extend it only when needed, because each change is written to disk.
             if self.occurrences.get(incident.record.series, now + MAX_SETTLE_S).times == 0:
                 self.occurrences.keep(incident.record.series, now + REMEMBER_S)
-
-    def _has_left(self, trouble: Trouble, now: float) -> bool:
-        if self._no_contact or now - self._restored_at < MAX_SETTLE_S:
-            return False
-        return any(node not in self._fleet.nodes for node in nodes_of(trouble.key))
-
-    def _is_seen_to_be_absent(self, trouble: Trouble) -> bool:
-        silent = (self._correlation.active_trouble(("liveness", node)) for node in nodes_of(trouble.key))
-        same = self._correlation.active_trouble(trouble.key)
-        is_back = same is not None and (trouble.key[0] != "quorum" or same.state in (trouble.state, "unknown"))
-        return not is_back and not any(each is not None and each.can_be_blip for each in silent)
-
-    def _end_ignored(self, now: float, at: float) -> None:
-        """Close a recurring incident whose fault the owner has ignored between two occurrences."""
-        for incident in (*self._correlation.live.values(), *self._past.dormant()):
-            is_between = incident.is_open and incident.record.recurring and not incident.active_troubles()
-            if is_between and self._is_ignored(incident):
-                self._correlation.drop(incident)
-                self._stop_watching(incident, Ending.IGNORED, now, at)
-
-    def _is_ignored(self, incident: Incident) -> bool:
-        causes = (each for each in incident.troubles.values() if each.key[0] == "machine" and incident.is_cause(each))
-        return any(self._ignores(each.subject, parse_fault(each.key[1])[2], each.variant) for each in causes)
 
     def _stop_watching(self, incident: Incident, ending: Ending, now: float, at: float) -> None:
         for trouble in filter(incident.is_cause, incident.troubles.values()):
             trouble.ending = ending
+        self._correlation.drop(incident)
         self._recurrences.forget(incident)
         incident.occurrence = None
         self._close(incident, "over", now, at)

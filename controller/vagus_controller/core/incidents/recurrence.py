@@ -48,7 +48,7 @@ class Recurrences:
         """Follow a change of the incident, and count an occurrence that has just ended."""
         causes = list(filter(incident.is_cause, incident.troubles.values()))
         if active := [trouble for trouble in causes if trouble.ended_at is None]:
-            began = min(trouble.active_since for trouble in active)
+            began = min(map(self._began, active))
             if incident.occurrence is None and active[0].verdict is not None:
                 nodes = (node for trouble in active for node in nodes_of(trouble.key) or ("",))
                 incident.is_planned = any(map(self._in_maintenance, nodes))
@@ -123,6 +123,11 @@ class Recurrences:
         is_brief = may_be_blip and lasted_s < _BRIEF_S
         outlasted_wait = lasted_s >= BLIP_S and len(self._fleet.nodes) <= SMALL_FLEET_NODES
         return Occurrence(current.began, now, current.severity, is_brief, outlasted_wait=outlasted_wait)
+
+    def _began(self, trouble: Trouble) -> float:
+        """Date a quick reboot by the boot itself, because its verdict comes some report intervals later."""
+        node = self._fleet.nodes.get(trouble.subject) if trouble.state == LivenessState.REBOOTED else None
+        return trouble.active_since if node is None or node.rebooted_at is None else node.rebooted_at - node.away_s
 
     def _has_crashed(self, trouble: Trouble) -> bool:
         node = self._fleet.nodes.get(trouble.subject) if trouble.key[0] == "liveness" else None

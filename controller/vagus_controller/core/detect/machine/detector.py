@@ -49,6 +49,8 @@ class _Machine:
         self.verdicts: dict[str, Verdict] = {}
         # Whether an earlier controller process had reports from the node.
         self.was_known = False
+        # What the checks saw in the latest report.
+        self.seen: Observation | None = None
 
     @property
     def has_reported(self) -> bool:
@@ -93,6 +95,11 @@ class MachineDetector:
 
     def ignores(self, node: str, subject: str, variant: str) -> bool:
         return self.rules(node).ignores(subject, covering(variant))
+
+    def is_hidden(self, node: str, code: str, subject: str) -> bool:
+        """Return whether the node's latest report could not have shown that fault, as with an unreadable sensor."""
+        seen = self._machines[node].seen if node in self._machines else None
+        return seen is not None and all(check.is_hidden(seen, subject) for check in CHECKS if check.code == code)
 
     def count_ignored(self, node: str) -> int:
         return len(self._ignored(node))
@@ -169,6 +176,8 @@ class MachineDetector:
             refusals=self._refusals.get(node, ()),
             faults=machine.tracker.faults,
         )
+        if checks is CHECKS:
+            machine.seen = seen
         dropped = machine.tracker.update(seen, checks, step_s)
         after = _leading_stages(machine.tracker.records.values())
         previous = machine.verdicts

@@ -390,20 +390,16 @@ def test_brief_problem_opens_incident_only_if_traffic_moved() -> None:
 
 def test_recurring_fault_reopens_its_incident_which_then_stays_open_longer() -> None:
     harness = IncidentHarness(CITIES)
-    holds = []
-    for _ in range(4):
+    for stays_open in (False, False, True, True):
         harness.cut("overlay", "tokyo-1")
         harness.run(20)
         assert harness.only_incident().id == 1
         harness.heal()
-        started_at = harness.now
-        while harness.open:
-            harness.tick()
-        holds.append(harness.now - started_at)
-    assert harness.last_id == 1
-    assert [round(hold / 30) for hold in holds] == [1, 2, 4, 8]
-    assert harness.published[-1].reopened == 3
-    harness.run(1000)
+        harness.run(40)
+        assert bool(harness.open) is stays_open
+    assert (harness.published[-1].reopened, harness.published[-1].times) == (2, 4)
+    harness.fleet_harness.advance(7 * 86_400)
+    harness.run(20)
     harness.cut("overlay", "tokyo-1")
     harness.run(20)
     assert harness.only_incident().id == 2, "that was long ago"

@@ -6,9 +6,11 @@ import pytest
 from msgspec.structs import replace
 
 from unit.controller.core.assessment.owner_harness import default_channel
+from unit.controller.core.health_harness import HealthHarness, on_a
 from vagus_controller.core.detect.verdict import LoadFacts, QuorumFacts
 from vagus_controller.models.records import Severity
 from vagus_lab.offline.notifications import VerdictFeedHarness, notification_kinds
+from vagus_protocol.messages import Throttling
 
 HOUR = 3600.0
 NODE = "berlin-1"
@@ -155,3 +157,13 @@ def test_resolved_fault_is_sent_again_when_it_returns():
     home.incident_harness.incidents.resolve(1, "new cable", "owner", home.incident_harness.now, 0.0)
     assert notification_kinds(home.run(10)) == ["over"]
     assert home.outage(30) == ["back"]
+
+
+def test_recurring_fault_is_not_declared_over_while_its_sensor_is_unreadable():
+    harness = HealthHarness(step_s=30.0)
+    harness.live(600)
+    for _ in range(3):
+        harness.live(60, on_a(throttling=Throttling(undervoltage=True)))
+        harness.live(420)
+    assert harness.live(HOUR, on_a(throttling=Throttling(voltage_known=False))) == []
+    assert [(each.what, each.times) for each in harness.live(HOUR)] == [("over", 3)]

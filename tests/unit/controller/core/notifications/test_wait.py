@@ -39,7 +39,9 @@ def test_repeated_blips_send_one_warning_and_do_not_hide_a_long_outage(gap_s):
     for _ in range(5):
         fleet.blip("a", 20)
         fleet.run(gap_s)
-    assert [each.title for each in fleet.notifications] == ["[test] warning: a keeps dropping out"]
+    assert [each.title for each in fleet.notifications] == [
+        "[test] warning: a keeps dropping out, 3 times since 12:17 UTC"
+    ]
     fleet.off.add("a")
     [alert] = fleet.collect_notifications(90)
     assert "critical: a is unreachable" in alert
