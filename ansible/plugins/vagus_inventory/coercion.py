@@ -35,7 +35,7 @@ def coerce(value: Any, kind: Any, key: str, source_index: SourceIndex, report_er
     """Convert an inventory value to the type `kind`. `key` is the name of the value's variable or setting."""
     origin, arguments = get_origin(kind), get_args(kind)
     if origin in (Union, types.UnionType):
-        kinds = [part for part in arguments if part is not types.NoneType]
+        kinds = [part for part in arguments if part not in (types.NoneType, msgspec.UnsetType)]
         # If the setting allows several types, such as IPv4 and IPv6 addresses, convert the value to a string.
         return coerce(value, kinds[0] if len(kinds) == 1 else str, key, source_index, report_error)
     if origin is Literal:
