@@ -175,7 +175,9 @@ def test_recurring_fault_stays_in_sight_between_its_occurrences(phone: Page) -> 
     with play(Situation(disk_fills_three_times, sites=THREE)) as site:
         for command in ("status", "incidents", f"why {NODE}", "incident 1"):
             output = run_vagusctl(command, site.url)
-            assert "not happening now" in " ".join(output.split())
+            assert ("last occurrence has ended" if "incident" in command else "not happening now") in " ".join(
+                output.split()
+            )
             assert max(map(len, output.splitlines())) <= COLUMNS
         assert output.partition("Occurrences")[2].count("critical") == 3
         assert {node.severity for node in site.operator.fleet().nodes} == {Severity.OK}

@@ -136,7 +136,7 @@ def _is_dormant(view: IncidentView) -> bool:
 
 
 def _describe_dormant(view: IncidentView) -> tuple[str, str]:
-    return "It is not happening now, but keeps returning, so the incident stays open.", view.advice
+    return "The last occurrence has ended, but the fault keeps returning, so the incident stays open.", view.advice
 
 
 def _print_occurrences(console: Console, view: IncidentView, *, every: bool) -> None:
@@ -169,7 +169,7 @@ def _describe(view: IncidentView) -> str:
         # The title now announces the recovery, which came after the moves.
         did = f"during the incident, {did}"
     summary, owner = (
-        "; ".join(filter(None, (view.title, "not happening now" * _is_dormant(view), did))),
+        "; ".join(filter(None, (view.title, "the last occurrence has ended" * _is_dormant(view), did))),
         _describe_owner(view),
     )
     return f"{with_stop(summary)} {owner}" if owner else summary

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Iterable, Iterator
 
+from vagus_controller.core.detect.liveness.facts import LivenessState
 from vagus_controller.core.engine import Engine
 from vagus_controller.models.records import IncidentBrief
 from vagus_controller.models.views import DormantFaultView, FaultView
@@ -19,7 +20,10 @@ def is_dormant(incident: IncidentBrief) -> bool:
 def dormant_faults(engine: Engine, incidents: Iterable[IncidentBrief], now: float) -> Iterator[FaultDraft]:
     for brief in filter(is_dormant, incidents):
         cause = brief.cause
-        draft = FaultDraft("incident", (), text.dormant(brief, engine.fleet.nodes), incident=brief)
+        # A node that is not reporting may have the fault right now.
+        states = map(engine.liveness.verdicts.get, _nodes(engine, cause.scope, (cause.target,)))
+        is_absent = all(each is not None and each.state == LivenessState.FRESH for each in states)
+        draft = FaultDraft("incident", (), text.dormant(brief, engine.fleet.nodes, is_absent=is_absent), incident=brief)
         if cause.scope != "apart" and cause.target:
             draft = draft._replace(scope=cause.scope, targets=(cause.target,))
         yield draft._replace(started_at=now - brief.age_s)
@@ -29,7 +33,10 @@ def dormant_by_node(engine: Engine, faults: Iterable[FaultView]) -> dict[str, li
     by_node = defaultdict(list)
     for fault in faults:
         if fault.dormant and fault.incident is not None:
-            is_pair = fault.scope == "pair"
-            for node in fault.targets[0].split("--") if is_pair else members(engine, fault.scope, fault.targets):
+            for node in _nodes(engine, fault.scope, fault.targets):
                 by_node[node].append(DormantFaultView(incident=fault.incident, title=fault.title))
     return by_node
+
+
+def _nodes(engine: Engine, scope: str, targets: tuple[str, ...]) -> Iterable[str]:
+    return targets[0].split("--") if scope == "pair" else members(engine, scope, targets)

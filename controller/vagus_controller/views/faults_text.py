@@ -392,9 +392,10 @@ def incident(brief: IncidentBrief, pairs: Sequence[Pair], nodes: Container[str])
     return FaultText(phrases.sentence(brief.title, nodes).removesuffix("."), advice, brief.did, "Degraded" * is_link)
 
 
-def dormant(brief: IncidentBrief, nodes: Container[str]) -> FaultText:
+def dormant(brief: IncidentBrief, nodes: Container[str], *, is_absent: bool) -> FaultText:
     advice = brief.advice or f"See incident {brief.id} for details."
-    return FaultText(phrases.sentence(brief.title, nodes).removesuffix("."), advice, "it is not happening now")
+    title = phrases.sentence(brief.title, nodes).removesuffix(".")
+    return FaultText(title, advice, "it is not happening now" * is_absent)
 
 
 def etcd_outcome(etcd: EtcdSummary) -> str:

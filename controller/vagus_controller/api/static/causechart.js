@@ -6,6 +6,7 @@ import { h, replaceChildren } from './dom.js';
 import { duration, share, subjectWords } from './format.js';
 import { SENSORS } from './metrics.js';
 import { MACHINE, seriesOf } from './nodecharts.js';
+import { incidentSpans } from './occurrences.js';
 import { ofNode, ofPair } from './overtime.js';
 import { firstPath, pathLabel } from './pathlabels.js';
 import { serverTime } from './store.js';
@@ -82,8 +83,7 @@ export class CauseChart {
     try {
       const data = isPair ? ofPair(await api.pairHistory(subject, { since, until })) : ofNode(await api.machineHistory(subject, { since, until }));
       if (request !== this.#requested) return;
-      const occurrences = incident.occurrences.map(({ at, lasted_s: lastedS, severity, ongoing }) => ({ from: at, until: ongoing ? null : at + lastedS, severity, words: 'this incident' }));
-      const spans = occurrences.length > 1 ? occurrences : [{ from: incident.at, until: incident.ended_at, severity: incident.worst, words: 'this incident' }];
+      const spans = incidentSpans(incident, 'this incident');
       for (const chart of this.#charts.values()) chart.element.toggleAttribute('hidden', true);
       for (const metric of metrics) {
         const { series, title, ...options } = describeChart(data, metric);

@@ -88,7 +88,7 @@ function standingBody(fleet) {
   const pairs = incident.troubles.map(({ subject }) => named(fleet.pairs, subject.split('/')[0])).filter(Boolean);
   return [
     h('p.state-line', {}, icon(severity, severity, 24), h('span', {}, open ? `${MOODS[severity]}, ${first}` : sentence(first), ...rest)),
-    isDormant(incident) && h('p', { 'data-key': 'dormant' }, 'It is not happening now, but keeps returning, so the incident stays open.'),
+    isDormant(incident) && h('p', { 'data-key': 'dormant' }, 'The last occurrence has ended, but the fault keeps returning, so the incident stays open.'),
     why && (isDormant(incident) ? labelled('At the time', withCode(why)) : h('p', {}, withCode(why))),
     deeds.length > 0 && h('p', { 'data-key': 'did' }, withCode(deeds.join(' '))),
     open && whatToDo(advice(faults, rows)),

@@ -47,14 +47,14 @@ function line(one, heard) {
     h(
       'div',
       {},
-      h('p', {}, one.state !== 'open' && h('span.muted', {}, 'Closed: '), h('a.title', { href: incidentUrl(one.id) }, withCode(closed(sentence(one.title, one.subject)))), ' ', h('span.muted', {}, `#${one.id} · ${known(one.worst)} · `, ...standing(one, heard))),
+      h('p', {}, one.state !== 'open' && h('span.muted', {}, 'Closed: '), h('a.title', { href: incidentUrl(one.id) }, withCode(closed(sentence(one.title, one.subject)))), ' ', h('span.muted', {}, `#${one.id} · ${isDormant(one) ? severity : known(one.worst)} · `, ...standing(one, heard))),
       h(
         'p.muted',
         {},
         'Began at ',
         when(one.at),
         '. ',
-        isDormant(one) && 'It is not happening now. ',
+        isDormant(one) && 'The last occurrence has ended. ',
         one.did && withCode(`${closed(sentence(one.did))} `),
         one.acknowledged_by && one.state === 'open' && `${one.acknowledged_by} is on it.`,
       ),

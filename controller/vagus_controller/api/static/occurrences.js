@@ -21,3 +21,9 @@ export function occurrenceList({ occurrences, times }, heard) {
     folded.length > 0 && h('details.consequences', { 'data-key': 'earlier' }, h('summary', {}, `Show ${folded.length} more`), h('ol.history', {}, folded), times > rows.length && h('p.muted', {}, `Only the latest ${rows.length} are kept.`)),
   ];
 }
+
+/** Return the periods that a chart shades for an incident. @param {Api.IncidentView} incident @param {string} words */
+export function incidentSpans({ at, ended_at: endedAt, worst, occurrences }, words) {
+  if (occurrences.length < 2) return [{ from: at, until: endedAt, severity: worst, words }];
+  return occurrences.map((one) => ({ from: one.at, until: one.ongoing ? null : one.at + one.lasted_s, severity: one.severity, words }));
+}

@@ -4,6 +4,7 @@ import * as api from './api.js';
 import { h, replaceChildren } from './dom.js';
 import { clock, subjectWords } from './format.js';
 import { actionLabel } from './history.js';
+import { incidentSpans } from './occurrences.js';
 import { drawSoon, serverTime } from './store.js';
 
 const RANGES = { __proto__: null, '1h': 3600, '24h': 86400, '7d': 7 * 86400, '30d': 30 * 86400 };
@@ -93,7 +94,7 @@ export async function happened(subject, since, until) {
   const moves = ledger.filter((entry) => MOVES.has(entry.action));
   const marks = moves.map((entry) => ({ at: entry.at, severity: entry.action === 'failback' ? 'ok' : 'info', words: `${actionLabel(entry.action)}: ${subjectWords(entry.subject)}` }));
   const during = incidents.filter((one) => one.state !== 'merged' && (one.ended_at ?? until) > since);
-  const spans = during.map((one) => ({ from: one.at, until: one.ended_at, severity: one.worst, words: `incident: ${one.title}` }));
+  const spans = during.flatMap((one) => incidentSpans(one, `incident: ${one.title}`)).filter((span) => (span.until ?? until) > since);
   return { marks, spans, incidents: during };
 }
 
