@@ -147,12 +147,11 @@ def _began(since_s: float) -> str:
 
 def _ignore(node: str, rule: str, subject: str) -> str:
     """Controllers before release 0.8 send no `rule`, and can only ignore a whole subject."""
-    if rule:
-        return f"To ignore only this fault, run {health_command('ignore', rule, '--node', node)}."
-    return subject and f"To ignore every fault of {subject}, run {health_command('ignore', subject, '--node', node)}."
+    what = "only this fault" if rule else f"every fault of {subject}"
+    name = rule or subject
+    return name and f"To ignore {what}, run `vagusctl health ignore {rule_arguments(name, '--node', node)}`."
 
 
-def health_command(action: str, name: str, *options: str) -> str:
+def rule_arguments(name: str, *options: str) -> str:
     # A unit such as "-.mount" would be read as an option.
-    arguments = [*options, "--", name] if name.startswith("-") else [name, *options]
-    return f"`vagusctl health {action} {shlex.join(arguments)}`"
+    return shlex.join([*options, "--", name] if name.startswith("-") else [name, *options])

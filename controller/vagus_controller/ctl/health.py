@@ -9,7 +9,7 @@ from msgspec import Struct
 from rich.console import Console
 
 from vagus_controller.ctl import tables
-from vagus_controller.ctl.fault_lines import health_command
+from vagus_controller.ctl.fault_lines import rule_arguments
 from vagus_controller.ctl.grid import TableColumn
 from vagus_controller.ctl.output import Json, show
 from vagus_controller.ctl.prose import hint
@@ -77,7 +77,7 @@ def _set_rule(context: typer.Context, name: str, action: str, site: str | None, 
         _print_rules(console, rules)
         if action == "ignore":
             scope = ["--node", node] if node else ["--site", site] if site else []
-            hint(console, f"To undo this, run {health_command('reset', name, *scope)}.")
+            hint(console, f"To undo this, run `vagusctl health reset {rule_arguments(name, *scope)}`.")
 
     show(False, client.request("GET", "/health-rules"), list[HealthRuleRow], print_result)
 
