@@ -16,6 +16,7 @@ from vagus_controller.core.detect.machine.fault import CODE_ONLY
 from vagus_controller.core.detect.verdict import Verdict, VerdictKind
 from vagus_controller.core.fleet.fleet import Pair
 from vagus_controller.core.incidents.incident import Incident, IncidentRecord
+from vagus_controller.core.incidents.report import Ending
 from vagus_controller.core.incidents.scopes import Trouble
 from vagus_controller.models.records import (
     Severity,
@@ -34,6 +35,8 @@ class _SavedTrouble(msgspec.Struct, array_like=True):
     limits: dict[str, float] | None = None
     rated_as: Severity | None = None
     variant: str = ""
+    # The name of an `Ending`, or "" for a recovery.
+    ending: str = ""
 
 
 class SavedIncident(msgspec.Struct):
@@ -113,6 +116,7 @@ def from_saved(saved: _SavedTrouble, incident_severity: Severity, now: float) ->
     trouble.verdict, trouble.severity, trouble.problems = None, saved.severity, saved.problems
     trouble.ended_at = None if saved.over_s is None else now - saved.over_s
     trouble.saved_variant = saved.variant
+    trouble.ending = Ending.__members__.get(saved.ending)
     return trouble
 
 
@@ -133,6 +137,7 @@ def to_saved(incident: Incident, now: float) -> SavedIncident:
                 limits=dict(trouble.limits),
                 rated_as=trouble.rated.severity,
                 variant=trouble.variant,
+                ending=trouble.ending.name if trouble.ending else "",
             )
             for trouble in incident.troubles.values()
         ],

@@ -398,6 +398,7 @@ def test_recurring_fault_reopens_its_incident_which_then_stays_open_longer() -> 
         harness.run(40)
         assert bool(harness.open) is stays_open
     assert (harness.published[-1].reopened, harness.published[-1].times) == (2, 4)
+    harness.incidents.resolve(1, "new router", "owner", harness.now, 0.0)
     harness.fleet_harness.advance(7 * 86_400)
     harness.run(20)
     harness.cut("overlay", "tokyo-1")

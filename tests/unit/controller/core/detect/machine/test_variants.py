@@ -127,6 +127,16 @@ def test_return_to_the_ignored_stage_is_no_recovery() -> None:
     assert f"only an ignored fault of {MOUNT} remains" in sent.title
 
 
+def test_ignored_fault_is_no_recovery_even_if_the_controller_restarts_at_once() -> None:
+    harness = settled()
+    harness.live(300, on_a(**NEARLY_FULL))
+    harness.set_rules(HealthRule(name=f"low-disk-space:{MOUNT}"))
+    assert harness.live(harness.step_s, on_a(**NEARLY_FULL)) == []
+    harness.restart()
+    [closed] = harness.live(180, on_a(**NEARLY_FULL))
+    assert "now ignored" in closed.title
+
+
 def test_worse_stage_that_keeps_returning_is_one_recurring_incident() -> None:
     harness = ignoring(NEARLY_FULL)
     rounds = [harness.live(180, on_a(**FULL)) + harness.live(1200, on_a(**NEARLY_FULL)) for _ in range(5)]
