@@ -360,7 +360,7 @@ def _check_health_rule(rule: HealthRule, report_error: ErrorSink) -> None:
             "name",
             "must be a unit such as backup.service, a mount point such as /mnt/usb, check:NAME, zfs:POOL, or one of "
             f"{', '.join(_NAMED_SUBJECTS)}, not {format_value(rule.name)}. To ignore one fault, copy its name from "
-            "`vagusctl why NODE`, such as low-disk-space:/",
+            "`sudo vagusctl why NODE`, such as low-disk-space:/",
         )
 
 
