@@ -425,7 +425,7 @@ class Incident:
             return
         record.at, self.opened = previous.at, past.opened
         record.timeline, record.worst, record.rescued = previous.timeline, previous.worst, previous.rescued
-        record.recurring = record.recurring or past.is_open
+        record.recurring = record.recurring or (past.is_open and previous.recurring)
         if previous.state != "resolved":
             self.inherit_acknowledgement(past)
 
@@ -450,6 +450,11 @@ class Incident:
         """Note that the cause is active now, and has been since `began`."""
         known = self.occurrence or Occurrence(began, now, self.severity)
         self.occurrence = Occurrence(min(began, known.began), now, most_severe((self.severity, known.severity)))
+
+    @property
+    def _series_cause(self) -> IncidentCause:
+        """The cause that the occurrences share. A node's brief drop-out may show only as dead links."""
+        return self.cause._replace(kind="liveness") if self.record.series.startswith("liveness|") else self.cause
 
     def repeat(self) -> Repeat | None:
         if self.occurrence is None or not (earlier := self.series.before(self.occurrence.began)):
@@ -710,7 +715,7 @@ class Incident:
         is_plain = bool(self.active_troubles()) and (record.drops_out or self.occurrence is None)
         if is_plain or not record.recurring or series.times < 2:
             return record.title
-        title = recurrence_text.dropouts(self.cause, series) if record.drops_out else record.title
+        title = recurrence_text.dropouts(self._series_cause, series) if record.drops_out else record.title
         span_s = series.latest[-1].began - series.first_at
         return recurrence_text.with_count(title, series, self._wall_time(series.first_at), span_s)
 
@@ -750,7 +755,7 @@ class Incident:
 
     def _ending(self) -> str:
         if self.record.recurring and self.record.drops_out:
-            return recurrence_text.dropouts(self.cause, self.series, have_stopped=True)
+            return recurrence_text.dropouts(self._series_cause, self.series, have_stopped=True)
         return text.ending(self.cause, list(filter(self.is_cause, self.troubles.values())))
 
     def _title(self, active: list[Trouble], *, whole: bool = False) -> str:

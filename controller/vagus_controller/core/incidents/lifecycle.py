@@ -222,7 +222,8 @@ class Incidents:
         self._apply_actions(now, at)
         self._apply_restarts(at)
         for incident in list(self._correlation.live.values()):
-            self._advance(incident, now, at)
+            if id(incident) in self._correlation.live:
+                self._advance(incident, now, at)
         self._count_brief_events(now, at)
         self._review_dormant(now, at)
         self._rescues.count(now)
@@ -521,16 +522,25 @@ class Incidents:
         )
 
     def _announce(self, incident: Incident, now: float, at: float) -> None:
-        if (past := self._past.predecessor(incident)) is None:
+        if (past := self._pop_predecessor(incident)) is None:
             incident.record.id = self._last_id = self._new_id(self._last_id)
         else:
-            del self._past.by_id[past.record.id]
             incident.succeed(past)
             incident.moved |= {pair for pair in past.moved if not self._is_on_primary(pair)}
             incident.add_event(IncidentEvent.RETURNED, at, incident.severity, duration_s=past.idle_s(now))
         incident.changed = True
         self._refresh(incident, now, at)
         incident.record.did = self._describe_response(incident)
+
+    def _pop_predecessor(self, incident: Incident) -> Incident | None:
+        # One fault can show as two causes in quick succession, such as dead links and then a reboot.
+        for earlier in self._live_in(incident.record.series) if incident.record.series else ():
+            if earlier.is_open and not earlier.active_troubles():
+                self._correlation.drop(earlier)
+                earlier.flush_steps()
+                return earlier
+        past = self._past.predecessor(incident)
+        return past and self._past.by_id.pop(past.record.id)
 
     def _is_on_primary(self, pair: Pair) -> bool:
         intent = self._failover.intents.get(pair)

@@ -113,7 +113,7 @@ class Recurrences:
         if current is None or not (causes and incident.record.series):
             return None
         lasted_s = now - current.began
-        if any(map(self._has_crashed, causes)):
+        if any(self._has_crashed(incident.cause, each) for each in causes):
             severity = worst((current.severity, Severity.WARNING))
             return Occurrence(current.began, now, severity, is_brief=lasted_s < _BRIEF_S, rebooted=True)
         may_be_blip = all(each.can_be_blip for each in causes)
@@ -129,8 +129,11 @@ class Recurrences:
         node = self._fleet.nodes.get(trouble.subject) if trouble.state == LivenessState.REBOOTED else None
         return trouble.active_since if node is None or node.rebooted_at is None else node.rebooted_at - node.away_s
 
-    def _has_crashed(self, trouble: Trouble) -> bool:
-        node = self._fleet.nodes.get(trouble.subject) if trouble.key[0] == "liveness" else None
+    def _has_crashed(self, cause: IncidentCause, trouble: Trouble) -> bool:
+        name = trouble.subject if trouble.key[0] == "liveness" else ""
+        if cause[:2] == ("link", "node") and trouble.grade == "down":
+            name = cause.target
+        node = self._fleet.nodes.get(name)
         return trouble.state == LivenessState.REBOOTED or (node is not None and node.crashed_at >= trouble.active_since)
 
     def _is_restart(self, trouble: Trouble) -> bool:

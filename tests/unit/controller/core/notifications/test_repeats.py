@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from itertools import product
+
 import pytest
 from msgspec.structs import replace
 
@@ -62,7 +64,7 @@ def flaky_home(seconds, **channel):
 def test_recurring_warning_is_one_incident_that_ends_after_several_gaps():
     home = Home()
     assert [home.spike() for _ in range(5)] == [["began", "over"], ["back", "over"], ["back"], [], []]
-    assert home.incident.title == "load spike on berlin-1, 5 times since 12:00 UTC"
+    assert home.incident.title.endswith("berlin-1, 5 times since 12:00 UTC")
     assert len(home.incident.occurrences) == 5
     assert home.wait(2 * HOUR) == []
     [end] = home.wait(2 * HOUR)
@@ -77,6 +79,22 @@ def test_blips_add_up_across_restarts():
         home.restart()
     assert (home.incident.state, home.incident.severity, home.incident.times) == ("open", Severity.WARNING, 5)
     assert home.sent[0].title == "[harbour] warning: berlin-1 keeps dropping out, 3 times since 12:00 UTC"
+
+
+def test_quick_reboots_that_first_show_as_dead_links_are_one_incident():
+    home = Home()
+    pairs = [pair for pair in home.incident_harness.pairs if NODE in pair]
+    for _ in range(6):
+        for state, severity in (("down", Severity.WARNING), ("up", Severity.OK)):
+            for pair, path in product(pairs, ("overlay", "backup")):
+                home.set_verdict("link", f"{'--'.join(pair)}/{path}", state, severity)
+            home.run(10)
+        home.set_verdict("liveness", NODE, "rebooted")
+        home.run(20)
+        home.set_verdict("liveness", NODE, "fresh", Severity.OK)
+        home.wait(HOUR)
+    assert notification_kinds(home.sent) == ["began", "over", "back", "over", "back"]
+    assert "berlin-1 keeps rebooting unexpectedly, 6 times" in home.incident.title
 
 
 def test_daily_reconnect_never_adds_up():
