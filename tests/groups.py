@@ -44,11 +44,13 @@ SLOW_UNITS: Final = (
 SLOW_CONTRACTS: Final = (
     "agent/collectors/test_etcd.py",
     "agent/ports/test_probing.py",
+    "agent/test_reload.py",
     "agent/unprotected/test_firewall.py",
     "agent/wireguard/test_relay.py",
     "ansible/",
     "controller/accounts/",
     "controller/api/test_alert_rules.py",
+    "controller/api/test_api.py",
     "controller/api/test_connections.py",
     "controller/api/test_encoding.py",
     "controller/api/test_history_routes.py",

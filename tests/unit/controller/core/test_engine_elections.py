@@ -44,6 +44,7 @@ class Cluster(HealthHarness):
         self.wait(seconds, **changes)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("gap_s", "times"), [(180, 20), (3600, 5)])
 def test_repeated_elections_are_one_notification(gap_s: int, times: int) -> None:
     cluster = Cluster()
@@ -71,6 +72,7 @@ def test_alert_about_elections_names_a_disk_that_has_recovered_since(gap_s: int)
     assert "SSD" in sent.text
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("gap_s", [60, 600])
 def test_rolling_restarts_are_silent(gap_s: int) -> None:
     cluster = Cluster()

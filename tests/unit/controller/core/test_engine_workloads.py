@@ -47,6 +47,7 @@ def test_steady_workload_is_accepted_once_across_restarts_and_hides_no_later_spi
     assert over.startswith("[test] resolved")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "fault",
     [load(20), load(8, psi_memory=Pressure(some=0.8, full=0.6)), load(8, cpu_user=0.1, runnable=1, blocked=7)],
@@ -63,6 +64,7 @@ def test_load_that_is_no_spike_does_not_keep_one_open() -> None:
     assert "now counts as usual" in title
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("tasks", "threshold", "ends"), [(8, 2.1, True), (24, 6.1, True), (24, 4.0, False)])
 def test_only_a_threshold_above_the_load_ends_the_incident(tasks: int, threshold: float, ends: bool) -> None:
     harness = spiking(load(tasks))
@@ -79,6 +81,7 @@ def test_busy_cpu_is_reported_again_after_an_accepted_workload_has_ended() -> No
     assert news(harness, 1.2 * HOUR, load(4, "stuck")) == ["[test] warning: the CPU stays busy on a"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("answer", ["none", "acknowledge", "resolve"])
 def test_much_higher_load_is_news_with_its_cause(answer: str) -> None:
     harness = spiking(load(8), step_s=10)

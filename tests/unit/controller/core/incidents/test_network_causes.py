@@ -47,6 +47,7 @@ def record_link_states(fleet: OwnerHarness, subject: str) -> list[str]:
 # --- every path ---
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("fields", "pairs", "backup"),
     [
