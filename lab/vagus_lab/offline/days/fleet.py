@@ -65,7 +65,9 @@ class _ScheduledFleet(ModelledFleet):
         self._is_running = True
         super().__init__(folder, monitor_only=not scenario.fails_over)
         self.delivers_assignments = True
-        windows = tuple(Window(at=hours, scope="site", target=site) for site, hours in scenario.windows.items())
+        windows = tuple(
+            Window(at=hours, reason="closed", scope="site", target=site) for site, hours in scenario.windows.items()
+        )
         self._configure(failover=replace(self.config.failover, windows=windows))
         for site, nodes in scenario.sites.items():
             for node in nodes:
