@@ -94,7 +94,9 @@ def _missed_fault(story: _Story) -> _Findings:
         if due is None or FAULTS[fault.kind].is_news or story.is_ignored(fault, due):
             continue
         may_end_early = story.cause.topic == LOAD or story.is_ignored(fault, fault.end)
-        if not (story.is_open(due) or story.alerts(fault.start, due)):
+        # A fault that ends before its alert is due may be reported by its recovery alone.
+        is_mentioned = fault.end < due and any(fault.end <= each.at <= due + 10 * MINUTE for each in story.messages)
+        if not (story.is_open(due) or story.alerts(fault.start, due) or is_mentioned):
             yield due, f"{fault} is not reported"
         elif due < fault.end and not (story.is_open(fault.end) or may_end_early):
             yield fault.end, f"{fault} was reported as over"
