@@ -28,7 +28,10 @@ CASES = {
     "agent stops while its pair is cut off": (0, "overlay-pair:c,d:0:140 backup-pair:c,d:0:140 agent-stop:d:60:80"),
     "agent dies while the controller is down": (0, "controller-kill::0:40 agent-kill:e:20:130"),
     "Tailscale recovers while the agent is stopped": (0, "overlay-cut:c:0:30 agent-stop:c:15:150"),
-    "two paths fail while a node is off": (0, "backup-cut:c:0:150 power-cut:b:10:170 overlay-cut:b,c,d,e:20:150"),
+    "two paths fail while a node is off": (
+        0,
+        "overlay-cut:d:0:10 backup-cut:c:20:150 power-cut:b:30:170 overlay-cut:b,c,d,e:38:150",
+    ),
     "recurring outage": (0, "uplink-down:c:0:85 uplink-down:c:140:85 uplink-down:c:280:85 uplink-down:c:450:250"),
     "lost quorum": (1, "etcd-stop:c:0:130 etcd-stop:d:0:130"),
 }

@@ -218,7 +218,7 @@ class Correlation:
         if trouble.ended_at is not None or not trouble.counted:
             trouble.ended_at = None
             self.scopes.remove(trouble)
-            self.scopes.add(trouble, now, explained=True)
+            self._count_again(trouble, now, at)
         if trouble.key[0] == "quorum":
             trouble.previous_detected_at, trouble.detected_at = trouble.detected_at, now
             self._reassign_quorum(trouble, now, at)
@@ -239,6 +239,16 @@ class Correlation:
             busy = next((key for key, because in self._possible_causes(trouble) if because == "busy node"), None)
             if busy is not None and self._incident_by_key[busy] is not self._incident_by_key[trouble.key]:
                 self._move_to_busy_node(trouble, self._incident_by_key[busy], at)
+
+    def _count_again(self, trouble: Trouble, now: float, at: float) -> None:
+        """Count a problem that has returned. A link may be part of a wider failure this time."""
+        incident = self._incident_by_key[trouble.key]
+        is_evidence = incident.cause.kind == "link" and incident.cause.scope != "fleet" and incident.is_cause(trouble)
+        self.scopes.add(trouble, now, explained=not is_evidence)
+        if is_evidence and (cause := self.scopes.cause(trouble)) is not None:
+            keys = self.scopes.fresh(cause)
+            if any(self._incident_by_key[key] is not incident for key in keys):
+                self._gather(cause, keys, {}, now, at)
 
     def on_cause_found(self, quorum: Trouble, now: float, at: float) -> None:
         """Move etcd's quorum problem to the incident that caused it. Call this when a new cause is reported."""

@@ -11,7 +11,7 @@ import math
 from collections.abc import Callable, Iterable, Sized
 from typing import Final
 
-from vagus_controller.core.assessment.places import MIN_SCOPE_SHARE
+from vagus_controller.core.assessment.places import MIN_SCOPE_SHARE, has_failed
 from vagus_controller.core.assessment.places_text import absence, absent_site
 from vagus_controller.core.assessment.problem import NODE_CONDITIONS, Key, parse_link
 from vagus_controller.core.detect.link.status import Condition, condition_rank
@@ -237,7 +237,7 @@ def _describe_paths(
         named = join_limited(map(pair_name, own)) if len(own) <= _MAX_NAMED else count(len(own), "pair")
         return f"{path_name(parse_link(group[0].key[1])[1])} {link_problem(state)}" + f" for {named}" * with_pairs
 
-    if len(pairs) >= MIN_SCOPE_SHARE * len(_pairs(causes)):
+    if cause.scope == "pair" or has_failed(len(pairs), len(_pairs(causes))):
         first = describe_cause(cause._replace(path=parse_link(lead[0].key[1])[1]), state, len(lead), lead[0])
     else:
         first = clause(lead, state, with_pairs=True)

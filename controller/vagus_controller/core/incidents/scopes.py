@@ -387,16 +387,20 @@ class Scopes:
         own = [
             each
             for each in self._fresh[scope].values()
-            if scope in each.counted and not self._is_fault_of_other_end(each, scope)
+            if scope in each.counted and not self._has_other_cause(each, scope)
         ]
         pairs_by_path = Counter(parse_link(each.key[1])[1] for each in own)
         return max(pairs_by_path.values(), default=0) > 1 and self.is_covered_by(scope, len(own))
 
-    def _is_fault_of_other_end(self, link: Trouble, scope: IncidentCause) -> bool:
-        """Return whether the node or site at the link's other end has failed earlier, or has lost more links."""
+    def _has_other_cause(self, link: Trouble, scope: IncidentCause) -> bool:
+        """Return whether the link's path is down everywhere, or its other end has failed earlier or more widely."""
         if link.is_diagnosed_on(scope.target):
             return False
         pair, path = parse_link(link.key[1])
+        fleet = IncidentCause("link", "fleet", "", path)
+        is_everywhere = self._counts[fleet] >= self._measured_size(fleet) > self._counts[scope._replace(path=path)]
+        if is_everywhere and (not scope.path or self._is_blamed(fleet)):
+            return True
         site_of = self._fleet.site_of
         peer = pair[(pair[0] if scope.scope == "node" else site_of(pair[0])) == scope.target]
         places = [IncidentCause("link", "node", peer, path)]
