@@ -63,9 +63,9 @@ def test_events_are_described_without_their_text(opened: StoreOpener, database: 
 
 def test_text_that_only_looks_like_a_state_is_kept(opened: StoreOpener, database: DatabaseFile) -> None:
     store = opened(database)
-    EventLog(store, lambda _: None).event("controller", "store", "brain", "history: written by a newer release")
+    EventLog(store, lambda _: None).event("controller", "store", "brain", "history: left unchanged")
     store.stop()
-    assert event_view(opened(database).events(ALL)[0]).summary == "history: written by a newer release"
+    assert event_view(opened(database).events(ALL)[0]).summary == "history: left unchanged"
 
 
 def test_changes_of_settings_are_described_without_their_text(opened: StoreOpener, database: DatabaseFile) -> None:
