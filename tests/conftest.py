@@ -89,6 +89,7 @@ def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool 
 
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
     if group := _selected_group(config):
+        config.hook.pytest_deselected(items=[item for item in items if _group(item) != group])
         items[:] = [item for item in items if _group(item) == group]
     items.sort(key=lambda item: start_rank(item.nodeid))
 
