@@ -5,11 +5,11 @@ from __future__ import annotations
 import random
 
 import pytest
-from vagus_controller.core.incidents.occurrences import Occurrences, OccurrenceSeries
 
 from seed_share import sixth
 from vagus_controller.core.detect.liveness import detector as liveness
 from vagus_controller.core.detect.machine.rules import NodeRules
+from vagus_controller.core.incidents.occurrences import Occurrences, OccurrenceSeries
 from vagus_controller.core.notifications import reminders, repeats
 from vagus_lab.offline.days import scenarios
 from vagus_lab.offline.days.checks import CHECKS, judge

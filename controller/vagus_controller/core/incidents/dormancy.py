@@ -48,8 +48,9 @@ class Dormancy:
         for cause in _causes(incident):
             silences = filter(None, (active(("liveness", node)) for node in nodes_of(cause.key)))
             same = active(cause.key)
-            # All problems of etcd share one key, so only their states tell them apart.
-            is_back = same is not None and (cause.key[0] != "quorum" or same.state in (cause.state, "unknown"))
+            # All problems of etcd share one key, so only their states tell them apart. Without a
+            # quorum, no other problem can show.
+            is_back = same is not None and (cause.key[0] != "quorum" or same.state in (cause.state, "unknown", "lost"))
             name = parse_fault(cause.key[1])[2]
             is_hidden = cause.key[0] == "machine" and self._machines.is_hidden(cause.subject, cause.state, name)
             if is_back or is_hidden or any(each.can_be_blip for each in silences):

@@ -754,6 +754,8 @@ class Incident:
         )
 
     def _ending(self) -> str:
+        if self.record.recurring and self.record.called == "churning":
+            return recurrence_text.STABLE_LEADER
         if self.record.recurring and self.record.drops_out:
             return recurrence_text.dropouts(self._series_cause, self.series, have_stopped=True)
         return text.ending(self.cause, list(filter(self.is_cause, self.troubles.values())))

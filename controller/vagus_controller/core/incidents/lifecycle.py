@@ -194,6 +194,7 @@ class Incidents:
         `at` is the Unix time, used only for display.
         """
         new_troubles: list[Trouble] = []
+        self._recurrences.started_at = min(self._recurrences.started_at, now)
         self._unconfirmed = {key: until for key, until in self._unconfirmed.items() if now < until}
         for key in [key for key in self._deferred if key not in self._unconfirmed]:
             self._pending.setdefault(key, self._deferred.pop(key))

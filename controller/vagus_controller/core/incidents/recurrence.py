@@ -41,6 +41,8 @@ class Recurrences:
 
     def __init__(self, fleet: Fleet, in_maintenance: Callable[[str], bool]) -> None:
         self.memory = Occurrences()
+        # The time of this controller's first tick.
+        self.started_at = math.inf
         self._fleet = fleet
         self._in_maintenance = in_maintenance
 
@@ -137,7 +139,9 @@ class Recurrences:
         return trouble.state == LivenessState.REBOOTED or (node is not None and node.crashed_at >= trouble.active_since)
 
     def _is_restart(self, trouble: Trouble) -> bool:
-        """Return whether a link only looked dead because the agent at one end restarted."""
+        """Return whether the problem only comes from a restart of the controller, or of the agent at a link's end."""
+        if trouble.key[0] == "controller":
+            return trouble.active_since - self.started_at < BLIP_S
         ends = filter(None, map(self._fleet.nodes.get, trouble.nodes))
         return any(end.started_at is not None and end.started_at >= trouble.active_since for end in ends)
 

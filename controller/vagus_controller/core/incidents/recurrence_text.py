@@ -13,6 +13,7 @@ from vagus_controller.core.incidents.scopes import IncidentCause, Trouble
 from vagus_controller.models.phrases import count, sentence
 
 _DAY_S: Final = 86_400.0
+STABLE_LEADER: Final = "etcd has stopped changing its leader"
 CHECK_THE_LINE: Final = "Check the router, the cables or Wi-Fi, and the power there."
 
 

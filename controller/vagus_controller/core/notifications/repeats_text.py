@@ -17,7 +17,8 @@ def between(view: IncidentReport) -> list[str]:
     # A machine's fault ends only after its check has been clear for a while, so its length would mislead.
     length = f" The last time, it lasted {seconds(last_s)}." * (last_s >= 1.0 and not view.is_about_machine)
     advice = [f"To do: {view.advice}"] * bool(view.advice)
-    return [f"The fault is gone for now, but keeps coming back.{length}", *advice, f"Note: {ONLY_IF_WORSE}"]
+    state = "The fault is gone for now, but keeps coming back." if last_s else "This keeps happening."
+    return [state + length, *advice, f"Note: {ONLY_IF_WORSE}"]
 
 
 def note(view: IncidentReport, *, is_longer: bool) -> str:

@@ -36,7 +36,8 @@ class Summaries:
             if now < self._due_at.get(channel.name, math.inf) or self._holds.active_quiet_hours(channel.name, wall):
                 continue
             incidents = self._incidents.open()
-            if self._holds.is_fleet_silenced(wall) or any(view.cause.kind == "controller" for view in incidents):
+            has_no_contact = any(view.cause.kind == "controller" and not view.is_dormant for view in incidents)
+            if self._holds.is_fleet_silenced(wall) or has_no_contact:
                 break
             del self._due_at[channel.name]
             if channel.recovery and (incidents or not self.skip_empty):

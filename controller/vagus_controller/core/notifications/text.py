@@ -89,7 +89,7 @@ def describe(
         label = "worse, still " if is_longer else "new problem, still "
     prefix, suffix = f"{label}{view.severity.value}: ", repeats_text.LONGER * is_longer
     if view.is_between_occurrences:
-        news = f"{'back' if view.drops_out else 'gone'} for now; " * (kind == "update" and bool(changes.recovered))
+        news = "recovered for now; " * (kind == "update" and bool(changes.recovered))
         has_more = any(not key.startswith(f"{view.cause.kind}:") for key in changes.recovered)
         lines = _labelled({"Recovered": join_limited(map(_subject, changes.recovered)) * has_more})
         return _join(prefix + news + view.title, [*lines, *repeats_text.between(view), _reference(view, url)])
@@ -274,7 +274,7 @@ def summary(incidents: Sequence[IncidentReport], url: str) -> tuple[str, str]:
     lines = [
         "A notification may have been lost, because the leading controller changed or this channel's queue was full.",
         *limit_lines([f"Incident {incident.id}: {incident.title}" for incident in incidents]),
-        f"Everything {'else ' * bool(incidents)}that was reported earlier is resolved.",
+        f"Everything {'else ' * bool(incidents)}that was reported earlier is resolved or closed.",
         *[url] * bool(url),
     ]
     return _join(f"summary: {count(len(incidents), 'open incident')}", lines)

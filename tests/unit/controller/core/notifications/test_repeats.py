@@ -9,7 +9,7 @@ from msgspec.structs import replace
 
 from unit.controller.core.assessment.owner_harness import default_channel
 from unit.controller.core.health_harness import HealthHarness, on_a
-from vagus_controller.core.detect.verdict import LoadFacts, QuorumFacts
+from vagus_controller.core.detect.verdict import LoadFacts, QuorumFacts, Verdict
 from vagus_controller.models.records import Severity
 from vagus_lab.offline.notifications import VerdictFeedHarness, notification_kinds
 from vagus_protocol.messages import Throttling
@@ -95,6 +95,35 @@ def test_quick_reboots_that_first_show_as_dead_links_are_one_incident():
         home.wait(HOUR)
     assert notification_kinds(home.sent) == ["began", "over", "back", "over", "back"]
     assert "berlin-1 keeps rebooting unexpectedly, 6 times" in home.incident.title
+
+
+@pytest.mark.parametrize("restarts", [True, False])
+def test_lost_contact_adds_up_unless_the_controller_restarts(restarts):
+    home = Home()
+    home.run(100)
+    for _ in range(4):
+        if restarts:
+            home.restart()
+        for state, severity in (("blind", Severity.CRITICAL), ("connected", Severity.OK)):
+            home.set_verdict("controller", home.incident_harness.config.name, state, severity)
+            home.run(20)
+        home.wait(HOUR)
+    assert notification_kinds(home.sent) == ([] if restarts else ["began"])
+    # Another controller has led in between, so a summary is due.
+    home.epoch += 2
+    assert notification_kinds(home.run(330))[-1] == "summary"
+
+
+def test_elections_are_not_declared_over_while_the_quorum_is_lost():
+    home = Home()
+    harness = home.incident_harness
+    for _ in range(3):
+        election = Verdict("quorum", harness.config.fleet, "churning", Severity.WARNING, "", (), harness.now)
+        harness.incidents.on_brief_event(election, harness.now)
+        home.run(180)
+    home.set_verdict("quorum", harness.config.fleet, "lost", Severity.CRITICAL, QuorumFacts())
+    home.wait(HOUR)
+    assert notification_kinds(home.sent) == ["began", "began"]
 
 
 def test_daily_reconnect_never_adds_up():
