@@ -61,7 +61,7 @@ _SUBJECTS: Final = {
     "drift": "the routes of {subject}",
     "access": "the access rules on {subject}",
 }
-_RECURRING_SPIKE: Final = "Repeats are reported only if they affect etcd or a link, or last much longer."
+_RECURRING_SPIKE: Final = "Repeats are reported only if they affect etcd or a link, or are much higher or longer."
 
 
 def describe(
