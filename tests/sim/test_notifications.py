@@ -33,6 +33,7 @@ CASES = {
         "overlay-cut:d:0:10 backup-cut:c:20:150 power-cut:b:30:170 overlay-cut:b,c,d,e:38:150",
     ),
     "recurring outage": (0, "uplink-down:c:0:85 uplink-down:c:140:85 uplink-down:c:280:85 uplink-down:c:450:250"),
+    "node of a stuck pair dies": (0, "overlay-pair:b,e:0:300 backup-cut:e:0:300 uplink-down:e:130:170"),
     "lost quorum": (1, "etcd-stop:c:0:130 etcd-stop:d:0:130"),
 }
 

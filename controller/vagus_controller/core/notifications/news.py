@@ -27,6 +27,7 @@ from __future__ import annotations
 from typing import Final
 
 from vagus_controller.config import Channel
+from vagus_controller.core.assessment.problem import PairTraffic
 from vagus_controller.core.incidents.report import IncidentChanges, IncidentFault, IncidentReport, NotificationKind
 from vagus_controller.core.incidents.scopes import SIMULTANEOUS_S, grade
 from vagus_controller.core.notifications import repeats, wait
@@ -121,10 +122,16 @@ class ChannelNews:
         channel, previous = settings.name, sent.faults or {}
         is_first = sent.over and kind != "update"
         listed = {} if is_first else {key: view.faults[key] for key in reported_faults(view)}
+        # A pair also stops being stuck when one of its nodes dies, which is no recovery.
+        views = self._incidents.by_id.values() if any(key.startswith("stuck:") for key in previous) else ()
+        faults = (fault for each in views for fault in each.faults.values())
+        cut_off = {f"stuck:{each.subject.partition('/')[0]}" for each in faults if each.traffic is PairTraffic.LOST}
         return IncidentChanges(
             new=tuple(fault for key, fault in listed.items() if previous.get(key) != fault.grade),
             recovered=tuple(
-                key for key in previous if not self._sent.is_still_active(channel, key, closing=kind == "over")
+                key
+                for key in previous
+                if key not in cut_off and not self._sent.is_still_active(channel, key, closing=kind == "over")
             ),
             advice=frozenset(advice_keys(view) - sent.advice),
             more_severe=is_more_severe(view, sent),
