@@ -129,7 +129,8 @@ def make_baseline(snapshot: ApiSnapshot) -> dict[str, Any]:
         "sessions": {node["name"]: _session_id(node) for node in fleet["nodes"]},
         "versions": {node["name"]: node["version"] for node in fleet["nodes"]},
         "there": [node["name"] for node in fleet["nodes"] if not _absence_reason(node)],
-        "incidents": [incident["id"] for incident in fleet["incidents"]],
+        # A recurring fault that is absent now keeps its ID, and must still count if the upgrade brings it back.
+        "incidents": [each["id"] for each in fleet["incidents"] if not each.get("recurring") or each["troubles"]],
         "pairs": {
             pair["name"]: {
                 "assigned": pair["assigned"],

@@ -197,6 +197,15 @@ def test_health_check_counts_only_incidents_opened_since_the_upgrade(fleet: Roll
     assert troubles(fleet, before, "a") == [], "an incident without current problems must not block"
 
 
+def test_health_check_counts_a_recurring_fault_that_returns_with_the_upgrade(fleet: RolloutHarness) -> None:
+    fleet.open_incident(7, "a is slow")
+    fleet.incidents[-1] = msgspec.structs.replace(fleet.incidents[-1], recurring=True, troubles=0)
+    before = rollout.make_baseline(fleet.api_snapshot)
+    fleet.upgrade("a")
+    fleet.incidents[-1] = msgspec.structs.replace(fleet.incidents[-1], troubles=1)
+    assert troubles(fleet, before, "a") == ["incident 7 has opened: a is slow"]
+
+
 def test_health_check_fails_when_controller_has_no_broker(fleet: RolloutHarness) -> None:
     before = rollout.make_baseline(fleet.api_snapshot)
     fleet.upgrade("a")
