@@ -533,6 +533,8 @@ def _quorum(trouble: Trouble) -> str:
     facts = trouble.facts if isinstance(trouble.facts, QuorumFacts) else QuorumFacts()
     if trouble.state == "healthy" or facts.finding_leads or not facts.brief:
         return quorum_name(trouble.state, facts)
+    if facts.remedy and facts.leader_changes > 1:
+        return f"etcd had {facts.leader_changes} leader changes in 5 min. Likely cause: {facts.brief}"
     return (
         f"{STATES[trouble.state]}, because {facts.brief}" if facts.remedy and trouble.state in STATES else facts.brief
     )
