@@ -153,3 +153,14 @@ def test_connection_options_in_the_url_take_effect(own_database: PostgresDatabas
             assert connection.exec_driver_sql("show application_name").scalar().startswith("vagus schema ")
     finally:
         store.stop()
+
+
+def test_table_of_an_older_release_gets_the_column_for_facts(
+    opened: StoreOpener, own_database: PostgresDatabase
+) -> None:
+    store = opened(own_database)
+    old = event(store)
+    store.stop()
+    own_database.query("alter table events drop column facts")
+    assert opened(own_database).events(HistoryQuery(1)) == [old]
+    assert own_database.query("select facts from events") == [(None,)]
