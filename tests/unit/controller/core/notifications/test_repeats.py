@@ -66,10 +66,10 @@ def test_recurring_warning_is_one_incident_that_ends_after_several_gaps():
     assert [home.spike() for _ in range(5)] == [["began", "over"], ["back", "over"], ["back"], [], []]
     assert home.incident.title.endswith("berlin-1, 5 times since 12:00 UTC")
     assert len(home.incident.occurrences) == 5
-    assert home.wait(2 * HOUR) == []
+    assert home.wait(4 * HOUR) == []
     [end] = home.wait(2 * HOUR)
     assert (end.what, end.times) == ("over", 5)
-    assert "has not returned for 4 h" in end.text
+    assert "has not returned for 6 h" in end.text
 
 
 def test_blips_add_up_across_restarts():
