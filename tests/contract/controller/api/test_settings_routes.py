@@ -149,7 +149,10 @@ def test_url_of_a_notification_channel_is_stored_privately_and_never_returned(
     assert len(api_server.settings.versions) == 2
     visible = api.get("/notifications").text + api.get("/settings/versions").text + str(api_server.audit_log)
     assert "notification channel ops changed: url, repeat_s" in visible
-    others = [item.read_text() for item in tmp_path.iterdir() if item.is_file() and not item.name.startswith("vagus")]
+    copies = set(tmp_path.glob(".channels.*"))
+    assert {stat.S_IMODE(item.stat().st_mode) for item in copies} == {0o600}
+    files = {item for item in tmp_path.iterdir() if item.is_file() and not item.name.startswith("vagus")}
+    others = [item.read_text() for item in files - copies]
     assert SECRET not in visible + "".join(others)
     assert api.delete("/notifications/ops").status_code == 204
     assert api_server.settings.config.notify.channel == ()
