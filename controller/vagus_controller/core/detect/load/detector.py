@@ -290,7 +290,7 @@ class LoadDetector:
         # Each node's usual load, as saved by the controller's previous run. A node's entry is used and removed when the
         # node first reports system metrics.
         self._restored: dict[str, _SavedBaseline] = {}
-        # True if a spike has become much higher, or was accepted, since the last `dump_state`.
+        # True if a spike has begun, has become much higher, or was accepted, since the last `dump_state`.
         self.has_unsaved_news = False
 
     def dump_state(self, now: float) -> bytes:
@@ -366,7 +366,9 @@ class LoadDetector:
 
     def _set_verdict(self, node: str, verdict: Verdict) -> Verdict:
         if verdict is not (previous := self.verdicts.get(node)):
-            if previous is not None and previous.state == "spike":
+            if previous is None or previous.state != "spike":
+                self.has_unsaved_news |= verdict.state == "spike"
+            else:
                 facts = verdict.facts
                 self.has_unsaved_news |= isinstance(facts, AcceptedLoad) or facts.problems != previous.facts.problems
             self.verdicts[node] = verdict
@@ -385,6 +387,10 @@ class LoadDetector:
                 series.restore(self._restored[node])
             series.surge = self._create_surge(node, system)
             series.surge.active |= series.is_held
+        elif series.at is None and series.progress is not None and not series.progress.paused_s:
+            # The agent was stopped during a spike. A load that is still high continues that spike.
+            excess = _level(_active_tasks(system), system) - series.surge.average
+            series.surge.active = system.uptime_s >= series.uptime and excess > self._settings(node).exit_per_core
         previous_at, series.at = series.at, now
         step = 0.0 if previous_at is None else now - previous_at
         held_s = report.samples[0].age_s if report.samples else 0.0

@@ -317,7 +317,7 @@ def test_first_metrics_of_a_node_set_its_usual_load_even_if_they_arrive_late() -
     assert set(machine.run(600.0, runnable=8, load1=8.0, load5=8.0, load15=8.0)) == {"normal"}
 
 
-def test_spike_ends_when_the_reporting_agent_stops() -> None:
+def test_spike_is_unknown_while_the_reporting_agent_is_stopped() -> None:
     machine = LoadHarness()
     machine.run(30.0)
     assert machine.run(20.0, runnable=25)[-1] == "spike"
@@ -335,7 +335,7 @@ def test_spike_ends_when_the_reporting_agent_stops() -> None:
     machine.detector.on_presence(None, machine.now + 2.0)
     assert machine.detector.pop_updates() == []
     # The agent returns, and the load is still high.
-    assert machine.sample(runnable=25).state == "normal"
+    assert machine.sample(runnable=25).state == "spike"
     assert machine.run(10.0, runnable=25)[-1] == "spike"
 
 
