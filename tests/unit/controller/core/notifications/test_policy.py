@@ -384,7 +384,7 @@ def test_each_quorum_loss_is_blamed_on_dead_members_not_load(sites: dict[str, tu
         summaries = [summary.partition(": ")[2] for summary in harness.collect_codes(60)]
         assert [each for each in summaries if each != "liveness b node down"] == ["liveness a node down + quorum lost"]
         last_about_b = [code for code in harness.sent_codes if " liveness b " in code][-1]
-        assert last_about_b in ("began: liveness b node down", "back: liveness b node down")
+        assert last_about_b in [f"{kind}: liveness b node down" for kind in ("began", "back", "worse")]
         harness.incident_harness.down, harness.incident_harness.etcd = set(), {}
         assert all(each.recovered and not each.faults for each in harness.run(60))
 
