@@ -278,7 +278,7 @@ def controller_settings(host: LabHost, nodes: Iterable[str], broker: LabHost, *,
         },
         "store": {"url": f"sqlite:///{directory}/vagus.db"},
         # Every host sees this machine's disks and CPU, whose state must not decide a test.
-        "health": [{"name": "/*"}, {"name": "cpu"}, {"name": "io"}],
+        "health": [{"name": "/*"}, {"name": "cpu"}, {"name": "io"}, {"name": "etcd-disk"}],
     }
     if tls:
         settings["mqtt"]["ca_file"] = str(broker.directory / "broker" / "ca.pem")

@@ -22,7 +22,7 @@ def test_broken_store_is_reported_as_a_single_warning_event(tmp_path: Path) -> N
     (tmp_path / "file").touch()
     url = f"sqlite:///{tmp_path}/file/vagus.db"
     controller = Controller(tmp_path / "controller.toml", replace(config(), store=StoreConfig(url=url)), b"k" * 32)
-    controller._health.access = SimpleNamespace(notes=[])
+    controller._health.access = SimpleNamespace(notes=[], read_error="")
     controller._store.start()
     try:
         for _ in range(3):

@@ -6,6 +6,7 @@ from typing import Any
 
 import pytest
 
+import wording
 from unit.controller.core.detect.quorum.etcd_harness import STOPPED
 from unit.controller.core.engine_harness import NODES
 from unit.controller.core.health_harness import HealthHarness
@@ -106,4 +107,4 @@ def test_reported_overload_explains_elections() -> None:
     for _ in range(4):
         cluster.wait(600, a={"runnable": 30})
         cluster.term += 1
-    assert [each.title for each in cluster.news] == ["[test] warning: load spike on a"]
+    assert [each.title for each in cluster.news] == [f"[test] warning: {wording.LOAD_SPIKE} a"]
