@@ -21,7 +21,7 @@ from vagus_lab.polling import until
 def test_broken_store_is_reported_as_a_single_warning_event(tmp_path: Path) -> None:
     (tmp_path / "file").touch()
     url = f"sqlite:///{tmp_path}/file/vagus.db"
-    settings = replace(config(), store=StoreConfig(url=url), http=replace(config().http, accounts=str(tmp_path)))
+    settings = replace(config(), store=StoreConfig(url=url), http=replace(config().http, accounts_dir=str(tmp_path)))
     controller = Controller(tmp_path / "controller.toml", settings, b"k" * 32)
     controller._settings.read()
     controller._health.access = SimpleNamespace(notes=[], read_error="")
