@@ -21,13 +21,13 @@ from accounts_under_test import make_access
 from browser.fake_charts import FakeCharts
 from browser.gallery.fleet import GalleryFleet
 from contract.ctl_clients import closing_clients
-from settings_under_test import make_settings_store
 from vagus_controller.api.app import create_app, serve
 from vagus_controller.api.operator import LiveOperator
 from vagus_controller.api.stream import ChangeFeed
 from vagus_controller.config import Config
 from vagus_controller.ctl import main as vagusctl
 from vagus_controller.notify.service import NotificationService
+from vagus_controller.settings.store import SettingsStore
 from vagus_lab.polling import DEFAULT_TIMEOUT_S, until
 from vagus_lab.ports import free_port, is_listening
 
@@ -75,9 +75,10 @@ class GallerySite:
         )
         self.session = SimpleNamespace(broker="127.0.0.1:8883")
         self.operator = LiveOperator(controller.engine, notifications, self.session, lambda: fleet.at)
-        self.settings = make_settings_store(
-            directory, controller.event_log.decision, fleet.config, self._apply_config, clock=lambda: fleet.at
+        self.settings = SettingsStore(
+            directory, fleet.config, self._apply_config, controller.event_log.decision, lambda: fleet.at, str
         )
+        self.settings.read()
 
     def _apply_config(self, config: Config) -> None:
         self.fleet.controller.engine.reconfigure(config)
