@@ -111,12 +111,16 @@ def test_agents_report_over_tailscale_if_they_cannot_reach_the_vps_in_any_other_
 
 
 def test_crashed_agent_is_a_warning_and_the_node_is_not_called_unreachable(lab):
-    until(lambda: not fleet(lab)["incidents"], lambda: describe_state(lab))
+    # The earlier tests repeat their faults, which can leave a recurring incident open.
+    until(
+        lambda: all(each["recurring"] and not each["troubles"] for each in fleet(lab)["incidents"]),
+        lambda: describe_state(lab),
+    )
     lab[LOST].processes["agent"].kill()
     severities = set()
 
     def is_reported():
-        incidents = fleet(lab)["incidents"]
+        incidents = [entry for entry in fleet(lab)["incidents"] if entry["troubles"]]
         severities.update(entry["severity"] for entry in incidents)
         return any("stopped agent" in entry["title"] for entry in incidents)
 
