@@ -130,7 +130,10 @@ def assert_fails_over_and_is_named(lab: JoinedLab, cause: str) -> None:
 
 def test_nodes_that_are_hidden_from_each_other_neither_move_nor_open_an_incident(lab: JoinedLab) -> None:
     pi1, pi2 = lab["pi1"], lab["pi2"]
-    until(lambda: not fleet(lab)["incidents"], lambda: describe_state(lab))
+    until(
+        lambda: all(each["recurring"] and not each["troubles"] for each in fleet(lab)["incidents"]),
+        lambda: describe_state(lab),
+    )
     history, sent = HistorySince(lab), notifications(lab)
     lab.hide(pi1, pi2)
     lab.hide(pi2, pi1)

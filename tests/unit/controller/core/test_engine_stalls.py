@@ -107,11 +107,6 @@ def test_harmless_cpu_steal_is_silent(share: float, hours: float) -> None:
     assert harness.live(hours * HOUR, on_a(cpu_steal=share)) + harness.live(600) == []
 
 
-def test_short_bursts_of_cpu_steal_are_silent_from_the_first() -> None:
-    harness, burst = fleet(), on_a(cpu_steal=0.85, runnable=14)
-    assert harness.live(120, burst) + harness.live(600) == []
-
-
 @pytest.mark.parametrize(("load1", "expected"), [(0.5, []), (3.0, ["began"])], ids=["io_uring", "network storage"])
 def test_io_pressure_beside_idle_disks_is_a_stall_only_if_tasks_wait(load1: float, expected: list[str]) -> None:
     idle = {"psi_io": Pressure(some=0.99, full=0.97), "disk_io": (DiskIo(device="sda", busy=0.01),), "load1": load1}

@@ -7,8 +7,8 @@ Suppose that the usual work needs d cores, and the host steals the fraction s. T
 utilisation u = d / (cores · (1 - s)). By the M/M/1 queueing model, the mean queue length is u² / (1 - u). A queue of a
 few times this length can be explained by steal alone.
 
-The load detector ignores these queued tasks for the first `_BURST_S` seconds of a period of steal, or for
-`_MAX_EPISODE_S` seconds on a node that has several such periods a day.
+The load detector ignores these queued tasks only on a node that has several periods of steal a day. The first few
+periods can still be reported as spikes, and so can any period that lasts longer than `_MAX_EPISODE_S`.
 """
 
 from __future__ import annotations
@@ -23,9 +23,7 @@ from vagus_protocol.messages import System
 _MIN_STEAL_SHARE: Final = 0.25
 _DRAIN_S: Final = 60.0
 _MAX_EPISODE_S: Final = 900.0
-# Short enough that the spike which follows can still report the stall (see `_SAME_ONSET_S` in `detector.py`).
-_BURST_S: Final = 180.0
-# The longer limit applies after the node has had more than this many steal episodes in about a day.
+# Tasks queued by CPU steal are ignored only after the node has had more than this many steal episodes in about a day.
 _ROUTINE_EPISODES: Final = 5.0
 _FORGET_TAU_S: Final = 86_400.0
 # During CPU steal, up to this many times the mean queue length is ignored. A higher value tolerates more random peaks,
@@ -59,5 +57,4 @@ class Steal:
                 usual_tasks / available_cores if usual_tasks < _MAX_UTILISATION * available_cores else _MAX_UTILISATION
             )
             self._queue = max(self._queue, _PEAK_FACTOR * utilisation**2 / (1.0 - utilisation))
-        limit_s = _MAX_EPISODE_S if self.episodes > _ROUTINE_EPISODES else _BURST_S
-        return self._queue if now - self._started_at < limit_s else 0.0
+        return self._queue if self.episodes > _ROUTINE_EPISODES and now - self._started_at < _MAX_EPISODE_S else 0.0

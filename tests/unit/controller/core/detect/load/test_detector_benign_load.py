@@ -22,7 +22,6 @@ def oversold_machine() -> LoadHarness:
     machine = LoadHarness()
     for _ in range(5):
         machine.run(600, **IDLE)
-        assert "spike" not in machine.run(170, **QUEUED)
         assert "spike" in machine.run(30, **QUEUED)
     machine.run(600, **IDLE)
     return machine
