@@ -183,7 +183,7 @@ def _is_dropout(trouble: Trouble) -> bool:
 
 def _variant(trouble: Trouble) -> str:
     """Tell apart the faults that share a cause. A rolling upgrade of etcd, for example, stops each member only once."""
-    if trouble.state == "churning":
+    if trouble.state in ("churning", LivenessState.CLONED, LivenessState.DUPLICATE):
         return trouble.state
     if isinstance(trouble.facts, QuorumFacts):
         return ",".join(sorted({*trouble.facts.stopped, *trouble.facts.stuck, *trouble.facts.unheard}))
