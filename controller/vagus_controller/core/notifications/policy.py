@@ -233,11 +233,11 @@ class NotificationPolicy:
             # The incident's cause has changed, for example to a brief node outage, and the channel was not notified.
             view = replace(view, title=sent.title, ending="")
         # Even a channel without recoveries must learn that repeats will be silent.
-        tells_recurrence = view.is_between_occurrences and (sent.expects_repeats or not sent.updates)
+        reports_recurrence = view.is_between_occurrences and (sent.expects_repeats or not sent.updates)
         self._news.record(channel.name, view, changes)
         self._sent.record(channel.name, view, kind, changes.recovered, self._waves.members.get(view.id), now)
         is_recovery = not changes.missed if kind == "over" else kind == "update" and not (changes.new or changes.advice)
-        if is_recovery and not channel.recovery and not (changes.restarts or tells_recurrence):
+        if is_recovery and not channel.recovery and not (changes.restarts or reports_recurrence):
             return None
         return self._composer.single(channel, view.aged(now), kind, changes, wall)
 

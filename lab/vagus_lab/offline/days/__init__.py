@@ -1,1 +1,1 @@
-"""Plays days or weeks of a modelled fleet, and judges what its owner is told."""
+"""Plays days or weeks of a modelled fleet, and checks the notifications that its owner receives."""
