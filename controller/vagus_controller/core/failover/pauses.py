@@ -98,7 +98,7 @@ class Pauses:
 
     def covering(self, fleet: Fleet, node: str) -> Pause | None:
         """Return the pause that covers `node`, or None."""
-        return next((pause for pause in self.active if pause.covers(fleet, node)), None)
+        return next((pause for pause in self.active if pause.covers(fleet, node)), None) if self.active else None
 
     def restore(self, orders: Iterable[PauseOrder], now: float) -> None:
         """Replace all pauses with `orders`, which come from a previous run or from the leading controller."""

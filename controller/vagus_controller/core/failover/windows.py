@@ -9,7 +9,7 @@ from __future__ import annotations
 from vagus_controller import config
 from vagus_controller.core.clock import MIN_VALID_TIME
 from vagus_controller.models.hours import parse
-from vagus_controller.models.names import same_name
+from vagus_controller.models.names import name_key
 
 
 class Windows:
@@ -19,20 +19,32 @@ class Windows:
     def reconfigure(self, windows: tuple[config.Window, ...]) -> None:
         """Replace the configured maintenance windows."""
         self._windows = [(window, parse(window.at)) for window in windows]
+        # Each tick asks about every node, so the open windows are computed only once a minute.
+        self._minute: int | None = None
+        self._open: list[config.Window] = []
+        # The position in `_open` of the first window for each scope and target.
+        self._first: dict[tuple[str, str], int] = {}
 
     def open(self, wall: float | None) -> list[config.Window]:
         """Return the maintenance windows that are open at Unix time `wall`."""
         if wall is None or not self.is_clock_set(wall):
             return []
-        minute = int(wall // 60)
-        return [window for window, times in self._windows if times.contains(minute)]
+        if (minute := int(wall // 60)) != self._minute:
+            self._minute, self._first = minute, {}
+            self._open = [window for window, times in self._windows if times.contains(minute)]
+            for index, window in enumerate(self._open):
+                self._first.setdefault(
+                    (window.scope, "" if window.scope == "fleet" else name_key(window.target)), index
+                )
+        return self._open
 
     def covering(self, node: str, site: str, wall: float | None) -> config.Window | None:
         """Return the maintenance window that covers `node` or its `site` at Unix time `wall`, or None."""
-        for window in self.open(wall):
-            if window.scope == "fleet" or same_name(window.target, site if window.scope == "site" else node):
-                return window
-        return None
+        if not (windows := self.open(wall)):
+            return None
+        keys = ("fleet", ""), ("site", name_key(site)), ("node", name_key(node))
+        found = [self._first[key] for key in keys if key in self._first]
+        return windows[min(found)] if found else None
 
     @staticmethod
     def is_clock_set(wall: float | None) -> bool:
