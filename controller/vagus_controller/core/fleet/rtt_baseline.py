@@ -11,10 +11,12 @@ with the direct connection.
 from __future__ import annotations
 
 import math
+from collections.abc import Sequence
 from typing import Final
 
 from vagus_controller import config
-from vagus_controller.core.fleet.connection import UNKNOWN, TunnelConnection
+from vagus_controller.core.fleet.connection import UNKNOWN, current_connection
+from vagus_controller.core.fleet.node import LinkSeen
 
 # Time constants of the moving average that gives the baseline (the usual round-trip time). The baseline falls quickly.
 # It rises only over hours, so that a lasting problem is not soon taken as normal. During the first `_LEARN_S` seconds,
@@ -32,6 +34,9 @@ MIN_EXCESS_S: Final = 0.03
 # changes are counted. With a lower value, the relay's incident could close before the relay is recognised as the cause
 # of those changes.
 FALLBACK_S: Final = 300.0
+# A new link starts on Tailscale's relay, and its two ends learn of the direct connection at different times. For this
+# many seconds, one end's report does not show that the link has been direct.
+_NEW_LINK_S: Final = 15.0
 
 
 class RttBaseline:
@@ -47,6 +52,7 @@ class RttBaseline:
     __slots__ = (
         "_at",
         "_direct_s",
+        "_established_at",
         "_fallback_at",
         "_learned_s",
         "_usual_s",
@@ -61,6 +67,7 @@ class RttBaseline:
         self.connection = UNKNOWN
         self.lost_direct = self.slowed = False
         self._at = self.switched_at = -math.inf
+        self._established_at = math.inf
         self._fallback_at: float | None = None
         self._direct_s: float | None = None
         self._relearn()
@@ -85,12 +92,13 @@ class RttBaseline:
         """When the relay will count as the normal connection; infinite unless `fell_back` is true."""
         return math.inf if self._fallback_at is None else self._fallback_at + FALLBACK_S
 
-    def set_connection(self, connection: TunnelConnection, now: float) -> None:
+    def set_connection(self, ends: Sequence[LinkSeen | None], now: float) -> None:
         """Record how the link is connected now: over the LAN, directly or by relay. Call this before `add_sample`."""
-        previous = self.connection
+        previous, connection = self.connection, current_connection(ends)
         if connection.transport and connection != previous:
             self.connection, self.switched_at = connection, now
-            was_direct = not previous.tailscale_relay and (previous.transport != "" or self.usual_s is not None)
+            is_established = now >= self._established_at or self.usual_s is not None
+            was_direct = is_established and not previous.tailscale_relay
             if connection.tailscale_relay and was_direct:
                 self._fallback_at, self._direct_s, self.lost_direct = now, self._usual_s, True
                 # If the direct connection's round-trip time is unknown, assume that the relay is slower.
@@ -99,6 +107,9 @@ class RttBaseline:
                 self._relearn()
             if not connection.tailscale_relay:
                 self._fallback_at, self.lost_direct, self.slowed = None, False, False
+        if connection.transport and now < self._established_at:
+            both_report = all(current_connection([end]).transport for end in ends)
+            self._established_at = now if both_report else min(self._established_at, now + _NEW_LINK_S)
         if self._fallback_at is not None and now - self._fallback_at >= FALLBACK_S:
             self._fallback_at, self.slowed = None, False
             self._relearn()

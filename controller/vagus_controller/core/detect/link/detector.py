@@ -24,7 +24,7 @@ from vagus_controller.core.detect.link.status import ANSWERING, DEAD, Condition,
 from vagus_controller.core.detect.quorum.members import effective_timers
 from vagus_controller.core.detect.thresholds import NO_THRESHOLDS, Thresholds
 from vagus_controller.core.detect.verdict import LinkFacts, Verdict, next_verdict
-from vagus_controller.core.fleet.connection import UNKNOWN, TunnelConnection, current_connection, reported_connection
+from vagus_controller.core.fleet.connection import UNKNOWN, TunnelConnection, reported_connection
 from vagus_controller.core.fleet.fleet import Fleet, Pair
 from vagus_controller.core.fleet.node import NodeState
 from vagus_controller.core.fleet.rtt_baseline import RttBaseline
@@ -131,7 +131,7 @@ class LinkDetector:
                 LinkEvaluator(pair, path, self._quality, fleet.rtt_baseline(pair, path))
             )
         link_ends = ends.current_ends(fleet, pair, path, now)
-        cache.evaluator.baseline.set_connection(current_connection(link_ends), now)
+        cache.evaluator.baseline.set_connection(link_ends, now)
         reports = [seen for seen in link_ends if seen is not None]
         if (times := [seen.at for seen in reports]) != cache.measured_at:
             cache.measured_at = times

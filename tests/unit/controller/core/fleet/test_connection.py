@@ -23,7 +23,7 @@ from vagus_controller.api.metrics import render_metrics
 from vagus_controller.config import QualityConfig
 from vagus_controller.core.fleet.connection import current_connection
 from vagus_controller.core.fleet.node import LinkSeen
-from vagus_controller.core.fleet.rtt_baseline import FALLBACK_S
+from vagus_controller.core.fleet.rtt_baseline import FALLBACK_S, RttBaseline
 from vagus_controller.ctl import tables
 from vagus_controller.models.records import Severity
 from vagus_controller.models.views import RelayView
@@ -148,6 +148,16 @@ def test_falling_back_to_a_slower_relay_opens_an_incident_that_ends_by_itself(re
     harness.published.clear()
     harness.run(200)
     assert not harness.published
+
+
+@pytest.mark.parametrize(
+    ("second_end", "after_s", "fell_back"), [({}, 4, False), ({}, 20, True), (DIRECT, 4, True), (DERP, 20, False)]
+)
+def test_late_report_of_a_new_links_relay_is_no_fallback(second_end, after_s, fell_back) -> None:
+    baseline = RttBaseline()
+    for now, fields in ((0, second_end), (after_s, DERP)):
+        baseline.set_connection([LinkSeen(link("peer", **end), now) for end in (DIRECT, fields)], now)
+    assert baseline.fell_back == baseline.lost_direct == fell_back
 
 
 def test_fallback_to_equally_fast_relay_opens_no_incident() -> None:
