@@ -10,6 +10,7 @@ from threading import Thread
 from time import monotonic, sleep, time
 
 import pytest
+import sqlalchemy as sa
 
 import wording
 from contract.controller_process import TOKEN, ControllerProcess, fetch_events
@@ -224,23 +225,23 @@ def test_only_a_limited_number_of_history_queries_wait_for_a_hanging_disk(
     monkeypatch.setattr(database, "_HANG_TIMEOUT_S", 0.5)
     store = HistoryStore(f"sqlite:///{folder}/vagus.db", keep_days=1, keep_rows=1000)
     sd_card.call_inside(store.start)
-    store.record_event(at=time(), source="a", kind="k", subject="s", text="t", severity=Severity.INFO)
+    # A frozen file system blocks only writes, and a query does not always write.
+    sa.event.listen(store._engine, "engine_connect", lambda _connection: (sd_card.path / "touched").touch())
     sd_card.set_frozen(True)
     readers = [
         Thread(target=store.events, args=[HistoryQuery(10)], daemon=True) for _ in range(3 * database.MAX_READERS)
     ]
     try:
         sd_card.call_inside(lambda: [reader.start() for reader in readers])
-        sleep(2.0)
-        assert 0 < sum(reader.is_alive() for reader in readers) <= database.MAX_READERS
+        until(lambda: store.problem and sum(reader.is_alive() for reader in readers) <= database.MAX_READERS)
+        assert any(reader.is_alive() for reader in readers)
+        store.record_event(at=time(), source="a", kind="k", subject="s", text="t", severity=Severity.INFO)
     finally:
         sd_card.set_frozen(False)
     for reader in readers:
         reader.join(DEFAULT_TIMEOUT_S)
-    # The store's writer thread hung too. Wait for the writer to recover, because the store reads nothing from disk
-    # before then.
     until(lambda: not store.problem, lambda: store.problem)
-    assert len(sd_card.call_inside(lambda: store.events(HistoryQuery(10)))) == 1
+    until(lambda: len(sd_card.call_inside(lambda: store.events(HistoryQuery(10)))) == 1)
     store.stop()
 
 
