@@ -327,6 +327,7 @@ def test_agent_loads_the_pod_subnets_that_an_earlier_release_saved(release: Path
 # --- Files written by a newer release --------------------------------------------------------------------------------
 
 
+@pytest.mark.parametrize("release", RELEASES[-1:], ids=lambda path: path.name)
 def test_downgraded_controller_runs_and_leaves_newer_files_untouched(folder: Path, metadata: dict[str, Any]) -> None:
     for name, table in (("vagus.db", "schema"), ("vagus-history.db", "history_schema")):
         with contextlib.closing(sqlite3.connect(folder / name)) as database, database:

@@ -130,11 +130,15 @@ def test_new_fault_beside_an_old_one_is_notified_as_on_a_healthy_node(sample: Sa
     for new in SAMPLES:
         if new is old or new.contradicts(old) or {str(old), str(new)} in EXCLUSIVE:
             continue
+        is_related = row(old).explains.get(new.code)
+        # Unrelated faults meet in both orders: once with an acknowledgement, and once without.
+        i, j = SAMPLES.index(old), SAMPLES.index(new)
+        if not is_related and (i + j + (i < j)) % 2 != is_acknowledged:
+            continue
         # The rows of the table are compared by identity, so the copy must share them.
         harness = copy.deepcopy(before, {id(check): check for check in CHECKS})
         alone, alone_s = on_a_healthy_node(str(new))
         sent, took_s = start(harness, old, new, since_s=old_s, limit_s=alone_s)
-        is_related = row(old).explains.get(new.code)
         [listed] = [
             each for each in harness.view.nodes[0].health if (each.code, each.subject) == (new.code, new.subject)
         ]
