@@ -24,7 +24,6 @@ os.environ.setdefault("VAGUS_LAB_WEIGHT", "12")
 # Test files run in parallel and start in this order, longest first, so that no worker finishes long after the rest.
 LONGEST_FIRST = (
     # This file may have to build Tailscale first.
-    "homes",
     "access",
     "cgnat",
     "crash_matrix",
@@ -34,7 +33,6 @@ LONGEST_FIRST = (
     "alerts_without_dns",
     "bad_input",
     "incidents",
-    "cluster",
     "quorum",
     "narrow_lines",
     "copies",

@@ -10,6 +10,8 @@ import json
 import time
 from concurrent.futures import ThreadPoolExecutor
 
+import pytest
+
 import wording
 from lab.copies import frozen
 from lab.survival import predicted
@@ -25,6 +27,7 @@ FLOW_ENDS = (("a2", "a1", "vps"), ("a1", "b1", "a2"), ("b1", "c1", "a1"))
 FAILING = ("a1", "c1")
 
 
+@pytest.mark.large
 def test_no_connection_breaks_while_vagus_is_installed_used_and_removed() -> None:
     with ClusterLab(controller=CONTROLLER) as lab:
         lab.start_cluster()

@@ -10,6 +10,8 @@ import contextlib
 import time
 from collections.abc import Iterable
 
+import pytest
+
 from lab.survival import assert_forecast_holds, predicted
 from vagus_controller.core.incidents.lifecycle import SETTLE_S
 from vagus_lab.fleet import (
@@ -28,6 +30,7 @@ from vagus_lab.tailscale.reference import ReferenceLab
 LAN, DIRECT, RELAYED = ("a1", "a2"), ("a1", "b1"), ("b1", "c1")
 
 
+@pytest.mark.large
 def test_controller_correctly_predicts_what_survives_each_of_several_failures() -> None:
     with ReferenceLab() as lab, contextlib.ExitStack() as stack:
         assert_starts_without_incident(lab)
