@@ -294,6 +294,8 @@ NOT_CAUSED: Final = {
     "expired-certificate/ClusterCertificate": _NEEDS_CLUSTER,
     "expiring-certificate/ClusterCertificate": _NEEDS_CLUSTER,
     "kubernetes-api-failure/ApiServerDown": _NEEDS_CLUSTER,
+    "unready-service/UnreadyService": _NEEDS_CLUSTER,
+    "broken-tailscale/BrokenTailscale": "tests/tailscale/test_hidden_faults.py shows that a restart ends the fault",
     "kubernetes-pressure/DiskPressure": _NEEDS_CLUSTER,
     "kubernetes-pressure/NodePressure": _NEEDS_CLUSTER,
     "io-stall/Thrashing": _STALLS_TEST_MACHINE,

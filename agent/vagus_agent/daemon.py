@@ -50,6 +50,7 @@ from vagus_agent.kernel.routes import Netlink, SteeringError
 from vagus_agent.links.prober import Prober
 from vagus_agent.links.traffic_watch import TrafficWatch
 from vagus_agent.links.udp import ProbeSockets
+from vagus_agent.names.probe import MagicDnsProbe
 from vagus_agent.netfilter.watcher import watch_firewall
 from vagus_agent.overlay.checks import TailscaleServices
 from vagus_agent.overlay.watch import TailscaleWatch
@@ -295,7 +296,7 @@ class Agent:
         if config.tailscale is not None:
             fixed = self._settings.is_set("tailscale", "interval_s")
             loops += [self._tailscale.run(fixed_period=fixed), self._dns.run(), self._lender.run()]
-            loops += [self._clones.run(), self._repair.run()]
+            loops += [self._clones.run(), self._repair.run(), MagicDnsProbe(config.tailscale).run(self._tailscale)]
             warn = partial(self._events.publish, EventKind.REFUSED, level=logging.WARNING)
             loops.append(self._claims.run(self._reporter.publish_presence, warn))
         return loops

@@ -561,6 +561,10 @@ class Tailscale(Message, frozen=True, kw_only=True):
     offline: bool = False
     # The name of the path that Tailscale provides. Agents before release 0.5 do not send it.
     path: Text = "overlay"
+    # The `TailscaleGap` values that the agent found when Tailscale last ran, or None if it could not check.
+    gaps: Annotated[tuple[Text, ...], Meta(max_length=16)] | None = ()
+    # Whether MagicDNS names resolve only through vagus' entries in /etc/hosts. None if that is unknown.
+    names_fail: bool | None = False
 
 
 class RestartOutcome(StrEnum):
@@ -694,6 +698,8 @@ class PodNetwork(Message, frozen=True, kw_only=True):
 # `KUBERNETES_REPEAT_S` seconds.
 MAX_KUBERNETES_NODES: Final = 100
 KUBERNETES_REPEAT_S: Final = 30.0
+MAX_UNREADY_SERVICES: Final = 50
+MAX_SERVICE_NODES: Final = 8
 
 
 class KubernetesNode(Message, frozen=True, kw_only=True):
@@ -713,11 +719,24 @@ class KubernetesNode(Message, frozen=True, kw_only=True):
     pressures: Annotated[tuple[Text, ...], Meta(max_length=8)] = ()
 
 
+class UnreadyService(Message, frozen=True, kw_only=True):
+    """A Kubernetes Service that has pods, but no ready one. `name` is "NAMESPACE/NAME"."""
+
+    name: Text
+    pods: Count
+    # The Nodes of those pods, if none of these Nodes is Ready.
+    lost_nodes: Annotated[tuple[Text, ...], Meta(max_length=MAX_SERVICE_NODES)] = ()
+
+
 class Kubernetes(Message, frozen=True, kw_only=True):
     """The cluster's Kubernetes Nodes, or the error that keeps the agent from reading them."""
 
     nodes: Annotated[tuple[KubernetesNode, ...], Meta(max_length=MAX_KUBERNETES_NODES)] = ()
     error: Text = ""
+    # None if the Services were not read, as in releases before 0.8.
+    unready: Annotated[tuple[UnreadyService, ...], Meta(max_length=MAX_UNREADY_SERVICES)] | None = None
+    # Why `unready` is missing or incomplete.
+    services_error: Text = ""
 
 
 class UnprotectedCode(StrEnum):

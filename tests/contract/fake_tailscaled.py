@@ -53,6 +53,12 @@ class FakeTailscaled(ExitStack):
         self.serve(socketserver.UnixStreamServer, str(self.socket), self.answers.get)
         return self
 
+    def list_devices(self) -> None:
+        """List the node and its peer in the status, and add Tailscale's routing rule."""
+        self.node.ip("rule add pref 5270 lookup 52")
+        self.status["Self"]["TailscaleIPs"] = [NODE]
+        self.status.update(TUN=True, Peer={"key": {"ID": "2", "TailscaleIPs": [PEER], "Online": True}})
+
     def connect(self, interface: str, other: Netns) -> None:
         """Link the node to `other`. Like a tunnel, the link has no ARP or neighbour discovery, and so is silent."""
         mac = "address 02:00:00:00:00:01"

@@ -48,7 +48,9 @@ class KubeletCluster:
         self.server = ApiServer(lab, lab["vps"])
         login = f"--kubeconfig={self.server.kubeconfig('operator', '/O=system:masters/CN=operator')}"
         self.kubectl = [str(programs() / "kubectl"), login, "--cache-dir=/run/kubectl"]
-        controllers = "--controllers=nodelifecycle,endpointslice,serviceaccount,taint-eviction-controller"
+        controllers = (
+            "--controllers=nodelifecycle,endpointslice,serviceaccount,deployment,replicaset,taint-eviction-controller"
+        )
         options = [login, controllers, "--leader-elect=false", "--secure-port=0"]
         lab["vps"].spawn([str(programs() / "kube-controller-manager"), *options], name="kube-controller-manager")
         until(lambda: self.server.api(f"{_NAMESPACE}/serviceaccounts")["items"], "the default service account")
@@ -110,6 +112,21 @@ class KubeletCluster:
         address = until(lambda: status()["phase"] == "Running" and status().get("podIP"), status, every_s=1.0)
         name_network(host, name)
         return str(address)
+
+    def deploy(self, name: str, host: LabHost, command: str = CLOCK) -> None:
+        """Create a Deployment of one pod, and a Service for it."""
+        labels = {"app": name}
+        container = {"name": "main", "image": IMAGE, "imagePullPolicy": "Never", "command": ["sh", "-c", command]}
+        pod = {
+            "nodeName": host.name,
+            "automountServiceAccountToken": False,
+            "dnsPolicy": "Default",
+            "containers": [container],
+        }
+        spec = {"selector": {"matchLabels": labels}, "template": {"metadata": {"labels": labels}, "spec": pod}}
+        self.server.api("/apis/apps/v1/namespaces/default/deployments", {"metadata": {"name": name}, "spec": spec})
+        service = {"selector": labels, "ports": [{"port": PORT}]}
+        self.server.api(f"{_NAMESPACE}/services", {"metadata": {"name": name}, "spec": service})
 
     def expose(self, pod: str, nodes: list[LabHost], port: int, policy: str = "Cluster") -> tuple[str, int]:
         """Publish the pod on `port` of the nodes, as k3s' ServiceLB does. Return its cluster IP and its NodePort."""

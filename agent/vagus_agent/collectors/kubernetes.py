@@ -1,6 +1,6 @@
-"""Lists the cluster's Nodes from the Kubernetes API server.
+"""Lists the cluster's Nodes, and its Services without a ready pod, from the Kubernetes API server.
 
-Nodes are fetched in pages to limit memory use. The list is too large to include in every report. The agent sends the
+Both are fetched in pages to limit memory use. The list is too large to include in every report. The agent sends the
 list when it changes, and repeats it every `KUBERNETES_REPEAT_S` seconds.
 """
 
@@ -9,34 +9,41 @@ from __future__ import annotations
 import asyncio
 import os
 import ssl
+from dataclasses import dataclass
 from functools import partial
 from math import inf
 from pathlib import Path
-from typing import Final
+from time import monotonic
+from typing import Final, Generic, TypeVar
 from urllib.parse import quote
 
 import msgspec
 from msgspec import Struct
+from msgspec.structs import replace
 
 from vagus_agent import config
 from vagus_agent.collectors import http, kubeconfig
 from vagus_agent.collectors.cluster_certificates import ClusterCertificates
-from vagus_agent.schedule import ticks
-from vagus_protocol.messages import KUBERNETES_REPEAT_S, MAX_KUBERNETES_NODES, Kubernetes, KubernetesNode
+from vagus_agent.collectors.endpoint_slices import EndpointSlice, find_unready
+from vagus_agent.schedule import periods, ticks
+from vagus_protocol.messages import (
+    KUBERNETES_REPEAT_S,
+    MAX_KUBERNETES_NODES,
+    MAX_UNREADY_SERVICES,
+    Kubernetes,
+    KubernetesNode,
+)
 from vagus_protocol.schemas import prepared
 from vagus_runtime import threads, tls
 from vagus_runtime.text import UnusableFile
 
-# Nodes per page. One Node with its image list takes 10 to 50 kB.
-_PAGE_NODES: Final = 20
+T = TypeVar("T")
+
 _PAGE_BYTES: Final = 2 << 20
 _TIMEOUT_S: Final = 10.0
 _ROLE: Final = "node-role.kubernetes.io/"
 _PRESSURES: Final = ("DiskPressure", "MemoryPressure", "PIDPressure")
-_REFUSALS: Final = {
-    401: "rejects the credentials; if the cluster has renewed them, restart the agent",
-    403: "does not let this identity list Nodes; use kube-proxy's or the scheduler's, not a kubelet's",
-}
+_UNAUTHORIZED: Final = "rejects the credentials; if the cluster has renewed them, restart the agent"
 
 
 class _StatusEntry(Struct):
@@ -68,9 +75,33 @@ class _ApiNode(Struct):
     status: _NodeStatus = msgspec.field(default_factory=_NodeStatus)
 
 
-class _NodePage(Struct):
+class _ApiPage(Struct):
     metadata: _ObjectMeta
-    items: list[_ApiNode] | None
+    items: list[msgspec.Raw] | None
+
+
+@dataclass(frozen=True)
+class _ApiResource(Generic[T]):
+    name: str
+    path: str
+    item: type[T]
+    per_page: int
+    limit: int
+    forbidden_hint: str = ""
+
+
+# One Node with its image list takes 10 to 50 kB. A slice takes 2 kB, and up to 35 kB with its 100 endpoints.
+_NODES: Final = _ApiResource(
+    "Nodes",
+    "/api/v1/nodes",
+    _ApiNode,
+    per_page=20,
+    limit=MAX_KUBERNETES_NODES,
+    forbidden_hint="; use kube-proxy's or the scheduler's, not a kubelet's",
+)
+_SLICES: Final = _ApiResource(
+    "EndpointSlices", "/apis/discovery.k8s.io/v1/endpointslices", EndpointSlice, per_page=50, limit=2000
+)
 
 
 class KubernetesProbe:
@@ -84,6 +115,8 @@ class KubernetesProbe:
         self._latest: Kubernetes | None = None
         self._sent: Kubernetes | None = None
         self._sent_at = -inf
+        self._services = Kubernetes()
+        self._services_due_at = -inf
 
     async def run(self) -> None:
         while self._file is not None:
@@ -105,11 +138,27 @@ class KubernetesProbe:
     async def read(self, file: Path) -> Kubernetes:
         try:
             self._access = self._access or await threads.run("kubeconfig", partial(kubeconfig.load, file))
-            return Kubernetes(nodes=await _list_nodes(self._access))
+            nodes = tuple(map(_to_message, await _list(self._access, _NODES)))
         except UnusableFile as error:
             # Reload the kubeconfig next time, because its credentials may have been renewed.
             self._access = None
             return Kubernetes(error=str(error)[:1000])
+        if monotonic() >= self._services_due_at:
+            # The second of slack keeps a poll that is slightly early from being skipped.
+            self._services_due_at = monotonic() + periods.KUBERNETES_SERVICES_S - 1
+            self._services = await _read_services(self._access, {node.name for node in nodes if not node.ready})
+        return replace(self._services, nodes=nodes)
+
+
+async def _read_services(access: kubeconfig.ApiAccess, lost_nodes: set[str]) -> Kubernetes:
+    try:
+        unready = find_unready(await _list(access, _SLICES), lost_nodes)
+    except UnusableFile as error:
+        return Kubernetes(services_error=str(error)[:1000])
+    if len(unready) <= MAX_UNREADY_SERVICES:
+        return Kubernetes(unready=tuple(unready))
+    overflow = f"{len(unready)} Services have no ready pod, and a report has room for {MAX_UNREADY_SERVICES}"
+    return Kubernetes(unready=tuple(unready[:MAX_UNREADY_SERVICES]), services_error=overflow)
 
 
 def _credential_path() -> Path | None:
@@ -117,19 +166,21 @@ def _credential_path() -> Path | None:
     return Path(folder, "kubeconfig") if folder and os.path.exists(f"{folder}/kubeconfig") else None
 
 
-async def _list_nodes(access: kubeconfig.ApiAccess) -> tuple[KubernetesNode, ...]:
-    """Fetch all Nodes, page by page. Raises `UnusableFile`."""
-    nodes: list[KubernetesNode] = []
+async def _list(access: kubeconfig.ApiAccess, resource: _ApiResource[T]) -> list[T]:
+    """Fetch all objects, page by page. Raises `UnusableFile`."""
+    items: list[T] = []
     continue_token = ""
     try:
         async with asyncio.timeout(_TIMEOUT_S):
             while True:
-                page = await _fetch_page(access, continue_token)
-                nodes += map(_to_message, page.items or ())
-                if len(nodes) > MAX_KUBERNETES_NODES:
-                    raise http.HttpError(f"has more than {MAX_KUBERNETES_NODES} Nodes, the most that vagus compares")
+                page = await _fetch_page(access, resource, continue_token)
+                items += (msgspec.json.decode(item, type=prepared(resource.item)) for item in page.items or ())
+                if len(items) > resource.limit:
+                    raise http.HttpError(
+                        f"has more than {resource.limit} {resource.name}, the most that vagus compares"
+                    )
                 if not (continue_token := page.metadata.next_page):
-                    return tuple(nodes)
+                    return items
     except TimeoutError:
         reason = f"does not answer within {_TIMEOUT_S:.0f} s"
     except ssl.SSLError as error:
@@ -137,7 +188,7 @@ async def _list_nodes(access: kubeconfig.ApiAccess) -> tuple[KubernetesNode, ...
     except OSError as error:
         reason = f"cannot be reached: {os.strerror(error.errno) if error.errno and error.errno > 0 else error}"
     except (ValueError, RecursionError):
-        reason = "does not answer with a list of Nodes"
+        reason = f"does not answer with a list of {resource.name}"
     except http.HttpError as error:
         reason = str(error)
     raise UnusableFile(f"the API server at {_authority(access)} {reason}")
@@ -147,16 +198,18 @@ def _authority(access: kubeconfig.ApiAccess) -> str:
     return f"[{access.host}]:{access.port}" if ":" in access.host else f"{access.host}:{access.port}"
 
 
-async def _fetch_page(access: kubeconfig.ApiAccess, continue_token: str) -> _NodePage:
-    target = f"/api/v1/nodes?limit={_PAGE_NODES}&continue={quote(continue_token, safe='')}"
+async def _fetch_page(access: kubeconfig.ApiAccess, resource: _ApiResource[T], continue_token: str) -> _ApiPage:
+    target = f"{resource.path}?limit={resource.per_page}&continue={quote(continue_token, safe='')}"
     reader, writer = await asyncio.open_connection(
         access.host, access.port, ssl=access.context, server_hostname=access.name
     )
     with http.aborting(writer):
         status, headers = await http.get(reader, writer, _authority(access), target, access.token)
         if status != 200:
-            raise http.HttpError(_REFUSALS.get(status, f"answers with HTTP status {status}"))
-        return msgspec.json.decode(await http.read_body(reader, headers, _PAGE_BYTES), type=prepared(_NodePage))
+            forbidden = f"does not let this identity list {resource.name}{resource.forbidden_hint}"
+            refusals = {401: _UNAUTHORIZED, 403: forbidden}
+            raise http.HttpError(refusals.get(status, f"answers with HTTP status {status}"))
+        return msgspec.json.decode(await http.read_body(reader, headers, _PAGE_BYTES), type=prepared(_ApiPage))
 
 
 def _to_message(node: _ApiNode) -> KubernetesNode:

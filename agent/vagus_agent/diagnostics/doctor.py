@@ -52,6 +52,7 @@ from vagus_agent.links import pace
 from vagus_agent.links.obstacle import Obstacle
 from vagus_agent.overlay import localapi
 from vagus_agent.overlay.checks import TailscaleSelf
+from vagus_agent.overlay.gaps import read_gaps
 from vagus_agent.overlay.ranges import CGNAT, in_tailscale_range
 from vagus_agent.repair.request import RepairRequest, ask
 from vagus_agent.routing import layout
@@ -115,6 +116,8 @@ async def run_checks(config: Config) -> list[Finding]:
         findings.append(
             repair_checks.check_repair(await ask(RepairRequest.STATUS) if config.tailscale.repair else None)
         )
+        if gaps := await read_gaps(config):
+            findings.append(repair_checks.describe_gaps(gaps))
     if problem := discovery_problem.read():
         findings.append(Finding("note", "k3s", problem.text, problem.remedy, problem.code))
     if config.steering.flush_conntrack:

@@ -1,16 +1,23 @@
-"""The doctor's finding about restarts of a stuck tailscaled. Does no I/O."""
+"""The doctor's findings about a broken tailscaled and its restarts. Does no I/O."""
 
 from __future__ import annotations
 
+from collections.abc import Collection
 from typing import Final
 
-from vagus_agent.diagnostics.finding import Finding
+from vagus_agent.diagnostics.finding import FAULT, Finding
 from vagus_agent.repair.request import RepairAnswer
+from vagus_protocol import tailscale_gaps
 from vagus_protocol.messages import RestartOutcome
 from vagus_protocol.phrases import count
 
 _SUBJECT: Final = "Tailscale repair"
 _TURN_ON: Final = "`sudo vagus-agent setup --repair-tailscale`"
+
+
+def describe_gaps(gaps: Collection[str]) -> Finding:
+    text = f"{tailscale_gaps.describe(gaps)}, so {tailscale_gaps.IMPACT}"
+    return Finding("note", FAULT, text, tailscale_gaps.remedy(gaps), "broken-tailscale")
 
 
 def check_repair(answer: RepairAnswer | None) -> Finding:

@@ -44,6 +44,16 @@ def show(kernel: socket.socket) -> list[Rule]:
     return [_decode(body) for body in bodies if body[0] in _FAMILIES.values()]
 
 
+def tables_in_use(kernel: socket.socket) -> set[tuple[int, int]]:
+    """Return the IP version and the table of each rule that applies to every source address.
+
+    This reads only the headers, so that it need not load pyroute2. Every table above 255 appears as 252.
+    """
+    versions: dict[int, int] = {family: version for version, family in _FAMILIES.items()}
+    headers = (body[:5] for body in route_socket.dump(kernel, _RTM_GETRULE, bytes(_RULE_HEADER_BYTES)))
+    return {(versions[family], table) for family, _, source, _, table in headers if family in versions and not source}
+
+
 def add(kernel: socket.socket, rule: Rule) -> None:
     """Add a rule, unless it already exists."""
     with suppress(FileExistsError):

@@ -32,6 +32,8 @@ class ListedDevice(Struct, frozen=True, kw_only=True, omit_defaults=True, gc=Fal
     own_routes: tuple[str, ...] = ()
     # The device's full MagicDNS name. Empty for this node, and if the tailnet has MagicDNS turned off.
     dns_name: str = ""
+    # True for this node, unless its tailscaled runs in userspace networking mode.
+    has_interface: bool = False
 
 
 def subnets(routes: Iterable[str]) -> Iterator[Network]:

@@ -88,6 +88,7 @@ class _LocalApiStatus(Struct, rename="pascal"):
     peer: dict[str, _PeerStatus] | None = None
     exit_node_status: dict[str, object] | None = None
     current_tailnet: _TailnetStatus | None = None
+    has_interface: bool = msgspec.field(name="TUN", default=False)
 
 
 class _Prefs(Struct, rename="pascal"):
@@ -301,7 +302,7 @@ def parse_status(
     if on_devices is not None and status.backend_state == "Running" and status.self and status.self.tailscale_ips:
         named = status.current_tailnet is not None and status.current_tailnet.has_magic_dns
         others = (_device(peer, named=named) for peer in (status.peer or {}).values() if peer.id)
-        on_devices((_device(status.self, is_self=True), *others))
+        on_devices((_device(status.self, is_self=True, has_interface=status.has_interface), *others))
     connections: dict[str, TailscaleConnection] = {}
     carried: dict[str, int] = {}
     # A backend that is not running still lists its peers, but with stale data.
@@ -321,7 +322,9 @@ def parse_status(
     return state, connections, carried
 
 
-def _device(peer: _PeerStatus, *, is_self: bool = False, named: bool = False) -> ListedDevice:
+def _device(
+    peer: _PeerStatus, *, is_self: bool = False, named: bool = False, has_interface: bool = False
+) -> ListedDevice:
     addresses = tuple(peer.tailscale_ips or ())
     # This node's own routes are left out, because it may be the subnet router for a peer that has no Tailscale.
     allowed = () if is_self else dict.fromkeys((*(peer.allowed_ips or ()), *(peer.primary_routes or ())))
@@ -336,6 +339,7 @@ def _device(peer: _PeerStatus, *, is_self: bool = False, named: bool = False) ->
         is_self=is_self,
         own_routes=tuple(peer.allowed_ips or ()) if is_self else (),
         dns_name=peer.dns_name[:_MAX_TEXT].rstrip(".").lower() if named else "",
+        has_interface=has_interface,
     )
 
 

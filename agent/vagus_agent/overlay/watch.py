@@ -18,6 +18,7 @@ from vagus_agent.config import Address, Config, Network, TailscaleConfig
 from vagus_agent.overlay import events
 from vagus_agent.overlay.checks import TailscaleConnection
 from vagus_agent.overlay.devices import ListedDevice
+from vagus_agent.overlay.gaps import GapFinder, uses_kernel
 from vagus_agent.overlay.localapi import DevicesCallback, TailscaleProbe
 from vagus_agent.overlay.peer_list import Listing, PeerList
 from vagus_agent.schedule import periods, ticks
@@ -68,6 +69,13 @@ class TailscaleWatch:
         self.key_expires_at = inf
         # Whether Tailscale lists any device other than this node, and whether it has since the agent started.
         self.lists_devices = self.has_listed_devices = False
+        # The tailnet's devices according to the last poll. Empty unless Tailscale is running.
+        self.devices: tuple[ListedDevice, ...] = ()
+        # The latest result of `MagicDnsProbe`, which the next status includes.
+        self.names_fail: bool | None = None
+        self._gap_finder = GapFinder()
+        self._gaps: tuple[str, ...] | None = None
+        self._gaps_due_at = -inf
         # How Tailscale reaches each peer, keyed by (peer, path).
         self.connections: dict[tuple[str, str], TailscaleConnection] = {}
 
@@ -117,7 +125,7 @@ class TailscaleWatch:
             before, config = self.status, self._config
             peers = {peer.name: peer.addresses for peer in config.peers}
             status, connections, carried = await probe.read(peers, self._blocked())
-            self.status = replace(status, path=settings.path)
+            self.status = replace(status, path=settings.path, gaps=self._gaps, names_fail=self.names_fail)
             self._track_health(status, hangs=probe.hangs, now=monotonic())
             listings = self._peer_list.update(config, self.status, connections, monotonic())
             self._on_listings(settings.path, listings)
@@ -127,8 +135,22 @@ class TailscaleWatch:
             if before is not None:
                 self._report_changes(before, self.status)
             self.timer.clear()
+            await self._check_gaps(status)
+            self.status = replace(self.status, gaps=self._gaps)
             settled = self.status.backend_state == "Running" and Listing.JUST_MISSING not in listings.values()
             await self.timer.wait(period, active=not (settled and self._has_events))
+
+    async def _check_gaps(self, status: Tailscale) -> None:
+        if status.backend_state != "Running":
+            self.devices, self._gaps_due_at = (), -inf
+            if not status.error:
+                self._gap_finder.forget()
+        elif self._gaps or monotonic() >= self._gaps_due_at:
+            before, self._gaps_due_at = self._gaps, monotonic() + periods.TAILSCALE_GAPS_S
+            self._gaps = await self._gap_finder.find(self._config, self.devices) if uses_kernel(self.devices) else ()
+            if self._gaps and not before:
+                # Look again soon, because a starting tailscaled may be about to install what is missing.
+                self.timer.hurry()
 
     def _track_health(self, status: Tailscale, *, hangs: bool, now: float) -> None:
         self.hangs_since = (self.hangs_since or now) if hangs else None
@@ -136,6 +158,7 @@ class TailscaleWatch:
             self.key_expires_at = inf if status.key_expires_s is None else now + status.key_expires_s
 
     def _set_devices(self, devices: tuple[ListedDevice, ...]) -> None:
+        self.devices = devices
         self.lists_devices = any(not device.is_self for device in devices)
         self.has_listed_devices |= self.lists_devices
         self._peer_list.set_devices(devices)

@@ -90,5 +90,15 @@ def check_network(daemon: DaemonFacts, traffic: TrafficSample, line_error: str) 
     return None
 
 
+def check_lost_setup(line_error: str, *, has_sessions: bool) -> RestartRefusal | None:
+    """Decide for a tailscaled that has lost its address, routes or rule, and so carries only what vagus routes.
+
+    The controller checks that this traffic has a backup. Tailscale SSH needs no route, so its sessions still work.
+    """
+    if line_error:
+        return RestartRefusal(RestartOutcome.LINE_DOWN, line_error)
+    return RestartRefusal(RestartOutcome.CARRIES_TRAFFIC, "a Tailscale SSH session is open") if has_sessions else None
+
+
 def _unchecked(detail: str) -> RestartRefusal:
     return RestartRefusal(RestartOutcome.UNCHECKED, detail)

@@ -16,16 +16,25 @@ from typing import Final
 
 import msgspec
 
-from vagus_agent.config import TailscaleConfig
+from vagus_agent.config import Config, TailscaleConfig
 from vagus_agent.overlay import localapi
+from vagus_agent.overlay.gaps import read_gaps
 from vagus_agent.repair.attempts import GAP_S
-from vagus_agent.repair.decision import DaemonFacts, RestartRefusal, TrafficSample, check_daemon, check_network
+from vagus_agent.repair.decision import (
+    DaemonFacts,
+    RestartRefusal,
+    TrafficSample,
+    check_daemon,
+    check_lost_setup,
+    check_network,
+)
 from vagus_agent.repair.request import RepairAnswer, RepairRequest
 from vagus_agent.repair.root import line, state_file, traffic, unit
 from vagus_agent.repair.root.attempts_file import AttemptsFile
 from vagus_agent.repair.root.errors import CannotCheck
 from vagus_agent.settings.loader import ConfigError, load
 from vagus_protocol.messages import RestartOutcome
+from vagus_protocol.tailscale_gaps import justify_restart
 from vagus_runtime import threads
 
 # Seconds to wait for the request, so that silent clients cannot occupy the socket.
@@ -71,7 +80,7 @@ def answer(request: RepairRequest, settings: Path, attempts_file: AttemptsFile) 
         if request is RepairRequest.STATUS:
             return RepairAnswer(attempts_left=left)
         pid = unit.read_unit().pid
-        if refusal := asyncio.run(_find_refusal(*allowed, pid)):
+        if refusal := asyncio.run(_find_refusal(allowed, pid)):
             return RepairAnswer(refusal.outcome, refusal.detail[:_MAX_DETAIL], left)
         if request is RepairRequest.CHECK:
             return RepairAnswer(attempts_left=left)
@@ -89,8 +98,8 @@ def _limit_reached(left: int) -> RepairAnswer:
     return RepairAnswer(RestartOutcome.LIMIT_REACHED, detail, left)
 
 
-def _read_permission(settings: Path) -> tuple[TailscaleConfig, str] | None:
-    """Return Tailscale's settings and interface, or None if the owner has not allowed restarts."""
+def _read_permission(settings: Path) -> Config | None:
+    """Return the settings, or None if the owner has not allowed restarts."""
     config = load(settings)
     if config.tailscale is None or not config.tailscale.repair:
         return None
@@ -98,10 +107,13 @@ def _read_permission(settings: Path) -> tuple[TailscaleConfig, str] | None:
         info = path.stat()
         if info.st_uid != 0 or info.st_mode & (stat.S_IWGRP | stat.S_IWOTH):
             raise CannotCheck(f"{path} must belong to root, and be writable only by root")
-    return config.tailscale, next(path.interface for path in config.paths if path.name == config.tailscale.path)
+    return config
 
 
-async def _find_refusal(tailscale: TailscaleConfig, interface: str, pid: int) -> RestartRefusal | None:
+async def _find_refusal(config: Config, pid: int) -> RestartRefusal | None:
+    tailscale = config.tailscale
+    assert tailscale is not None
+    interface = next(path.interface for path in config.paths if path.name == tailscale.path)
     daemon, received_before = await _inspect(tailscale, pid)
     if refusal := check_daemon(daemon):
         return refusal
@@ -109,6 +121,10 @@ async def _find_refusal(tailscale: TailscaleConfig, interface: str, pid: int) ->
     if unit.uses_proxy():
         raise CannotCheck("tailscaled uses a proxy, through which vagus cannot test the coordination server")
     line_error = await line.reach_coordination_server(daemon.login.control_url)
+    if daemon.backend_state is not None and justify_restart(await read_gaps(config)):
+        has_sessions = daemon.login.has_own_servers and unit.has_children(pid)
+        daemon, _ = await _inspect(tailscale, pid)
+        return check_daemon(daemon) or check_lost_setup(line_error, has_sessions=has_sessions)
     # The traffic is sampled last, because a tailscaled that has just recovered must not be restarted.
     sample = await threads.run("traffic", lambda: traffic.sample(interface, traffic.read_routes()))
     # Inspect tailscaled again, because the owner may have acted in the meantime.

@@ -18,6 +18,7 @@ from vagus_agent.repair.request import REPAIR_SOCKET, RepairAnswer, RepairReques
 from vagus_agent.repair.symptom import PeerEvidence, TailscaledSymptom, find_symptom
 from vagus_agent.schedule import periods, ticks
 from vagus_protocol.messages import Repair, RestartOrder, RestartOutcome, RestartResult
+from vagus_protocol.tailscale_gaps import justify_restart
 from vagus_protocol.usability import ALIVE
 from vagus_runtime import threads
 
@@ -66,7 +67,7 @@ class RepairService:
             return None
         allowed, symptom = self._config.tailscale.repair, self.symptom(now)
         status = self._tailscale.status
-        is_failing = bool(symptom or (status is not None and status.error))
+        is_failing = bool(symptom or (status is not None and (status.error or justify_restart(status.gaps))))
         request = (RepairRequest.CHECK if is_failing else RepairRequest.STATUS) if allowed else None
         if request is not self._request:
             self._request = request

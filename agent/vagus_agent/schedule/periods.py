@@ -39,6 +39,8 @@ UNITS_S: Final = 30.0
 SERVICE_LIST_S: Final = 600.0
 # Check whether the steps that an upgrade has left are done. Without such steps, nothing is checked.
 UPGRADE_STEPS_S: Final = 30.0
+# List the endpoints of the Kubernetes Services, at the next poll of the Nodes.
+KUBERNETES_SERVICES_S: Final = 30.0
 # Look up a public name.
 DNS_LOOKUP: Final = Period(10.0, 60.0)
 
@@ -66,6 +68,10 @@ TUNNEL_SAVE_S: Final = 30.0
 
 # Read the status while tailscaled sends events and no peer has traffic. No event announces a change to or from DERP.
 CALM_TAILSCALE_S: Final = 30.0
+# Compare Tailscale's status with the kernel at most this often. Every poll of a calm node does so.
+TAILSCALE_GAPS_S: Final = 20.0
+# Look up a MagicDNS name without /etc/hosts.
+MAGIC_DNS_S: Final = 60.0
 # Read the access rules. A changed rule must apply within 30 s, and tailscaled announces no change.
 ACCESS_RULES_S: Final = 15.0
 # See whether Tailscale's interface lacks its addresses.

@@ -192,7 +192,13 @@ class Engine:
         )
         self.rosters = Rosters(config.fleet, config.nodes, self._assignments.key, config.join)
         self.restarts = Restarts(
-            self.fleet, self.failover.windows, self.outbox, self.situation, self._publish_restart, self._on_restart
+            self.fleet,
+            self.failover,
+            self.machines,
+            self.outbox,
+            self.situation,
+            self._publish_restart,
+            self._on_restart,
         )
         order_log = OrderLog(config.fleet, config.name, session, fleet_key)
         self.handover = Handover(
@@ -408,12 +414,12 @@ class Engine:
             self.outbox.notices(notices)
         if node in self.fleet.nodes:
             self.load.on_report(node, report, now)
-            self.machines.on_report(node, report, now, self._surroundings(node))
+            self.machines.on_report(node, report, now, self._surroundings(node, now))
             self.certificates.observe(node, report.certificates, now)
             self.cluster.observe(report, now)
-            self.restarts.on_report(report)
+            self.restarts.on_report(report, now)
 
-    def _surroundings(self, node: str) -> Surroundings:
+    def _surroundings(self, node: str, now: float) -> Surroundings:
         cluster = self.cluster
         pressures = cluster.nodes[node].pressures if cluster.current and node in cluster.nodes else ()
         return Surroundings(
@@ -426,6 +432,10 @@ class Engine:
             spike_reports_thrashing=self.load.reports_thrashing(node),
             is_kubernetes_node=node in cluster.nodes,
             is_left_out=self.rosters.peers.is_left_out(node),
+            unready_services=cluster.unready_services,
+            services_error=cluster.services_error,
+            reads_kubernetes=cluster.is_reader(node),
+            repair=self.restarts.note_for(node, now),
         )
 
     def _on_event(self, node: str, payload: bytes, now: float) -> None:

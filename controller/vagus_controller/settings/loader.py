@@ -79,7 +79,7 @@ _MAX_PREFIX_LENGTH = 200
 _MAX_REPORT_ENTRIES, _MAX_REPORT_ENTRY_LENGTH = 32, 200
 _SERVICE_NAME = re.compile(r"[\w:@][\w:.@\\-]*\.service", re.ASCII)
 _NAMED_SUBJECTS = sorted({check.fixed_subject for check in CHECKS} - {""})
-_HEALTH_SUBJECT = re.compile(r"/.*|(check|zfs):.+|\S*(\*|\.(service|socket|timer|path|swap|automount|target))")
+_HEALTH_SUBJECT = re.compile(r"/.*|(check|k8s|zfs):.+|\S*(\*|\.(service|socket|timer|path|swap|automount|target))")
 _THRESHOLD_RANGES = {each.key: (each.lowest, each.highest) for each in LIMITS}
 # etcd refuses to start unless its election timeout is at least this number of heartbeat intervals.
 _MIN_HEARTBEATS = 5
@@ -358,7 +358,8 @@ def _check_health_rule(rule: HealthRule, report_error: ErrorSink) -> None:
     elif subject not in _NAMED_SUBJECTS and not _HEALTH_SUBJECT.fullmatch(subject):
         report_error(
             "name",
-            "must be a unit such as backup.service, a mount point such as /mnt/usb, check:NAME, zfs:POOL, or one of "
+            "must be a unit such as backup.service, a mount point such as /mnt/usb, check:NAME, zfs:POOL, "
+            "k8s:NAMESPACE/SERVICE, or one of "
             f"{', '.join(_NAMED_SUBJECTS)}, not {format_value(rule.name)}. To ignore one fault, copy its name from "
             "`sudo vagusctl why NODE`, such as low-disk-space:/",
         )

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from typing import Any
 
 from vagus_lab.fleet import CONTROLLER, until, until_healthy
@@ -14,8 +14,8 @@ from vagus_lab.tailscale.cluster import ClusterLab
 class SmallLab(ClusterLab):
     """The VPS and the named Pis of the reference fleet, without etcd. They keep their Tailscale addresses."""
 
-    def __init__(self, *pis: str, kinds: Iterable[str] = ()) -> None:
-        super().__init__(kinds, etcd=False, distances=False, controller=CONTROLLER)
+    def __init__(self, *pis: str, kinds: Iterable[str] = (), controller: Mapping[str, Any] = CONTROLLER) -> None:
+        super().__init__(kinds, etcd=False, distances=False, controller=controller)
         self._specs = tuple(spec for spec in self._specs if spec.name in ("vps", *pis))
         self._homes = {spec.site: self._homes[spec.site] for spec in self._specs[1:]}
 

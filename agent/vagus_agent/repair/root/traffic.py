@@ -17,9 +17,9 @@ from typing import Final
 
 from vagus_agent.config import Address, Network
 from vagus_agent.kernel import route_socket
+from vagus_agent.overlay import gaps
 from vagus_agent.repair.decision import TrafficSample
 
-_TAILSCALE_TABLE: Final = 52
 # tailscaled itself answers on these addresses, for example to DNS queries.
 _OWN_ADDRESSES: Final = (ip_address("100.100.100.100"), ip_address("fd7a:115c:a1e0::53"))
 # Seconds to listen. A tunnel whose direct path has just died needs up to 7 s to switch to a relay.
@@ -38,9 +38,7 @@ _ECHO: Final = {
 def read_routes() -> list[Network]:
     """Return the destinations that tailscaled routes into the tailnet. Raises OSError."""
     with route_socket.open_socket() as kernel:
-        entries = [entry for family in (4, 6) for entry in route_socket.show(kernel, family, str, _TAILSCALE_TABLE)]
-    routes = (entry.route for entry in entries if entry.table == _TAILSCALE_TABLE)
-    return [ip_network(route.destination) for route in routes if route.kind == "unicast"]
+        return list(map(ip_network, gaps.read_routes(kernel)))
 
 
 def sample(interface: str, routes: Sequence[Network], seconds: float = LISTEN_S) -> TrafficSample:

@@ -39,6 +39,15 @@ def read_unit() -> TailscaledUnit:
     return TailscaledUnit(is_active and pid > 0 and values.get("Job", "") in ("", "0"), pid)
 
 
+def has_children(pid: int) -> bool:
+    """Return whether the process has a child, as tailscaled has for each session of Tailscale SSH."""
+    for file in Path("/proc").glob("[0-9]*"):
+        with suppress(OSError):
+            if f"\nPPid:\t{pid}\n".encode() in (file / "status").read_bytes():
+                return True
+    return False
+
+
 def uses_proxy() -> bool:
     """Return whether the unit's environment sends tailscaled's connections through a proxy."""
     texts = []

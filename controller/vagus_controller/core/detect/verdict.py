@@ -77,7 +77,20 @@ class Lockout(NamedTuple):
     is_refused: bool = False
 
 
-class LinkFacts(Facts, frozen=True, gc=False, kw_only=True):
+class RepairableFacts(Facts, frozen=True, gc=False, kw_only=True):
+    """Facts about a problem that a restart of tailscaled may end."""
+
+    # The nodes whose tailscaled is at fault and that allow restarts, but for which vagus plans none.
+    unrepaired: tuple[str, ...] = ()
+    # Those whose tailscaled vagus is about to restart, or is restarting.
+    awaiting_restart: tuple[str, ...] = ()
+
+    @property
+    def stuck_tailscaled(self) -> tuple[str, ...]:
+        return self.unrepaired + self.awaiting_restart
+
+
+class LinkFacts(RepairableFacts, frozen=True, gc=False, kw_only=True):
     """Facts about a link.
 
     `step` is set only while the round-trip time is far higher than usual. `step` then holds the usual and the current
@@ -105,12 +118,12 @@ class LinkFacts(Facts, frozen=True, gc=False, kw_only=True):
     hung_tailscaled: tuple[str, ...] = ()
     # The same for a tailscaled that has forgotten its peers.
     forgetful_tailscaled: tuple[str, ...] = ()
-    # Those of these nodes that allow restarts of tailscaled, but for which vagus plans none.
-    unrepaired: tuple[str, ...] = ()
-    # Those whose tailscaled vagus is about to restart, or is restarting.
-    awaiting_restart: tuple[str, ...] = ()
     # True if the link became slow or lossy while one of its nodes was overloaded.
     has_busy_end: bool = False
+
+    @property
+    def stuck_tailscaled(self) -> tuple[str, ...]:
+        return self.hung_tailscaled + self.forgetful_tailscaled
 
 
 def lockouts_of(facts: Facts) -> tuple[Lockout, ...]:
@@ -118,11 +131,15 @@ def lockouts_of(facts: Facts) -> tuple[Lockout, ...]:
 
 
 def stuck_tailscaled(facts: Facts) -> tuple[str, ...]:
-    return facts.hung_tailscaled + facts.forgetful_tailscaled if isinstance(facts, LinkFacts) else ()
+    return facts.stuck_tailscaled if isinstance(facts, RepairableFacts) else ()
 
 
 def awaiting_restart(facts: Facts) -> tuple[str, ...]:
-    return facts.awaiting_restart if isinstance(facts, LinkFacts) else ()
+    return facts.awaiting_restart if isinstance(facts, RepairableFacts) else ()
+
+
+def unrepaired(facts: Facts) -> tuple[str, ...]:
+    return facts.unrepaired if isinstance(facts, RepairableFacts) else ()
 
 
 class LoadFacts(Facts, frozen=True, gc=False, kw_only=True):

@@ -16,6 +16,8 @@ incident of the cause. These causes are recognised. The words in quotes are stor
 - High load on a node that is now silent belongs to the node's outage ("silent node").
 - A node has high load because a quorum or link problem keeps its processes busy ("extra work").
 - A node's DNS fails because its tailscaled is stuck, which has also cut its links ("bad path").
+- Tailscale's routing is broken on a node, whose Tailscale links have failed with it ("bad path").
+- A Kubernetes Service has no ready pod because its nodes are silent ("silent node") or not Ready ("machine fault").
 - A machine is hot because it has high load ("load").
 - A service or a Kubernetes Node has failed because of another fault of its machine, such as a full disk ("machine
   fault"). An incident that an operator has acknowledged takes no such consequence, which would otherwise go unnoticed.
@@ -45,6 +47,7 @@ from typing import Final
 
 from vagus_controller.core.assessment.problem import Key, nodes_of, parse_link
 from vagus_controller.core.detect.link.status import UNUSABLE
+from vagus_controller.core.detect.machine.checks.tailscale import BROKEN_TAILSCALE
 from vagus_controller.core.detect.verdict import LoadFacts, QuorumFacts, awaiting_restart
 from vagus_controller.core.failover.policy import FailoverPolicy
 from vagus_controller.core.fleet.fleet import Fleet, Pair
@@ -387,6 +390,18 @@ class Correlation:
         for cause in self._machine_troubles(trouble.subject):
             if machine_causes.can_cause(cause, trouble) and self._incident_by_key[cause.key].is_unanswered:
                 yield cause.key, "machine fault"
+        for key in ((kind, node) for kind in ("liveness", "kubelet") for node in machine_causes.lost_nodes(trouble)):
+            if self.active_trouble(key) is not None and self._incident_by_key[key].is_unanswered:
+                yield key, "silent node" if key[0] == "liveness" else "machine fault"
+        node = self._fleet.nodes.get(trouble.subject)
+        if trouble.state == BROKEN_TAILSCALE and node and node.report and node.report.tailscale:
+            for key, because in self._troubled_links(
+                (node.report.tailscale.path,), *self._fleet.pairs_of(trouble.subject)
+            ):
+                incident = self._incident_by_key[key]
+                is_own = incident.cause.kind == "link" and trouble.subject in incident.cause.target.split("--")
+                if is_own and incident.is_unanswered and machine_causes.has_cut_link(trouble, incident.troubles[key]):
+                    yield key, because
         if machine_causes.is_dns_failure(trouble):
             for key, because in self._troubled_links(("",), *self._fleet.pairs_of(trouble.subject)):
                 incident = self._incident_by_key[key]

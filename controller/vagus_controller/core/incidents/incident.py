@@ -246,7 +246,11 @@ class Incident:
         if self.cause.kind != "liveness":
             return []
         silent = {trouble.key[1] for trouble in active if trouble.key[0] == "liveness"}
-        return [trouble for trouble in active if trouble.nodes and silent.isdisjoint(trouble.nodes)]
+        return [
+            trouble
+            for trouble in active
+            if trouble.nodes and silent.isdisjoint((*trouble.nodes, *machine_causes.lost_nodes(trouble)))
+        ]
 
     def recovered_at(self) -> float:
         """Return when the root cause ended. For a root cause with several problems, return the latest end time."""
@@ -681,7 +685,7 @@ class Incident:
 
     def _is_implied(self, trouble: Trouble) -> bool:
         if self.cause[:2] == ("machine", "node") and trouble.key[0] in ("machine", "kubelet"):
-            return trouble.rated.implied or not self.is_cause(trouble)
+            return trouble.rated.implied or not (self.is_cause(trouble) or machine_causes.lost_nodes(trouble))
         if machine_causes.awaits_repair(trouble, self.troubles.values()):
             return True
         return trouble.rated.implied or (trouble.because == "silent node" and not trouble.measured)

@@ -44,6 +44,7 @@ from vagus_controller.core.assessment.problem import (
 from vagus_controller.core.assessment.rating import Assessor, is_removed
 from vagus_controller.core.detect.liveness.detector import INSTALL_S
 from vagus_controller.core.detect.machine.checks import THRESHOLDS
+from vagus_controller.core.detect.machine.checks.kubernetes_services import UNREADY_SERVICE
 from vagus_controller.core.detect.machine.checks.memory import OUT_OF_MEMORY
 from vagus_controller.core.detect.machine.detector import MachineDetector
 from vagus_controller.core.detect.machine.fault import EASED, IGNORED, REPLACED, MachineFault, parse_fault
@@ -92,6 +93,8 @@ _CHURN_S: Final = 300.0
 # longer `_LINGERS_S`.
 _OUTLASTS_S: Final = 30.0
 _LINGERS_S: Final = 120.0
+# Seconds that the pods of a returning node get to become ready, before their Service has an incident of its own.
+_PODS_START_S: Final = 420.0
 # A new problem can be added to an incident whose cause has already ended. The problem may be only a short flap of a
 # recovering path. It is moved to an incident of its own only after it has lasted this many seconds.
 _FLAP_GRACE_S: Final = 15.0
@@ -934,6 +937,8 @@ def _oom_killed(facts: Facts) -> tuple[str, ...]:
 
 
 def _grace_s(trouble: Trouble) -> float:
+    if trouble.state == UNREADY_SERVICE:
+        return _PODS_START_S
     if trouble.state == "churning":
         return _CHURN_S + _OUTLASTS_S
     if isinstance(trouble.facts, QuorumFacts):

@@ -4,13 +4,16 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
+from vagus_controller.core.detect.link.status import UNUSABLE
 from vagus_controller.core.detect.machine.check import ETCD_MEMBER, LASTING, NOT_READY
 from vagus_controller.core.detect.machine.checks.hardware import HEAT
 from vagus_controller.core.detect.machine.checks.memory import OUT_OF_MEMORY
 from vagus_controller.core.detect.machine.checks.network import DnsFailure
+from vagus_controller.core.detect.machine.checks.tailscale import BROKEN_TAILSCALE
 from vagus_controller.core.detect.machine.fault import explains
 from vagus_controller.core.detect.verdict import awaiting_restart, stuck_tailscaled
 from vagus_controller.core.incidents.scopes import Trouble
+from vagus_protocol.messages import UnreadyService
 
 
 def can_cause(cause: Trouble, effect: Trouble) -> bool:
@@ -30,9 +33,20 @@ def has_stopped_dns(link: Trouble, dns: Trouble) -> bool:
     return dns.subject in stuck_tailscaled(link.facts) and dns.started_at >= link.started_at - LASTING.hold_s
 
 
+def has_cut_link(broken: Trouble, link: Trouble) -> bool:
+    """Return whether a link failed when Tailscale's routing broke, as it does where vagus supplies no address."""
+    return link.state in UNUSABLE and abs(broken.started_at - link.started_at) <= LASTING.hold_s
+
+
+def lost_nodes(trouble: Trouble) -> tuple[str, ...]:
+    """Return the nodes whose failure has left a Kubernetes Service without a ready pod."""
+    facts = trouble.fault.facts if trouble.fault is not None else None
+    return facts.lost_nodes if isinstance(facts, UnreadyService) else ()
+
+
 def awaits_repair(effect: Trouble, troubles: Iterable[Trouble]) -> bool:
     """Return whether vagus is about to restart the tailscaled behind `effect`. `troubles` share its incident."""
-    if effect.fault is None or is_heat(effect):
+    if effect.fault is None or is_heat(effect) or effect.state == BROKEN_TAILSCALE:
         return False
     # One node's DNS fault stands for all nodes without DNS, and the others may have a different cause.
     nodes = effect.fault.facts.nodes if isinstance(effect.fault.facts, DnsFailure) else (effect.subject,)

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from vagus_controller.core.assessment.problem import parse_link
+from vagus_controller.core.detect.machine.checks.tailscale import BROKEN_TAILSCALE
 from vagus_controller.core.fleet.fleet import Fleet
 from vagus_controller.core.incidents.incident import Incident
 from vagus_controller.core.incidents.report import RestartNote
@@ -13,15 +14,16 @@ from vagus_protocol.messages import RestartState
 
 
 def find_incident(fleet: Fleet, incidents: Iterable[Incident], node: str) -> Incident | None:
-    """Return the incident that has the most problems with the node's Tailscale links, or None if none has any."""
+    """Return the incident about the node's broken Tailscale, or else the one with most of its failed links."""
     report = fleet.nodes[node].report if node in fleet.nodes else None
     path = report.tailscale.path if report is not None and report.tailscale is not None else ""
 
-    def count(incident: Incident) -> int:
+    def relevance(incident: Incident) -> tuple[bool, int]:
         links = (parse_link(subject) for kind, subject in incident.troubles if kind == "link")
-        return sum(node in pair and each == path for pair, each in links)
+        is_broken = any((each.subject, each.state) == (node, BROKEN_TAILSCALE) for each in incident.troubles.values())
+        return is_broken, sum(node in pair and each == path for pair, each in links)
 
-    return max(filter(count, incidents), key=count, default=None)
+    return max((each for each in incidents if any(relevance(each))), key=relevance, default=None)
 
 
 def add_result(incident: Incident, restart: RestartView, at: float, *, will_retry: bool) -> None:

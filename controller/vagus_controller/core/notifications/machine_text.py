@@ -7,7 +7,8 @@ from typing import Final
 
 from vagus_controller.core.detect.machine import text as fault_text
 from vagus_controller.core.detect.machine.fault import MachineFault, parse_fault
-from vagus_controller.core.incidents.report import IncidentReport
+from vagus_controller.core.detect.verdict import awaiting_restart
+from vagus_controller.core.incidents.report import IncidentChanges, IncidentReport
 from vagus_controller.models.durations import seconds
 from vagus_controller.models.phrases import count, join_limited, printable
 from vagus_controller.models.records import TroubleView
@@ -16,16 +17,19 @@ from vagus_controller.models.records import TroubleView
 _MAX_DETAILED: Final = 4
 
 
-def describe(view: IncidentReport, recovered: Iterable[str], url: str, note: str = "") -> str:
-    """Return the body of a notification about an open incident. `recovered` holds the keys of the ended faults."""
+def describe(view: IncidentReport, changes: IncidentChanges, url: str, note: str = "") -> str:
+    """Return the body of a notification about an open incident."""
     first, *others = _ongoing(view)
-    ended = (parse_fault(key.partition(":")[2]) for key in recovered if key.startswith("machine:"))
+    ended = (parse_fault(key.partition(":")[2]) for key in changes.recovered if key.startswith("machine:"))
+    is_repairing = any(awaiting_restart(each.facts) for each in view.faults.values())
     lines = [
+        _labelled("Repair", " ".join(f"{each.text} {each.advice}".rstrip() for each in changes.restarts)),
+        _labelled("To do", first.advice) * is_repairing,
         first.detail,
         _labelled("Recovered", join_limited(fault_text.title_of(code, node, name) for node, code, name in ended)),
         *(_line(other) for other in others if other.is_cause),
         _labelled("Probably as a result", _effects(others)),
-        _labelled("To do", first.advice),
+        _labelled("To do", first.advice) * (not is_repairing),
         _labelled("If this is expected", _how_to_ignore(view, first)),
         _labelled("Note", note),
         f"Began {seconds(first.since_s)} ago.",

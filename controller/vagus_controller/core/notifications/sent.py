@@ -15,7 +15,7 @@ from msgspec.structs import replace
 from vagus_controller.config import Channel
 from vagus_controller.core.assessment.problem import PairTraffic
 from vagus_controller.core.detect.machine.fault import parse_fault
-from vagus_controller.core.detect.verdict import LinkFacts
+from vagus_controller.core.detect.verdict import LinkFacts, unrepaired
 from vagus_controller.core.incidents.lifecycle import HOLD_S
 from vagus_controller.core.incidents.occurrences import REMEMBER_S
 from vagus_controller.core.incidents.report import IncidentReport, NotificationKind
@@ -296,7 +296,9 @@ def advice_keys(view: IncidentReport) -> set[str]:
     links = [fault.facts for fault in view.faults.values() if isinstance(fault.facts, LinkFacts) and not fault.implied]
     diagnoses = {f"obstacle:{code}" for facts in links for code in facts.obstacles}
     diagnoses |= {f"{lockout.kind}:{lockout.node}" for facts in links for lockout in facts.lockouts}
-    diagnoses |= {f"unrepaired:{node}" for facts in links for node in facts.unrepaired}
+    diagnoses |= {
+        f"unrepaired:{node}" for each in view.faults.values() if not each.implied for node in unrepaired(each.facts)
+    }
     diagnoses |= {each.key for each in view.restarts if each.is_final}
     if view.unstable:
         diagnoses.add(UNSTABLE)

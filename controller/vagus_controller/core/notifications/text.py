@@ -95,7 +95,9 @@ def describe(
         return _join(prefix + news + view.title, [*lines, *repeats_text.between(view), _reference(view, url)])
     note = repeats_text.note(view, is_longer=changes.is_longer)
     if view.is_about_machine and view.faults:
-        return printable(prefix + view.title + suffix), machine_text.describe(view, changes.recovered, url, note)
+        if kind == "update" and changes.advice - {UNSTABLE}:
+            prefix += f"{_new_advice(view, changes)}; "
+        return printable(prefix + view.title + suffix), machine_text.describe(view, changes, url, note)
     subject, lines = _alert(view, kind, changes, fixes)
     lines += _labelled({"Note": note})
     if kind == "lasts" or _age_s(view) >= _OLD_S:
@@ -332,7 +334,7 @@ def remedy(view: IncidentReport, fixes: Sequence[str] = ()) -> str:
     is_diagnosed = any(
         item.facts.remedy and item.kind != "stuck" and (item.is_cause or item.kind != "machine") for item in own
     )
-    is_diagnosed = is_diagnosed or any(item.facts.remedy in fixes for item in own)
+    is_diagnosed = is_diagnosed or any(item.facts.remedy in fixes or stuck_tailscaled(item.facts) for item in own)
     etcd = etcd_facts(view)
     explained = any(item.facts.remedy for item in own if item.kind not in ("link", "stuck"))
     stopped = advice.start_etcd(join_limited(etcd.stopped)) if etcd.stopped and not explained else ""

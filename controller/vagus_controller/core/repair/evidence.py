@@ -3,11 +3,17 @@
 from __future__ import annotations
 
 from enum import Enum, auto
+from typing import Final
 
 from vagus_controller.core.detect.link.tailnet import fresh_report, is_connected
-from vagus_controller.core.fleet.fleet import Fleet
+from vagus_controller.core.detect.machine.checks.tailscale import current_gaps
+from vagus_controller.core.fleet.fleet import Fleet, Pair
 from vagus_protocol.messages import Link, LinkState, Report, RestartOutcome
+from vagus_protocol.tailscale_gaps import justify_restart
 from vagus_protocol.usability import ALIVE
+
+# The symptom of a running tailscaled that has lost its address, its routes or its rule.
+LOST_SETUP: Final = "lost-setup"
 
 
 class Objection(Enum):
@@ -19,6 +25,9 @@ class Objection(Enum):
     NO_WITNESS = auto()
     NO_COORDINATION = auto()
     PEERS_FAIL_TOO = auto()
+    NO_BACKUP = auto()
+    NO_FAILOVER = auto()
+    IGNORED = auto()
     OPT_OUT = auto()
     PAUSE = auto()
     WINDOW = auto()
@@ -36,7 +45,11 @@ def carries_traffic(fleet: Fleet, node: str, now: float) -> bool:
     if state is None or state.report is None or state.report.tailscale is None:
         return False
     path = state.report.tailscale.path
-    ends = (fleet.current_link(*end, path, now) for pair in fleet.pairs_of(node) for end in (pair, pair[::-1]))
+    return any(pair_answers(fleet, pair, path, now) for pair in fleet.pairs_of(node))
+
+
+def pair_answers(fleet: Fleet, pair: Pair, path: str, now: float) -> bool:
+    ends = (fleet.current_link(*end, path, now) for end in (pair, pair[::-1]))
     return any(end is not None and _answers(end.link) for end in ends)
 
 
@@ -47,6 +60,9 @@ def find_witnesses(fleet: Fleet, report: Report, now: float) -> list[Report] | O
     connected peer's list is current, and only such a peer shows that a new tailscaled could join the tailnet.
     """
     assert report.tailscale is not None
+    if symptom_of(report) == LOST_SETUP:
+        # The node's kernel is the evidence. Its peers notice nothing.
+        return []
     path = report.tailscale.path
     peers = [peer for name in fleet.watchers(report.node) if (peer := fresh_report(fleet, name, now)) is not None]
     confirming = [peer for peer in peers if _misses(fleet, peer.node, report.node, path)]
@@ -64,7 +80,9 @@ def find_witnesses(fleet: Fleet, report: Report, now: float) -> list[Report] | O
 
 
 def symptom_of(report: Report) -> str:
-    return report.repair.symptom if report.repair is not None and report.tailscale is not None else ""
+    if report.repair is None or report.tailscale is None:
+        return ""
+    return report.repair.symptom or LOST_SETUP * justify_restart(current_gaps(report))
 
 
 def _has_forgotten_peers(report: Report) -> bool:

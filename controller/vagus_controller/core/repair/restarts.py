@@ -4,8 +4,8 @@
 | --- | --- | --- |
 | ordered | restarted, failed or refused | The node answers. |
 | ordered | unanswered or withdrawn | No answer came in `ANSWER_S`. |
-| restarted | helped | Packets pass through Tailscale. |
-| restarted | did not help | No packet passed in `RECOVERY_S`. |
+| restarted | helped | Packets pass through Tailscale, and its address, routes and rule are in place. |
+| restarted | did not help | That did not happen in `RECOVERY_S`. |
 
 An order is in the node's `Desired` message only while it is unanswered and its reasons still hold. A controller never
 repeats an order of an earlier leader or run. A withdrawn order still blocks other restarts until it times out, because
@@ -15,20 +15,32 @@ the node may already be carrying it out.
 from __future__ import annotations
 
 from collections.abc import Callable
+from itertools import takewhile
 from typing import Final
 
-from vagus_controller.core.detect.link.tailnet import fresh_report
+from vagus_controller.core.detect.link.tailnet import fresh_report, is_connected
+from vagus_controller.core.detect.machine.checks.tailscale import BROKEN_TAILSCALE, TAILSCALE_ROUTING
+from vagus_controller.core.detect.machine.detector import MachineDetector
 from vagus_controller.core.failover.decision import Situation
-from vagus_controller.core.failover.windows import Windows
+from vagus_controller.core.failover.policy import FailoverPolicy
 from vagus_controller.core.fleet.fleet import Fleet
 from vagus_controller.core.fleet.node import RepairNote
 from vagus_controller.core.moves.plans import UNDER_WAY
 from vagus_controller.core.outbox import Outbox
 from vagus_controller.core.repair import text
 from vagus_controller.core.repair.attempts import AUTOMATIC, MAX_ATTEMPTS, MAX_KEPT, WINDOW_S, Attempt
-from vagus_controller.core.repair.evidence import Hindrance, Objection, carries_traffic, find_witnesses, symptom_of
+from vagus_controller.core.repair.backup import has_proven_backup, may_fail_over
+from vagus_controller.core.repair.evidence import (
+    LOST_SETUP,
+    Hindrance,
+    Objection,
+    carries_traffic,
+    find_witnesses,
+    symptom_of,
+)
 from vagus_controller.models.records import LedgerEntry, Refused, RestartView
 from vagus_protocol.messages import Report, RestartOutcome, RestartState
+from vagus_protocol.tailscale_gaps import justify_restart
 
 # Seconds for which the evidence must hold. An upgrade of Tailscale ends sooner, and the peers need up to two minutes to
 # notice that the coordination server is gone.
@@ -41,6 +53,10 @@ RECOVERY_S: Final = 90.0
 RETRY_S: Final = 1800.0
 # Seconds between two checks of the nodes with a symptom. Each check reads the reports of all their peers.
 _REVIEW_S: Final = 2.0
+# Seconds in which an agent tells a hanging tailscaled from a stopped one, and all of its peers notice the outage.
+_DIAGNOSIS_S: Final = 20.0
+# Seconds for which a machine's fault stays open after the restart that has ended it.
+_CLEARING_S: Final = 90.0
 _STATE_AFTER: Final = {RestartOutcome.RESTARTED: RestartState.RESTARTED, RestartOutcome.FAILED: RestartState.FAILED}
 
 
@@ -53,14 +69,16 @@ class Restarts:
     def __init__(
         self,
         fleet: Fleet,
-        windows: Windows,
+        failover: FailoverPolicy,
+        machines: MachineDetector,
         outbox: Outbox,
         situation: Callable[[float], Situation],
         publish: Callable[[str, float], None],
         on_result: Callable[[RestartView, bool], None],
     ) -> None:
         self._fleet = fleet
-        self._windows = windows
+        self._failover = failover
+        self._machines = machines
         self._outbox = outbox
         self._situation = situation
         self._publish = publish
@@ -70,6 +88,8 @@ class Restarts:
         # The nodes whose tailscaled has a symptom, and since when the evidence for a restart has held.
         self._suspects: dict[str, float | None] = {}
         self._review_at = 0.0
+        # When each tailscaled stopped answering its agent.
+        self._silent_since: dict[str, float] = {}
         # The attempt whose order is in a `Desired` message, and the last one that this controller took out again.
         self._offered: Attempt | None = None
         self._withdrawn = ""
@@ -78,9 +98,28 @@ class Restarts:
         self._id_prefix = ""
         self._count = 0
 
-    def on_report(self, report: Report) -> None:
-        if symptom_of(report):
-            self._suspects.setdefault(report.node, None)
+    def on_report(self, report: Report, now: float) -> None:
+        node = report.node
+        if report.tailscale is not None and report.tailscale.error:
+            self._silent_since.setdefault(node, now)
+        else:
+            self._silent_since.pop(node, None)
+        if node not in self._suspects and (symptom_of(report) or self._is_undiagnosed(node, now)):
+            self._suspects[node], self._review_at = None, now
+
+    def _is_undiagnosed(self, node: str, now: float) -> bool:
+        return node in self._silent_since and now - self._silent_since[node] < _DIAGNOSIS_S
+
+    def note_for(self, node: str, now: float) -> RepairNote | None:
+        """Return what the node's machine faults should say about a restart. They outlast the symptom."""
+        if self._running is not None and self._running.node == node:
+            return self._note(node, None)
+        recent = takewhile(lambda each: not each.is_finished or now - each.since < _CLEARING_S, reversed(self.attempts))
+        if node not in self._suspects and any(
+            (each.node, each.state) == (node, RestartState.HELPED) for each in recent
+        ):
+            return RepairNote(text.restarted(node), is_planned=True)
+        return self._fleet.repair_notes.get(node)
 
     def start_term(self, session: str, epoch: int) -> None:
         self._id_prefix, self._offered = f"{session}-{epoch}", None
@@ -127,6 +166,10 @@ class Restarts:
         situation, ready = self._situation(now), []
         for node, since in list(self._suspects.items()):
             report = self._fleet.nodes[node].report if node in self._fleet.nodes else None
+            if report is not None and self._may_become_due(report, situation, now):
+                self._fleet.repair_notes[node] = RepairNote(text.planned_if_hung(node, STUCK_S), is_planned=True)
+                self._suspects[node] = None
+                continue
             if report is None or not symptom_of(report):
                 self._fleet.repair_notes.pop(node, None)
                 del self._suspects[node]
@@ -143,6 +186,19 @@ class Restarts:
             assert not isinstance(witnesses, Objection)
             evidence = text.evidence(node, [peer.node for peer in witnesses])
             self._start(node, AUTOMATIC, text.reason(node, symptom_of(report), now - since), evidence, now)
+
+    def _may_become_due(self, report: Report, situation: Situation, now: float) -> bool:
+        """Return whether tailscaled has only just stopped answering, and only evidence is missing for a restart."""
+        node, repair = report.node, report.repair
+        if not self._is_undiagnosed(node, now) or (self._running is not None and self._running.node == node):
+            return False
+        if repair is None or not (repair.allowed and repair.attempts_left) or repair.refusal:
+            return False
+        if self._hold(node, situation) or self._limit(node, now):
+            return False
+        hindrance = self._automatic_hindrance(report, situation, now)
+        is_unnoticed = hindrance in (RestartOutcome.CARRIES_TRAFFIC, Objection.NO_WITNESS)
+        return is_unnoticed or (hindrance is None and not repair.symptom)
 
     def _note(self, node: str, hindrance: Hindrance | None) -> RepairNote:
         """Return what the incident should say about a restart of the node's tailscaled."""
@@ -175,21 +231,37 @@ class Restarts:
             return Objection.OLD_AGENT
         if not report.repair.allowed:
             return RestartOutcome.NOT_ALLOWED
-        if carries_traffic(self._fleet, node, now):
-            return RestartOutcome.CARRIES_TRAFFIC
+        if risk := self._risk(report, now):
+            return risk
         return report.repair.refusal or (None if report.repair.attempts_left else RestartOutcome.LIMIT_REACHED)
+
+    def _risk(self, report: Report, now: float) -> Hindrance | None:
+        """Return how a restart could cut traffic that flows now."""
+        if symptom_of(report) != LOST_SETUP:
+            return RestartOutcome.CARRIES_TRAFFIC if carries_traffic(self._fleet, report.node, now) else None
+        if not is_connected(report.tailscale):
+            return Objection.NO_COORDINATION
+        return None if has_proven_backup(self._fleet, self._failover, report, now) else Objection.NO_BACKUP
 
     def _automatic_hindrance(self, report: Report, situation: Situation, now: float) -> Hindrance | None:
         node = report.node
-        if hindrance := self._node_hindrance(node, now) or self._hold(node, situation):
+        if hindrance := self._node_hindrance(node, now) or self._hold(node, situation) or self._limit(node, now):
             return hindrance
+        if symptom_of(report) == LOST_SETUP:
+            if self._machines.ignores(node, TAILSCALE_ROUTING, BROKEN_TAILSCALE):
+                return Objection.IGNORED
+            if not may_fail_over(self._fleet, self._failover, situation, report, now):
+                return Objection.NO_FAILOVER
+        witnesses = find_witnesses(self._fleet, report, now)
+        return witnesses if isinstance(witnesses, Objection) else None
+
+    def _limit(self, node: str, now: float) -> Hindrance | None:
         past = [each for each in self.attempts if each.node == node and each.is_finished]
         if sum(each.counts for each in past) >= MAX_ATTEMPTS:
             return RestartOutcome.LIMIT_REACHED
         if past and past[-1].state is RestartState.REFUSED and now - past[-1].since < RETRY_S:
             return Objection.REFUSED_RECENTLY
-        witnesses = find_witnesses(self._fleet, report, now)
-        return witnesses if isinstance(witnesses, Objection) else None
+        return None
 
     def _hold(self, node: str, situation: Situation) -> Objection | None:
         state = self._fleet.nodes[node]
@@ -199,7 +271,7 @@ class Restarts:
             return Objection.OPT_OUT
         if situation.paused(node) is not None:
             return Objection.PAUSE
-        return Objection.WINDOW if self._windows.covering(node, state.site, situation.wall) else None
+        return Objection.WINDOW if self._failover.windows.covering(node, state.site, situation.wall) else None
 
     # --- following an order ------------------------------------------------------------------------------------------
 
@@ -209,9 +281,11 @@ class Restarts:
         report = fresh_report(self._fleet, attempt.node, now)
         answer = report.repair.last if report is not None and report.repair is not None else None
         if attempt.state is RestartState.RESTARTED:
-            if carries_traffic(self._fleet, attempt.node, now):
+            is_broken = report is not None and report.tailscale is not None and justify_restart(report.tailscale.gaps)
+            if not is_broken and carries_traffic(self._fleet, attempt.node, now):
                 self._advance(attempt, RestartState.HELPED, now)
             elif waited_s >= RECOVERY_S:
+                attempt = attempt._replace(detail=text.STILL_BROKEN * is_broken)
                 self._advance(attempt, RestartState.DID_NOT_HELP if report else RestartState.UNANSWERED, now)
         elif answer is not None and answer.id == attempt.id:
             state = _STATE_AFTER.get(answer.outcome, RestartState.REFUSED)
@@ -230,7 +304,7 @@ class Restarts:
             self._publish(attempt.node, now)
 
     def _is_obsolete(self, attempt: Attempt, report: Report | None, now: float) -> bool:
-        if report is None or carries_traffic(self._fleet, attempt.node, now):
+        if report is None or self._risk(report, now):
             return True
         if attempt.who != AUTOMATIC:
             return False

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from typing import Final
 
 from vagus_controller.core.repair.attempts import AUTOMATIC, MAX_ATTEMPTS, WINDOW_S, Attempt
-from vagus_controller.core.repair.evidence import Hindrance, Objection
+from vagus_controller.core.repair.evidence import LOST_SETUP, Hindrance, Objection
 from vagus_controller.models.durations import seconds
 from vagus_controller.models.phrases import join_limited, sentence
 from vagus_protocol.messages import RestartOutcome, RestartState
@@ -14,6 +14,7 @@ from vagus_protocol.messages import RestartOutcome, RestartState
 BY_OPERATOR: Final = "ordered by an operator"
 INHERITED: Final = "ordered before this controller took the lead"
 HANDED_OVER: Final = "unknown: another controller took the lead, and records the result"
+STILL_BROKEN: Final = "Tailscale's routing is still broken"
 _TURN_ON: Final = "run `sudo vagus-agent setup --repair-tailscale` on {node}"
 _BY_HAND: Final = "run `sudo systemctl restart tailscaled` on {node}"
 _READ_LOG: Final = "check `sudo journalctl -u tailscaled` and `tailscale status` on {node}"
@@ -29,6 +30,9 @@ _HINDRANCES: Final[dict[Hindrance, tuple[str, str]]] = {
     Objection.NO_WITNESS: ("no peer with a working Tailscale confirms the fault", ""),
     Objection.NO_COORDINATION: ("Tailscale's coordination server is unreachable", ""),
     Objection.PEERS_FAIL_TOO: ("the peers of {node} do not reach each other either", ""),
+    Objection.NO_BACKUP: ("some traffic of {node} has no proven backup, and a restart would interrupt it", ""),
+    Objection.NO_FAILOVER: ("the traffic of {node} may not move to the backup automatically now", ""),
+    Objection.IGNORED: ("a rule ignores the fault", ""),
     Objection.OPT_OUT: ("{node} has `automatic = false` in its agent.toml", ""),
     Objection.PAUSE: ("automatic actions are paused", ""),
     Objection.WINDOW: ("a maintenance window is open", ""),
@@ -69,6 +73,17 @@ def planned(node: str, wait_s: float, *, is_retry: bool) -> str:
     )
 
 
+def planned_if_hung(node: str, wait_s: float) -> str:
+    return (
+        f"vagus will restart tailscaled on {node} if it hangs for {seconds(wait_s)}, and report the result. "
+        "If tailscaled was stopped, start it yourself"
+    )
+
+
+def restarted(node: str) -> str:
+    return f"vagus has restarted tailscaled on {node}, so this fault should end soon"
+
+
 def restarting(node: str) -> str:
     return f"vagus is restarting tailscaled on {node}, and will report the result"
 
@@ -98,11 +113,14 @@ def busy(node: str) -> str:
 
 
 def reason(node: str, symptom: str, lasted_s: float) -> str:
-    fault = "has not answered" if symptom == "hung" else "has listed no peers"
+    faults = {"hung": "has not answered", LOST_SETUP: "has lacked its address, routes or rule"}
+    fault = faults.get(symptom, "has listed no peers")
     return f"tailscaled on {node} {fault} for {seconds(lasted_s)}, so vagus restarts it"
 
 
 def evidence(node: str, witnesses: Sequence[str]) -> tuple[str, ...]:
+    if not witnesses:
+        return (f"{node} reaches the coordination server", "all traffic that still passes has a proven backup")
     return (f"no packets pass through Tailscale to {node}", f"{node} is still listed by {join_limited(witnesses)}")
 
 
@@ -112,7 +130,7 @@ def outcome(attempt: Attempt) -> str:
         case RestartState.HELPED:
             return "done: Tailscale carries traffic again"
         case RestartState.DID_NOT_HELP:
-            return "did not help: Tailscale still carries no traffic"
+            return f"did not help: {attempt.detail or 'Tailscale still carries no traffic'}"
         case RestartState.REFUSED:
             return ": ".join(filter(None, ("refused", _explain(attempt.node, attempt.answer)[0], attempt.detail)))
         case RestartState.FAILED:
@@ -132,7 +150,7 @@ def describe(attempt: Attempt) -> str:
         RestartState.ORDERED: f"{ordered}, and is waiting for the node.",
         RestartState.RESTARTED: f"{restarted}, and is waiting for traffic through Tailscale.",
         RestartState.HELPED: f"{restarted}, and Tailscale carries traffic again.",
-        RestartState.DID_NOT_HELP: f"{restarted}, but Tailscale still carried no traffic.",
+        RestartState.DID_NOT_HELP: f"{restarted}, but {attempt.detail or 'Tailscale still carried no traffic'}.",
         RestartState.REFUSED: f"{ordered}, but the node refused, because {_explain(node, attempt.answer)[0]}{detail}.",
         RestartState.FAILED: f"{ordered}, but the restart failed{detail}.",
         RestartState.UNANSWERED: f"{ordered}, but the node did not report the result.",

@@ -18,7 +18,7 @@ from vagus_agent.collectors import kubernetes
 from vagus_agent.uplink import report
 from vagus_lab.offline import messages as build
 from vagus_protocol.codec import MAX_PAYLOAD, decode
-from vagus_protocol.messages import KUBERNETES_REPEAT_S, Kubernetes, KubernetesNode, Report
+from vagus_protocol.messages import KUBERNETES_REPEAT_S, MAX_UNREADY_SERVICES, Kubernetes, KubernetesNode, Report
 
 OK = b"HTTP/1.1 200 OK\r\n\r\n"
 CONDITIONS = {"Ready": "False", "DiskPressure": "True", "PIDPressure": "False"}
@@ -27,6 +27,7 @@ NODE = {
     "status": {"conditions": [{"type": name, "status": status} for name, status in CONDITIONS.items()]},
 }
 ONE_NODE = OK + json.dumps({"metadata": {}, "items": [NODE]}).encode()
+NO_ITEMS = OK + b'{"metadata": {}, "items": null}'
 # A kubeconfig as k3s writes it. Only root can read the files that it references.
 K3S = """clusters:
 - cluster:
@@ -56,11 +57,13 @@ def probe(credentials: Path, monkeypatch: pytest.MonkeyPatch) -> kubernetes.Kube
     return kubernetes.KubernetesProbe(config.KubernetesConfig())
 
 
-def first_report(probe: kubernetes.KubernetesProbe, folder: Path, kubeconfig: str, response: bytes) -> Kubernetes:
+def first_report(
+    probe: kubernetes.KubernetesProbe, folder: Path, kubeconfig: str, response: bytes, slices: bytes = NO_ITEMS
+) -> Kubernetes:
     async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         try:
-            await reader.readuntil(b"\r\n\r\n")
-            writer.write(response)
+            request = await reader.readuntil(b"\r\n\r\n")
+            writer.write(slices if b"/endpointslices?" in request else response)
             await (writer.drain() if response else reader.read())
         finally:
             writer.close()
@@ -83,7 +86,9 @@ def first_report(probe: kubernetes.KubernetesProbe, folder: Path, kubeconfig: st
 
 def test_probe_reads_the_kubernetes_nodes_with_credentials_from_systemd(probe, credentials) -> None:
     result = first_report(probe, credentials, K3S, ONE_NODE)
-    assert result == Kubernetes(nodes=(KubernetesNode(name="pi", ready=False, pressures=("DiskPressure",)),))
+    assert result == Kubernetes(
+        nodes=(KubernetesNode(name="pi", ready=False, pressures=("DiskPressure",)),), unready=()
+    )
     assert [probe.pop_update(KUBERNETES_REPEAT_S - 1), probe.pop_update(KUBERNETES_REPEAT_S)] == [None, result]
 
 
@@ -132,3 +137,49 @@ def test_kubernetes_nodes_are_omitted_if_report_would_be_too_large() -> None:
     assert decode(report.with_nodes(payload, nodes), Report) == build.report("a", kubernetes=nodes)
     full = payload.ljust(MAX_PAYLOAD - 10)
     assert report.with_nodes(full, nodes) == full
+
+
+def pod(name: str = "one", node: str = "vps", **conditions: bool) -> dict[str, object]:
+    state = {"ready": False, "serving": False, "terminating": False, **conditions}
+    return {"conditions": state, "nodeName": node, "targetRef": {"kind": "Pod", "name": name}}
+
+
+def slice_list(*slices: tuple[str, object]) -> bytes:
+    items = [
+        {"metadata": {"namespace": "a", "labels": {"kubernetes.io/service-name": name}}, "endpoints": endpoints}
+        for name, endpoints in slices
+    ]
+    return OK + json.dumps({"metadata": {}, "items": items}).encode()
+
+
+def test_only_services_with_pods_but_no_ready_one_are_reported(probe, credentials) -> None:
+    slices = slice_list(
+        ("scaled-to-zero", None),
+        ("stopping", [pod(terminating=True)]),
+        ("rolling", [pod("new")]),
+        ("rolling", [pod("old", serving=True, terminating=True)]),
+        ("without-pods", [{"conditions": {"ready": False}}]),
+        ("dual-stack", [pod(), pod("two", "pi")]),
+        ("dual-stack", [pod(), pod("two", "pi")]),
+        ("evicted", [pod(node="pi", terminating=True)]),
+        ("published-anyway", [pod(ready=True)]),
+    )
+    found = [
+        (each.name, each.pods, each.lost_nodes)
+        for each in first_report(probe, credentials, K3S, ONE_NODE, slices).unready
+    ]
+    assert found == [("a/dual-stack", 2, ()), ("a/evicted", 1, ("pi",)), ("a/published-anyway", 1, ())]
+
+
+@pytest.mark.parametrize(
+    ("slices", "expected"),
+    [
+        (b"HTTP/1.1 403 No\r\n\r\n", "does not let this identity list EndpointSlices"),
+        (slice_list(("web", [7])), "does not answer with a list of EndpointSlices"),
+        (slice_list(*((f"s{n}", [pod()]) for n in range(MAX_UNREADY_SERVICES + 1))), "has room for"),
+    ],
+    ids=["forbidden", "invalid", "too many"],
+)
+def test_nodes_are_reported_although_the_services_are_not(probe, credentials, slices: bytes, expected: str) -> None:
+    result = first_report(probe, credentials, K3S, ONE_NODE, slices)
+    assert (len(result.nodes), result.error, expected in result.services_error) == (1, "", True)

@@ -234,3 +234,20 @@ def test_coordination_server_is_found_while_magicdns_is_dead(node: StuckNode, mo
         server.settimeout(60)
         pool.submit(answer_both_queries)
         assert node.ask() is RestartOutcome.RESTARTED
+
+
+def test_tailscaled_without_its_address_is_restarted_although_it_carries_traffic(node: StuckNode, monkeypatch) -> None:
+    node.tailscaled.list_devices()
+    peer = node.tailscaled.status["Peer"]["key"]
+    node.meanwhile = lambda: peer.update(RxBytes=node.key_requests)
+    assert node.ask() is RestartOutcome.CARRIES_TRAFFIC
+    node.tailscaled.node.ip("address flush dev tailscale0")
+    node.save_login(RunSSH=True)
+    with monkeypatch.context() as patch:
+        patch.setattr(node, "key", {})
+        assert node.ask() is RestartOutcome.LINE_DOWN
+    with monkeypatch.context() as patch:
+        # This process has a child, as tailscaled has during an SSH session.
+        patch.setattr(unit, "has_children", lambda _, check=unit.has_children: check(os.getpid()))
+        assert node.ask() is RestartOutcome.CARRIES_TRAFFIC
+    assert (node.ask(), node.commands) == (RestartOutcome.RESTARTED, [RESTART])

@@ -6,6 +6,7 @@ from math import inf
 from typing import Any
 
 import pytest
+from msgspec.structs import replace
 
 from unit.controller.core.repair_harness import HUNG, RepairHarness
 from vagus_lab.offline.notifications import NOON
@@ -94,3 +95,25 @@ def test_dns_failure_is_notified_in_the_same_incident_if_restarts_are_not_allowe
     assert (update.incident, NO_DNS in update.faults) == (alert.incident, True)
     assert "DNS lookups fail on a" in update.title
     assert [each.text.count(BY_HAND) for each in (alert, update)] == [1, 1]
+
+
+def test_page_gives_no_manual_advice_for_dns_during_a_repair() -> None:
+    fleet, advice = MagicDnsFleet(), set()
+    for _ in range(30):
+        fleet.run(10)
+        troubles = (each for view in fleet.outbox.incident_views.values() for each in view.troubles)
+        advice |= {each.advice for each in troubles if each.state == "dns-failure" and not each.over}
+    assert {each.split()[0] for each in advice} == {"vagus"}
+
+
+@pytest.mark.parametrize("allowed", [True, False])
+def test_channel_without_a_wait_learns_of_the_plan_before_the_agent_confirms_the_hang(allowed: bool) -> None:
+    fleet = RepairHarness()
+    fleet.channel = replace(fleet.channel, wait_s=0)
+    fleet.restart_controller()
+    fleet.run(62)
+    fleet.hang("a")
+    fleet.set_repair("a", symptom="", allowed=allowed)
+    fleet.run(10)
+    [alert] = fleet.notifications
+    assert (alert.text.startswith("To do: vagus will restart"), BY_HAND in alert.text) == (allowed, not allowed)

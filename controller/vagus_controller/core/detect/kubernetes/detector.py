@@ -11,13 +11,15 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Final, NamedTuple
 
+from msgspec.structs import replace
+
 from vagus_controller.core.detect.kubernetes.facts import Difference, DifferenceKind
 from vagus_controller.core.detect.link.detector import LinkDetector
 from vagus_controller.core.detect.liveness.facts import LivenessState
 from vagus_controller.core.detect.quorum.members import is_tailscale_address
 from vagus_controller.core.detect.verdict import Verdict
 from vagus_controller.core.fleet.fleet import Fleet
-from vagus_protocol.messages import KUBERNETES_REPEAT_S, Kubernetes, KubernetesNode, PodNetwork, Report
+from vagus_protocol.messages import KUBERNETES_REPEAT_S, Kubernetes, KubernetesNode, PodNetwork, Report, UnreadyService
 
 _INTERVAL_S: Final = 2.0
 # A disagreement between Kubernetes and vagus is reported only after this many seconds, so that a failover has time to
@@ -50,6 +52,8 @@ class KubernetesDetector:
         self.nodes: dict[str, KubernetesNode] = {}
         self.current = False
         self.errors: dict[str, str] = {}
+        self.unready_services: tuple[UnreadyService, ...] | None = None
+        self.services_error = ""
         self.differences: list[Difference] = []
         self._reports: dict[str, _ClusterReport] = {}
         self._pods: dict[str, tuple[PodNetwork, ...]] = {}
@@ -61,6 +65,9 @@ class KubernetesDetector:
             self._reports[report.node] = _ClusterReport(report.kubernetes, now)
         if report.pods or report.node in self._pods:
             self._pods[report.node] = report.pods
+
+    def is_reader(self, node: str) -> bool:
+        return node in self._reports
 
     def evaluate(
         self, fleet: Fleet, liveness: Mapping[str, Verdict], links: LinkDetector, now: float
@@ -86,6 +93,7 @@ class KubernetesDetector:
         if reader is not None:
             self.nodes = _key_by_agent(fleet, fresh[reader].nodes)
             candidates += self._compare(fleet, liveness, cut)
+        self._update_services(fresh.values())
         candidates += self._compare_pods(fleet, cut, now)
         self._since = {_key(difference): self._since.get(_key(difference), now) for difference in candidates}
         previous = {_key(difference): difference for difference in self.differences}
@@ -98,6 +106,16 @@ class KubernetesDetector:
             (difference, True) for difference in self.differences if previous.pop(_key(difference), None) is None
         ]
         return [*started, *((difference, False) for difference in previous.values())]
+
+    def _update_services(self, reports: Iterable[Kubernetes]) -> None:
+        """Take the Services from an agent that can read them, or else the error of one that has tried."""
+        tried = (each for each in reports if each.unready is not None or each.services_error)
+        best = min(tried, key=lambda each: each.unready is None, default=Kubernetes())
+        agents = {node.name: agent for agent, node in self.nodes.items()}
+        self.services_error = best.services_error
+        self.unready_services = best.unready and tuple(
+            replace(each, lost_nodes=tuple(agents.get(name, name) for name in each.lost_nodes)) for each in best.unready
+        )
 
     def _compare(
         self, fleet: Fleet, liveness: Mapping[str, Verdict], cut: Mapping[str, list[str]]

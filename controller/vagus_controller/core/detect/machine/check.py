@@ -96,6 +96,8 @@ class Check(Generic[F]):
     remedy: Callable[[F], str]
     # Whether the remedy is carried out on the node. Its text then starts with "On NODE,".
     is_remedy_local: bool = True
+    # Whether a restart of tailscaled can end the fault. If vagus plans one, the plan replaces the remedy.
+    ends_with_repair: bool = False
 
     # Whether the condition can be intended. The first notification then says how to ignore it.
     can_be_harmless: bool = False

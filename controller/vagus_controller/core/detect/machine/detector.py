@@ -13,6 +13,7 @@ from vagus_controller.config import HealthRule
 from vagus_controller.core.detect.machine import text
 from vagus_controller.core.detect.machine.check import Check
 from vagus_controller.core.detect.machine.checks import CHECKS, hardware, network, services
+from vagus_controller.core.detect.machine.checks.tailscale import BROKEN_TAILSCALE
 from vagus_controller.core.detect.machine.fault import (
     EASED,
     IGNORED,
@@ -31,7 +32,7 @@ from vagus_controller.core.detect.machine.witnesses import Witnesses
 from vagus_controller.core.detect.thresholds import NO_THRESHOLDS, Thresholds
 from vagus_controller.core.detect.verdict import Verdict
 from vagus_controller.core.fleet.facts import ClaimRefusal
-from vagus_controller.core.fleet.node import NodeState
+from vagus_controller.core.fleet.node import NodeState, RepairNote
 from vagus_controller.core.fleet.oom import SERVICE
 from vagus_controller.models.records import Severity, rank
 from vagus_protocol.json_text import from_json
@@ -181,7 +182,8 @@ class MachineDetector:
         dropped = machine.tracker.update(seen, checks, step_s)
         after = _leading_stages(machine.tracker.records.values())
         previous = machine.verdicts
-        machine.verdicts = {name: _verdict(node, record, previous.get(name)) for name, record in after.items()}
+        repair = machine.seen.around.repair if machine.seen is not None else None
+        machine.verdicts = {name: _verdict(node, record, previous.get(name), repair) for name, record in after.items()}
         self._updates += [verdict for name, verdict in machine.verdicts.items() if verdict is not previous.get(name)]
         for name, record in before.items():
             if name not in after:
@@ -249,11 +251,15 @@ def _leading_stages(records: Iterable[FaultRecord]) -> dict[str, FaultRecord]:
     return stages
 
 
-def _verdict(node: str, record: FaultRecord, previous: Verdict | None) -> Verdict:
+def _verdict(node: str, record: FaultRecord, previous: Verdict | None, repair: RepairNote | None = None) -> Verdict:
     """Return the verdict on a fault, or `previous` itself if nothing has changed."""
     check, subject = record.check, record.subject
+    # A consequence, such as failing DNS, mentions only a planned restart. Its cause explains why there is none.
+    is_cause = check.code == BROKEN_TAILSCALE
+    if repair is not None and not (check.ends_with_repair and (is_cause or repair.is_planned)):
+        repair = None
     if previous is not None and isinstance(old := previous.facts, MachineFault):
-        is_same = (old.check, old.facts, old.is_hidden) == (check, record.facts, record.is_hidden)
+        is_same = (old.check, old.facts, old.is_hidden, old.repair) == (check, record.facts, record.is_hidden, repair)
         if is_same and previous.severity is record.severity:
             return previous
     fault = MachineFault(
@@ -264,7 +270,10 @@ def _verdict(node: str, record: FaultRecord, previous: Verdict | None) -> Verdic
         at_joining=record.at_joining,
         is_hidden=record.is_hidden,
         brief=text.title(check, node, subject),
-        remedy=text.remedy(check, node, record.facts),
+        remedy=text.remedy(check, node, record.facts, repair),
+        repair=repair,
+        awaiting_restart=(node,) if is_cause and repair and repair.is_planned else (),
+        unrepaired=(node,) if is_cause and repair and repair.is_held_back else (),
     )
     name = fault_id(check, subject)
     return Verdict("machine", node, check.code, record.severity, text.describe(fault), (), record.began_at, fault, name)

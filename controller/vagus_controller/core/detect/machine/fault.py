@@ -6,7 +6,8 @@ from typing import Any, Final
 
 from vagus_controller.core.detect.machine.check import LASTING, Check
 from vagus_controller.core.detect.machine.variants import variant_of
-from vagus_controller.core.detect.verdict import Facts
+from vagus_controller.core.detect.verdict import RepairableFacts
+from vagus_controller.core.fleet.node import RepairNote
 from vagus_protocol.metrics import SENSORS
 
 # The states of the verdict that ends a fault. It is "well" if the machine has no other fault, and "recovered" if it
@@ -31,7 +32,7 @@ CODE_ONLY: Final = {
 }
 
 
-class MachineFault(Facts, frozen=True, gc=False, kw_only=True):
+class MachineFault(RepairableFacts, frozen=True, gc=False, kw_only=True):
     """One fault of one machine, as the facts of its verdict.
 
     `facts` has the type that `check` names. It is None if only the fault's incident survived a restart of the
@@ -45,6 +46,7 @@ class MachineFault(Facts, frozen=True, gc=False, kw_only=True):
     facts: object
     at_joining: bool = False
     is_hidden: bool = False
+    repair: RepairNote | None = None
 
     @property
     def variant(self) -> str:

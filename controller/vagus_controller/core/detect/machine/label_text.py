@@ -7,7 +7,15 @@ from typing import Final
 from vagus_controller.core.detect.machine.checks import BY_CODE, CHECKS
 from vagus_protocol.metrics import SENSORS
 
-_ABBREVIATIONS: Final = {"api": "API", "cpu": "CPU", "dns": "DNS", "io": "I/O", "raid": "RAID"}
+_ABBREVIATIONS: Final = {
+    "api": "API",
+    "cpu": "CPU",
+    "dns": "DNS",
+    "io": "I/O",
+    "magicdns": "MagicDNS",
+    "raid": "RAID",
+    "tailscale": "Tailscale",
+}
 
 
 def _words(code: str) -> str:
@@ -37,6 +45,8 @@ SUBJECT_LABELS: Final = {
     "fleet-size": "the fleet's size",
     "io": "disk I/O",
     "kubernetes": "Kubernetes",
+    "kubernetes-services": "the list of Kubernetes Services",
+    "magicdns": "MagicDNS",
     "memory": "memory use",
     "mounts": "the list of mounts",
     "oom": "running out of memory",
@@ -44,6 +54,7 @@ SUBJECT_LABELS: Final = {
     "stalls": "network stalling",
     "systemd": "the state of systemd",
     "tailscale": "Tailscale's coordination server",
+    "tailscale-routing": "Tailscale's routing",
     "temperature": "CPU temperature",
     **{sensor.name: _in_sentence(sensor.title) for sensor in SENSORS},
 }

@@ -12,7 +12,8 @@ from vagus_controller.core.detect.machine.trends import Trends
 from vagus_controller.core.detect.machine.witnesses import Witnesses
 from vagus_controller.core.detect.thresholds import Limits
 from vagus_controller.core.fleet.facts import ClaimRefusal
-from vagus_protocol.messages import Disk, Report, System, Unread
+from vagus_controller.core.fleet.node import RepairNote
+from vagus_protocol.messages import Disk, Report, System, Unread, UnreadyService
 
 
 class Surroundings(NamedTuple):
@@ -34,6 +35,12 @@ class Surroundings(NamedTuple):
     is_kubernetes_node: bool = False
     # Whether the node should fail over, but the fleet has no room for it.
     is_left_out: bool = False
+    # The cluster's Services without a ready pod, or None if they are unknown. Their `lost_nodes` are agents' names.
+    unready_services: tuple[UnreadyService, ...] | None = None
+    services_error: str = ""
+    reads_kubernetes: bool = False
+    # What vagus does about the node's tailscaled, if that is at fault.
+    repair: RepairNote | None = None
 
 
 class Observation(Struct, frozen=True, kw_only=True):

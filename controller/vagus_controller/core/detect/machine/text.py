@@ -8,10 +8,12 @@ from typing import Any, Final
 
 from vagus_controller.core.detect.machine.check import Check
 from vagus_controller.core.detect.machine.checks import BY_CODE
+from vagus_controller.core.detect.machine.checks.kubernetes_services import SERVICE_PREFIX
 from vagus_controller.core.detect.machine.checks.services import CHECK_PREFIX
 from vagus_controller.core.detect.machine.fault import MachineFault
 from vagus_controller.core.detect.machine.label_text import SUBJECT_LABELS
 from vagus_controller.core.detect.machine.variants import MILDER_STAGES, parse_rule, rule_name
+from vagus_controller.core.fleet.node import RepairNote
 from vagus_controller.models.phrases import printable, sentence
 
 _HIDDEN: Final = "vagus cannot check this at the moment"
@@ -46,13 +48,19 @@ def eased(node: str, subject: str) -> str:
 
 def _fill(template: str, node: str, subject: str) -> str:
     name = f"the check {subject.removeprefix(CHECK_PREFIX)}" if subject.startswith(CHECK_PREFIX) else subject
+    if subject.startswith(SERVICE_PREFIX):
+        name = f"the Kubernetes Service {subject.removeprefix(SERVICE_PREFIX)}"
     return template.format(node=node, subject=printable(name) or "(unknown)")
 
 
-def remedy(check: Check[Any], node: str, facts: object) -> str:
+def remedy(check: Check[Any], node: str, facts: object, repair: RepairNote | None = None) -> str:
+    if repair is not None and repair.is_planned:
+        return repair.text
     if facts is None:
         return ""
-    return printable(f"on {node}, " * check.is_remedy_local + check.remedy(facts))
+    return printable(
+        f"on {node}, " * check.is_remedy_local + check.remedy(facts) + (f". {repair.text}" if repair else "")
+    )
 
 
 def detail(fault: MachineFault) -> str:

@@ -18,6 +18,7 @@ from vagus_controller.core.detect.machine.checks.redundancy import InactiveRaid
 from vagus_controller.core.detect.machine.checks.services import RestartingUnit, StoppedUnit
 from vagus_controller.core.detect.machine.checks.space import FullDisk, LowInodes, LowSpace
 from vagus_protocol.messages import DegradedPool, DegradedRaid
+from vagus_protocol.tailscale_gaps import TailscaleGap, justify_restart
 
 
 def _has(kind: type) -> Callable[[object], bool]:
@@ -44,6 +45,10 @@ _SPECIAL: Final[dict[str, dict[str, Callable[[Any], bool]]]] = {
         "disk-pressure": lambda node: node.conditions == ("DiskPressure",),
         "memory-pressure": lambda node: node.conditions == ("MemoryPressure",),
         "pid-pressure": lambda node: node.conditions == ("PIDPressure",),
+    },
+    "broken-tailscale": {
+        "diverted-tailscale": lambda broken: TailscaleGap.DIVERTED in broken.gaps,
+        "partly-broken-tailscale": lambda broken: not justify_restart(broken.gaps),
     },
     "blind-spot": {"unlisted-units": _has(OmittedUnits)},
 }

@@ -7,6 +7,7 @@ from collections.abc import Callable, Iterator
 from typing import Final
 
 from vagus_controller.core.detect.machine.clocks import FleetClock
+from vagus_controller.core.detect.machine.cluster_faults import ClusterFaults
 from vagus_protocol.messages import LinkState, Report, Service, Stalls
 
 # Network stalls are reported only if there are at least this many per minute. Fewer can happen by chance.
@@ -18,6 +19,7 @@ class Witnesses:
 
     def __init__(self, is_reporting: Callable[[str, float], bool]) -> None:
         self.clock = FleetClock()
+        self.cluster_faults = ClusterFaults(is_reporting)
         self.removed: set[str] = set()
         self._is_reporting = is_reporting
         # The failing checks in each node's last report, and those that failed only because their peer was unreachable.

@@ -14,6 +14,7 @@ from vagus_controller.core.detect.machine.checks import (
     blind_spots,
     cluster,
     hardware,
+    kubernetes_services,
     memory,
     mounts,
     network,
@@ -21,6 +22,7 @@ from vagus_controller.core.detect.machine.checks import (
     services,
     space,
     system,
+    tailscale,
 )
 
 # A node's faults of the same severity are listed in this order, so causes come before their effects.
@@ -30,11 +32,13 @@ CHECKS: Final[tuple[Check[Any], ...]] = (
     *redundancy.CHECKS,
     *memory.CHECKS,
     *hardware.CHECKS,
+    *tailscale.CHECKS,
     *network.CHECKS,
     *services.CHECKS,
     *cluster.CHECKS,
     *system.CHECKS,
     *blind_spots.CHECKS,
+    *kubernetes_services.CHECKS,
 )
 # The first row of each code.
 BY_CODE: Final = {check.code: check for check in reversed(CHECKS)}

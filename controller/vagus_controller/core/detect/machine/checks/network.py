@@ -7,6 +7,7 @@ from shlex import quote
 from typing import Any, Final, NamedTuple
 
 from vagus_controller.core.detect.machine.check import LASTING, WARM_UP_S, WHILE_REPORTED, Check, Timing, always, never
+from vagus_controller.core.detect.machine.checks.tailscale import current_gaps
 from vagus_controller.core.detect.machine.observation import Observation
 from vagus_controller.core.fleet.mesh import MAX_FAILOVER_NODES
 from vagus_controller.models.durations import seconds
@@ -14,6 +15,7 @@ from vagus_controller.models.phrases import join_limited
 from vagus_protocol import claims_text
 from vagus_protocol.health import CONNTRACK_REMEDY, CONNTRACK_USED, LIST_NAME_SERVERS
 from vagus_protocol.messages import LinkState, RefusedClaim
+from vagus_protocol.tailscale_gaps import justify_restart
 
 # The used shares of the conntrack table at which the fault begins and ends.
 _CONNTRACK: Final = CONNTRACK_USED, 0.8
@@ -103,7 +105,9 @@ def _no_dns(seen: Observation) -> Iterator[tuple[str, DnsFailure]]:
     silent_path = report.tailscale.path if report.tailscale and report.tailscale.error else ""
     # A stuck tailscaled is this node's own fault, and must not stand for a name server that other nodes have lost.
     states = (link.state for link in report.links if link.path == silent_path)
-    is_own = is_lost and set(states) - {LinkState.UNKNOWN} == {LinkState.DOWN}
+    is_own = is_lost and (
+        set(states) - {LinkState.UNKNOWN} == {LinkState.DOWN} or justify_restart(current_gaps(report))
+    )
     nodes = nodes_without(seen, "dns-failure", "dns", is_lost=is_lost and not is_own)
     if nodes or is_own:
         yield "dns", DnsFailure(nodes or (seen.node,), bool(silent_path))
@@ -200,6 +204,7 @@ CHECKS: Final[tuple[Check[Any], ...]] = (
             if dns.tailscaled_silent
             else f"run `sudo tailscale dns status` and `{LIST_NAME_SERVERS}`, and check those name servers"
         ),
+        ends_with_repair=True,
         explains=dict.fromkeys(("failing-check", "kubernetes-api-failure", "no-coordination-server"), always),
     ),
     Check(

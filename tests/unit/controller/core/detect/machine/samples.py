@@ -29,6 +29,7 @@ from vagus_protocol.messages import (
     Throttling,
     Units,
     Unread,
+    UnreadyService,
     Unwritten,
     WornDisk,
 )
@@ -106,6 +107,7 @@ def _certificate(expires_s: float) -> dict[str, Any]:
 
 _VOLUME = "/var/lib/kubelet/pods/1/volumes/kubernetes.io~csi/db/mount"
 _PRESSURE = {"kubernetes": cluster(pressures=("MemoryPressure",))}
+_RUNNING = Tailscale(backend_state="Running")
 
 SAMPLES = (
     Sample("full-disk", "LowSpace", "/full", _disk("/full", 1.0)),
@@ -156,6 +158,10 @@ SAMPLES = (
     Sample("refused-address", "FalseClaim", "address", prepare=_refuse),
     Sample("left-out", "LeftOut", "fleet-size", prepare=_leave_out),
     Sample("full-conntrack-table", "FullConntrack", "conntrack", {"conntrack_used": 0.95}),
+    Sample(
+        "broken-tailscale", "BrokenTailscale", "tailscale-routing", {"tailscale": replace(_RUNNING, gaps=("ipv6",))}
+    ),
+    Sample("magicdns-failure", "NoMagicDns", "magicdns", {"tailscale": replace(_RUNNING, names_fail=True)}),
     Sample("dns-failure", "DnsFailure", "dns", {"dns": False}),
     Sample(
         *("no-coordination-server", "NoCoordination", "tailscale"),
@@ -181,6 +187,14 @@ SAMPLES = (
     Sample(
         *("slow-etcd-disk", "SlowEtcdDisk", "etcd-disk"),
         {"etcd": build.member("a"), "disk_io": (DiskIo(device="mmcblk0", busy=0.8, write_bps=5e4, await_s=0.3),)},
+    ),
+    Sample(
+        *("unready-service", "UnreadyService", "k8s:shop/web", {"kubernetes": None}),
+        {"kubernetes": replace(cluster(), unready=(UnreadyService(name="shop/web", pods=2),))},
+    ),
+    Sample(
+        *("blind-spot", "UnwatchedServices", "kubernetes-services", {"kubernetes": None}),
+        {"kubernetes": replace(cluster(), services_error="forbidden")},
     ),
     Sample("expired-certificate", "ClusterCertificate", "certificates", _certificate(-60.0)),
     Sample("expiring-certificate", "ClusterCertificate", "certificates", _certificate(500_000.0)),
@@ -217,6 +231,9 @@ def _combine(first: Any, second: Any) -> Any:
         return second if first is None else first
     if isinstance(first, tuple):
         return first + second
+    if isinstance(first, Tailscale | Kubernetes):
+        healthy = asdict(_RUNNING if isinstance(first, Tailscale) else cluster())
+        return replace(first, **{name: value for name, value in asdict(second).items() if value != healthy[name]})
     if isinstance(first, dict):
         return first | second
     if isinstance(first, Units | Throttling):

@@ -31,6 +31,7 @@ EXCLUSIVE = (
     {"failed-service-StoppedUnit", "unknown-service-state-UnknownUnit"},
     {"failed-service-StoppedUnit", "blind-spot-NoSystemd"},
     {"expired-certificate-ClusterCertificate", "expiring-certificate-ClusterCertificate"},
+    {"dns-failure-DnsFailure", "magicdns-failure-NoMagicDns"},
     {"io-stall-Thrashing", "io-stall-SlowDisk"},
     # Together, these two are thrashing.
     {"low-memory-LowMemory", "io-stall-SlowDisk"},

@@ -1,0 +1,72 @@
+"""The checks for faults of Tailscale that vagus' own addresses, routes, rules and names would hide."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Any, Final, NamedTuple
+
+from vagus_controller.core.detect.machine.check import Check, Timing, always
+from vagus_controller.core.detect.machine.observation import Observation
+from vagus_protocol import tailscale_gaps
+from vagus_protocol.messages import Report
+
+BROKEN_TAILSCALE: Final = "broken-tailscale"
+TAILSCALE_ROUTING: Final = "tailscale-routing"
+
+
+class BrokenTailscale(NamedTuple):
+    gaps: tuple[str, ...]
+
+
+class NoMagicDns(NamedTuple):
+    pass
+
+
+def current_gaps(report: Report) -> tuple[str, ...] | None:
+    """Return None if the gaps are unknown, as they are while Tailscale is not running."""
+    if report.tailscale is None:
+        return ()
+    return report.tailscale.gaps if report.tailscale.backend_state == "Running" else None
+
+
+def _no_magic_dns(seen: Observation) -> Iterator[tuple[str, NoMagicDns]]:
+    """If public names fail too, the check of DNS covers this."""
+    status = seen.report.tailscale
+    if status is not None and status.backend_state == "Running" and status.names_fail and seen.report.dns is not False:
+        yield "magicdns", NoMagicDns()
+
+
+CHECKS: Final[tuple[Check[Any], ...]] = (
+    Check(
+        code=BROKEN_TAILSCALE,
+        find=lambda seen: [(TAILSCALE_ROUTING, BrokenTailscale(gaps))] if (gaps := current_gaps(seen.report)) else [],
+        facts=BrokenTailscale,
+        fixed_subject=TAILSCALE_ROUTING,
+        is_hidden=lambda seen, _: current_gaps(seen.report) is None,
+        # A starting tailscaled needs seconds. The alert must come before the restart, also soon after a boot.
+        # The fault ends quickly, so that the restart and the recovery share one notification.
+        timing=Timing(hold_s=60.0, clear_s=10.0, counts_during_boot=True),
+        title="Tailscale's routing is broken on {node}",
+        recovery="Tailscale's routing works again on {node}",
+        detail=lambda broken: tailscale_gaps.describe(broken.gaps),
+        impact=tailscale_gaps.IMPACT,
+        remedy=lambda broken: tailscale_gaps.remedy(broken.gaps),
+        ends_with_repair=True,
+        explains=dict.fromkeys(("dns-failure", "magicdns-failure"), always),
+    ),
+    Check(
+        code="magicdns-failure",
+        find=_no_magic_dns,
+        facts=NoMagicDns,
+        fixed_subject="magicdns",
+        is_hidden=lambda seen, _: seen.report.tailscale is not None and seen.report.tailscale.names_fail is not False,
+        # The agent looks up one name a minute, so this takes several failures in a row.
+        timing=Timing(hold_s=180.0),
+        title="MagicDNS does not work on {node}",
+        recovery="MagicDNS works again on {node}",
+        impact="only the tailnet's names that vagus keeps in /etc/hosts still resolve",
+        remedy=lambda _: "check whether another program has overwritten /etc/resolv.conf, and then restart tailscaled",
+        ends_with_repair=True,
+        can_be_harmless=True,
+    ),
+)
