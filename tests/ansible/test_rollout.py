@@ -16,6 +16,7 @@ import pytest
 
 import wording
 from hosts import Hosts
+from ongoing import ongoing_incidents
 from other_version import BUILT_VERSION, copy_source
 from playbook_fleet import PlaybookFleet, all_proven, build_release, changed_tasks, flat_output
 from vagus_lab.polling import until
@@ -59,7 +60,7 @@ def crashing_release(releases: Callable[..., Path], version: str) -> Path:
 def wait_until_healthy(fleet: PlaybookFleet) -> None:
     """Wait until all paths have passed their tests and no incident is open."""
     fleet.until("/links", all_proven, 120)
-    fleet.until("/fleet", lambda view: not view["incidents"] and view["observer"]["state"] == "connected", 120)
+    fleet.until("/fleet", lambda view: not ongoing_incidents(view) and view["observer"]["state"] == "connected", 120)
 
 
 def versions(fleet: PlaybookFleet) -> dict[str, str]:

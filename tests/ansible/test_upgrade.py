@@ -13,6 +13,7 @@ from pathlib import Path
 import pytest
 
 from hosts import HostPlacement, booted
+from ongoing import ongoing_incidents
 from playbook_fleet import PlaybookFleet, all_proven, build_release, changed_tasks, extract_source, flat_output
 from snapshot import HostSnapshot, left_behind
 from vagus_lab.harness.routers import RouterSpec
@@ -74,7 +75,7 @@ def test_upgraded_agent_works_with_existing_wg_quick_tunnel(
 ) -> None:
     fleet.release = build_release(tmp_path_factory.mktemp("new"))
     fleet.write_inventory({"vagus_rollout_steady_s": 4})
-    fleet.until("/fleet", lambda view: not view["incidents"], DEFAULT_TIMEOUT_S)
+    fleet.until("/fleet", lambda view: not ongoing_incidents(view), DEFAULT_TIMEOUT_S)
     fleet.play("rollout.yml")
     fleet.play("site.yml", "--check")
     assert_tunnel_units(fleet, *UNITS[:2])

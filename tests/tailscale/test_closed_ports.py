@@ -12,6 +12,7 @@ import msgspec
 import pytest
 
 from access_samples import filter_rule
+from ongoing import ongoing_incidents
 from vagus_agent.ports.proof import SavedPort
 from vagus_lab.fleet import HistorySince, both_ends_use, fleet, until, until_healthy, until_settled
 from vagus_lab.tailscale.cluster import ClusterLab, TcpFlow, TcpFlows
@@ -75,12 +76,12 @@ def test_closing_a_port_that_is_in_use_moves_nothing(lab):
     flows = TcpFlows(lab)
     flows.open([TcpFlow("vps", name, "", lab[name].service) for name in SERVERS])
     until_tested(lab, PORT, lambda entry: entry.was_open)
-    until(lambda: not fleet(lab)["incidents"], "the incidents of the start are over", LONG_S)
+    until(lambda: not ongoing_incidents(fleet(lab)), "the incidents of the start are over", LONG_S)
     history = HistorySince(lab)
     close(lab, PORT)
     until_tested(lab, PORT, lambda entry: entry.unreachable)
     assert not answered(lab, attempts(lab, PORT))
-    assert (history.moves(*PAIRS), fleet(lab)["incidents"]) == (set(), [])
+    assert (history.moves(*PAIRS), ongoing_incidents(fleet(lab))) == (set(), [])
     assert both_ends_use(lab, "overlay", PAIRS)
     flows.assert_all_pass()
 

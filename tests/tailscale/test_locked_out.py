@@ -13,6 +13,7 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
+from ongoing import ongoing_incidents
 from vagus_controller.joining import registry_file
 from vagus_controller.joining.registry import Registry
 from vagus_lab.fleet import (
@@ -131,7 +132,7 @@ def assert_fails_over_and_is_named(lab: JoinedLab, cause: str) -> None:
 def test_nodes_that_are_hidden_from_each_other_neither_move_nor_open_an_incident(lab: JoinedLab) -> None:
     pi1, pi2 = lab["pi1"], lab["pi2"]
     until(
-        lambda: all(each["recurring"] and not each["troubles"] for each in fleet(lab)["incidents"]),
+        lambda: not ongoing_incidents(fleet(lab)),
         lambda: describe_state(lab),
     )
     history, sent = HistorySince(lab), notifications(lab)
@@ -141,7 +142,7 @@ def test_nodes_that_are_hidden_from_each_other_neither_move_nor_open_an_incident
     until(lambda: verdict(lab, *PIS, "overlay")["state"] == "hidden", lambda: describe_state(lab))
     assert_holds(lambda: both_ends_use(lab, "overlay", [PIS]), 15, "the pair stays on the overlay")
     assert not connects(pi1, pi2.service)
-    assert (history.moves(PIS), notifications(lab), fleet(lab)["incidents"]) == (set(), sent, [])
+    assert (history.moves(PIS), notifications(lab), ongoing_incidents(fleet(lab))) == (set(), sent, [])
     findings = doctor(pi1)
     assert not {"path-down", "standby-unproven"} & findings.keys()
     for advice in (pair(lab, *PIS)["summary"]["advice"], findings["peer-hidden"]["remedy"]):
