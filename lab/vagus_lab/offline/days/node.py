@@ -21,8 +21,6 @@ from vagus_protocol.codec import encode
 
 # Seconds between reports, by the seconds since the last change. The controller accepts at most 300.
 _PERIODS: Final = {0: 2, 16: 10, 60: 30, 330: 300}
-# The controller reports a crash 3.5 report periods after it, and would do so again if the period grew sooner.
-_PERIODS_AFTER_CRASH: Final = {0: 2, 64: 10, 140: 30, 1100: 300}
 # The machine's uptime when its agent starts.
 _BOOT_S: Final = 12.0
 # The range of seconds after which the broker notices a broken connection.
@@ -66,8 +64,6 @@ class ScheduledNode(ModelledAgent):
 
     def apply(self, active: Set[str]) -> None:
         began, self.active = active - self.active, active
-        if "watchdog" in began:
-            self.timer.periods = _PERIODS_AFTER_CRASH
         if "reboot" in began:
             self.stop()
             self._is_connected = False
@@ -128,8 +124,6 @@ class ScheduledNode(ModelledAgent):
             super()._publish(leaf, payload, retain=retain)
 
     def _report(self, period_s: float) -> None:
-        if period_s == max(_PERIODS.values()):
-            self.timer.periods = _PERIODS
         if self.has_power:
             self._probe_links()
         if self._is_connected:

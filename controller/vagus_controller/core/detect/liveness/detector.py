@@ -234,6 +234,8 @@ class LivenessDetector:
         self._not_fresh: dict[str, float] = {}
         # Nodes whose machine has just rebooted.
         self._booted: set[str] = set()
+        # When each node's latest reboot was first reported.
+        self._reboot_reported_at: dict[str, float] = {}
         self._change_cursor = 0
         self._controller: Verdict | None = None
         self._controller_at: float | None = None
@@ -277,6 +279,18 @@ class LivenessDetector:
         else:
             self._booted.discard(state.name)
 
+    def _reports_reboot(self, state: NodeState, now: float) -> bool:
+        """Return true for `_REBOOTED_S` seconds, once per reboot, even if the node's report interval changes."""
+        if state.rebooted_at is None:
+            return False
+        if (reported_at := self._reboot_reported_at.get(state.name, -math.inf)) > state.rebooted_at:
+            return now - reported_at <= _REBOOTED_S
+        seen_at = state.rebooted_at if state.duplicates is None else max(state.rebooted_at, state.duplicates.seen_at)
+        is_due = state.name in self._booted and now >= seen_at + _REBOOT_INTERVALS * state.interval_s
+        if is_due:
+            self._reboot_reported_at[state.name] = now
+        return is_due
+
     def _evaluate_node(
         self,
         fleet: Fleet,
@@ -294,7 +308,7 @@ class LivenessDetector:
             # machine than the one that the peers probe.
             status, detail = LivenessState.DUPLICATE, Duplicate(name, state.duplicates.two_machines)
         elif fleet.is_fresh(state, now):
-            status, detail = _classify_reporting(fleet, state, now)
+            status, detail = _classify_reporting(fleet, state, has_rebooted=self._reports_reboot(state, now))
             if status is LivenessState.FRESH and previous is not None and previous.state == status:
                 return previous
         elif state.stopped_cleanly:
@@ -476,13 +490,10 @@ def _last_seen_at(state: NodeState) -> float:
     return (state.report_at if state.report_at is not None else state.presence_at) or 0.0
 
 
-def _classify_reporting(fleet: Fleet, state: NodeState, now: float) -> tuple[LivenessState, LivenessDetail]:
+def _classify_reporting(fleet: Fleet, state: NodeState, *, has_rebooted: bool) -> tuple[LivenessState, LivenessDetail]:
     """Return the state of a node that reports on time: rebooted, cloned or fresh."""
-    if state.rebooted_at is not None:
-        report_from = state.rebooted_at + _REBOOT_INTERVALS * state.interval_s
-        seen_at = state.rebooted_at if state.duplicates is None else max(state.rebooted_at, state.duplicates.seen_at)
-        if seen_at + _REBOOT_INTERVALS * state.interval_s <= now <= report_from + _REBOOTED_S:
-            return LivenessState.REBOOTED, Rebooted(state.away_s)
+    if has_rebooted:
+        return LivenessState.REBOOTED, Rebooted(state.away_s)
     clones = fleet.clones.get(state.name)
     return (LivenessState.CLONED, Cloned(clones)) if clones else (LivenessState.FRESH, None)
 
