@@ -77,11 +77,32 @@ def test_owner_learns_that_a_watchdog_keeps_rebooting_a_node(away_s: int) -> Non
     assert f"{NODE} keeps rebooting" in last.title
 
 
+def test_quick_reboots_are_counted_once_and_blamed_on_the_known_under_voltage() -> None:
+    reboots = " ".join(f"watchdog:{NODE}:{number * HOUR}:6" for number in (1, 2, 3))
+    last = play(scenario_of(f"voltage-dip:{NODE}:0:20 {reboots}", 1, aftermath_s=HOUR))[-1]
+    assert last.at > 3 * HOUR
+    assert "has also had under-voltage" in str(last)
+
+
+def test_recovery_does_not_list_a_shop_that_is_closed() -> None:
+    scenario = scenario_of(f"closed:s02-a,s02-b,s02-c:0:1800 voltage-dip:{NODE}:600:20", 3, aftermath_s=0)
+    _, recovery = play(scenario._replace(windows={"shop-02": "* 19:30-08:30"}))
+    assert "Still open" not in str(recovery)
+
+
+def test_kiosk_that_is_dead_when_the_controller_starts_gets_minutes_to_return() -> None:
+    events = f"power-cut:{NODE}:0:240 power-cut:s05-a:0:900 controller-stop::30:10"
+    [alert] = [each for each in play(scenario_of(events, 7, aftermath_s=0)) if each.is_alert]
+    assert "s05-a is unreachable" in alert.title
+    assert alert.at > 5 * MINUTE
+
+
 CASES = {
     "dips": every(HOUR, 6, "voltage-dip", 20),
     "dips and crashes": every(HOUR, 6, "voltage-dip", 20)
     + "".join(f" controller-crash::{at}:10" for at in (5400, 12600)),
     "drop-outs": every(HOUR, 6, "drop-out", 40),
+    "failing job": every(20 * MINUTE, 4, "sync-fails", 300),
     "long outage": every(HOUR, 4, "drop-out", 150) + f" acknowledge::12000:0 power-cut:{NODE}:14400:1800",
     "ignored disk": f"disk-low:{NODE}:0:2400 ignore:{NODE}:600:0 disk-full:{NODE}:1200:600 sync-fails:{NODE}:1900:600",
     "lasting warning": f"disk-low:{NODE}:0:{34 * HOUR}",
@@ -95,7 +116,7 @@ def ignores_the_whole_subject(rules: NodeRules, name: str, subject: str, variant
 
 # Each entry is the check that must fail, the case in which it must fail, and the attribute with its replacement.
 MUTANTS: list[tuple[str, str, object, str, object]] = [
-    ("flood", "dips", OccurrenceSeries, "adds_up", False),
+    ("flood", "failing job", OccurrenceSeries, "adds_up", False),
     ("flood", "dips", OccurrenceSeries, "quiet_s", 15 * MINUTE),
     ("flood", "dips", repeats, "kind_between", lambda *_: "update"),
     ("flood", "dips and crashes", Occurrences, "restore", lambda *_: None),

@@ -225,6 +225,7 @@ class Engine:
             self._thresholds,
             self._is_in_window,
             self.machines,
+            self.rosters.peers.is_only_monitored,
         )
         notification_policy = NotificationPolicy(
             config.notify,
@@ -770,7 +771,9 @@ class Engine:
         )
         self._assessor.update(verdicts, now)
         self.outbox.verdicts(self._grace.filter(verdicts, now))
-        count_elections(self.quorum, self.assessment, self.incidents.tracker, now)
+        self.incidents.uncounted = count_elections(
+            self.config.fleet, self.quorum, self.assessment, self.incidents.tracker, now
+        )
         self.incidents.tick(now, wall, leads=self.leadership.leads, epoch=self.leadership.epoch)
         self.outbox.changed()
 

@@ -54,19 +54,28 @@ class _SavedFault(msgspec.Struct, frozen=True):
     kind: str
     problem: object
     at_joining: bool = False
+    ignored_count: int | None = None
 
     @classmethod
     def of(cls, node: str, fault: FaultRecord, now: float) -> _SavedFault:
         check = fault.check
         return cls(
             *(node, check.code, fault.subject, check.severity, check.timing.clear_s, now - fault.began_at),
-            *(check.facts.__name__, fault.facts, fault.at_joining),
+            *(check.facts.__name__, fault.facts, fault.at_joining, fault.ignored_count),
         )
 
     def record(self, now: float) -> FaultRecord:
         check: Check[Any] = _CHECKS[self.code, self.kind]
         facts = msgspec.convert(self.problem, prepared(check.facts))
-        return FaultRecord(check, self.subject, facts, now - self.age_s, is_fault=True, at_joining=self.at_joining)
+        return FaultRecord(
+            check,
+            self.subject,
+            facts,
+            now - self.age_s,
+            is_fault=True,
+            at_joining=self.at_joining,
+            ignored_count=self.ignored_count,
+        )
 
 
 class _SavedCertificates(msgspec.Struct, frozen=True):

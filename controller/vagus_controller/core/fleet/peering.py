@@ -65,6 +65,11 @@ class PeerPlan:
         entry = self.mesh.entries.get(node)
         return entry is not None and entry.steers and not entry.in_mesh
 
+    def is_only_monitored(self, node: str) -> bool:
+        """Return whether the node neither fails over nor runs etcd. This is also known for a silent node."""
+        entry = self.mesh.entries.get(node)
+        return entry is not None and not (entry.steers or entry.runs_etcd)
+
     def witnesses_of(self, node: str) -> Collection[str]:
         return self._witnesses.peers.get(node, ())
 

@@ -110,6 +110,8 @@ class IncidentRecord(msgspec.Struct, kw_only=True):
     # Whether the cause is a node or path that stops answering, and the last remedy that a detector had for it.
     drops_out: bool = False
     advice: str = ""
+    # Whether a node that keeps rebooting has also had under-voltage.
+    lacks_power: bool = False
     # The packets that the incident's links lost, and that arrived as copies over another path.
     rescued: int = 0
     not_notified: tuple[str, ...] = ()
@@ -344,6 +346,8 @@ class Incident:
             # cause was active therefore always outranks a moment when only consequences remained.
             replaces = self.cause[:2] == ("machine", "fleet") or record.called == "node down"
             renamed = replaces and height[:2] == record.peak[:2] and record.called != record.peak_called
+            # A booting machine first looks like one whose agent has stopped.
+            renamed |= record.called == "rebooted" and record.peak_called in ("offline", "cut off", "unknown")
             explained = height == record.peak and bool(self._tailscale_killed_on(fleet))
             extent = self._extent(active)
             spread = height[:2] == record.peak[:2] and extent > self._peak_extent
@@ -711,7 +715,9 @@ class Incident:
         )
 
     def _advice(self) -> str:
-        return recurrence_text.advice(self.cause, self.series, self.record.advice) if self.record.recurring else ""
+        if not self.record.recurring:
+            return ""
+        return recurrence_text.advice(self.cause, self.series, self.record.advice, lacks_power=self.record.lacks_power)
 
     def _shown_title(self) -> str:
         """Return the title, with the count of a recurring fault. An ongoing outage is described only as it is now."""

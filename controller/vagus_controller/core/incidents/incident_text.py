@@ -289,7 +289,7 @@ def ending(cause: IncidentCause, causes: list[Trouble]) -> str:
         ignored = (machine_fault(trouble) for trouble in causes if trouble.ending is Ending.IGNORED)
         return f"now ignored: {join_limited(ignored)}"
     if eased := [trouble for trouble in causes if trouble.ending is Ending.EASED]:
-        return fault_text.eased(cause.target, parse_fault(eased[0].key[1])[2])
+        return fault_text.eased(machine_fault(eased[0]))
     if accepted := [trouble.subject for trouble in causes if trouble.ending is Ending.ACCEPTED]:
         return f"the higher load on {join_limited(accepted)} now counts as usual"
     if any(trouble.ending is Ending.REPLACED for trouble in causes):
@@ -304,6 +304,10 @@ def ending(cause: IncidentCause, causes: list[Trouble]) -> str:
         return recovered(cause)
     names = list(dict.fromkeys(_link(trouble.subject) for trouble in removed))
     return f"{join_limited(names)} {_be(names)} no longer part of the fleet"
+
+
+def with_exceptions(recovery: str) -> str:
+    return f"{recovery}, except for links with another fault"
 
 
 def closing(ended: str) -> str:

@@ -47,13 +47,13 @@ from vagus_controller.core.detect.machine.checks import THRESHOLDS
 from vagus_controller.core.detect.machine.checks.kubernetes_services import UNREADY_SERVICE
 from vagus_controller.core.detect.machine.checks.memory import OUT_OF_MEMORY
 from vagus_controller.core.detect.machine.detector import MachineDetector
-from vagus_controller.core.detect.machine.fault import EASED, IGNORED, REPLACED, MachineFault, parse_fault
+from vagus_controller.core.detect.machine.fault import ACCEPTED, EASED, IGNORED, REPLACED, MachineFault, parse_fault
 from vagus_controller.core.detect.thresholds import NO_LIMITS, NO_THRESHOLDS, Limits, Thresholds
 from vagus_controller.core.detect.verdict import AcceptedLoad, Facts, LinkFacts, LoadFacts, QuorumFacts, Verdict
 from vagus_controller.core.failover.policy import FailoverPolicy
 from vagus_controller.core.fleet.fleet import Fleet, Pair
 from vagus_controller.core.fleet.mesh import SMALL_FLEET_NODES
-from vagus_controller.core.incidents import acknowledgement, restarts, spikes, timeline_text
+from vagus_controller.core.incidents import acknowledgement, incident_text, restarts, spikes, timeline_text
 from vagus_controller.core.incidents.correlation import Correlation
 from vagus_controller.core.incidents.dormancy import Dormancy
 from vagus_controller.core.incidents.incident import Incident, IncidentState
@@ -112,7 +112,12 @@ _MAX_NEW_PER_TICK: Final = 500
 _MOVES: Final = ("failover", "failback", "switchover", "adopt", "revert")
 _ACTIONS: Final = (*_MOVES, "hold", "recommend", "refuse")
 # The states of a machine's last verdict on a fault that are no recovery.
-_FAULT_ENDINGS: Final = {IGNORED: Ending.IGNORED, EASED: Ending.EASED, REPLACED: Ending.REPLACED}
+_FAULT_ENDINGS: Final = {
+    IGNORED: Ending.IGNORED,
+    EASED: Ending.EASED,
+    REPLACED: Ending.REPLACED,
+    ACCEPTED: Ending.ACCEPTED,
+}
 
 
 class Incidents:
@@ -120,7 +125,7 @@ class Incidents:
 
     `new_id(n)` returns an incident ID greater than `n`. `members()` returns the nodes that run a voting etcd member.
     `missing()` returns the etcd nodes that are outside the quorum. `in_maintenance(node)` tells whether a node's faults
-    are expected now.
+    are expected now. `was_monitored(node)` tells whether a node was last known to be only monitored, without etcd.
     """
 
     def __init__(
@@ -134,7 +139,9 @@ class Incidents:
         thresholds: Thresholds = NO_THRESHOLDS,
         in_maintenance: Callable[[str], bool] = lambda _node: False,
         machines: MachineDetector | None = None,
+        was_monitored: Callable[[str], bool] = lambda _node: False,
     ) -> None:
+        self._was_monitored = was_monitored
         self._fleet = fleet
         self._failover = failover
         self._members = members
@@ -238,7 +245,20 @@ class Incidents:
 
     def _report(self, incident: Incident, now: float) -> IncidentReport:
         report = incident.report(now, self._recurrences.relapses(incident, now), traffic_flows=self._traffic_flows)
-        return msgspec.structs.replace(report, is_peripheral=self.is_large_fleet and is_peripheral(report, self._fleet))
+        if report.ending and report.recovered and not report.recurring and self._has_links_left(incident.cause):
+            report = msgspec.structs.replace(report, ending=incident_text.with_exceptions(report.ending))
+        peripheral = self.is_large_fleet and is_peripheral(report, self._fleet, self._was_monitored)
+        return msgspec.structs.replace(report, is_peripheral=peripheral)
+
+    def _has_links_left(self, cause: IncidentCause) -> bool:
+        """Return whether a cause that covers every node or every path has links that another fault still keeps down."""
+        if cause.kind != "link" or cause.scope == "pair" or (cause.path and cause.scope != "fleet"):
+            return False
+        others = (each for incident in self._correlation.live.values() for each in incident.active_troubles())
+        return any(
+            (each.grade == "down" and cause in each.scopes) or (cause.scope, each.state) == ("fleet", "node down")
+            for each in others
+        )
 
     def _apply_assessment(self, now: float) -> None:
         assessment = self._assessor.current

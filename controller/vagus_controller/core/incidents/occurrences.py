@@ -30,8 +30,10 @@ _BRIEF_LIMITS: Final = ((RECURRING, 6 * _HOUR_S), (RECURRING + 1, 25 * _HOUR_S))
 # A recurring fault is over when it has stayed away for this many average gaps, and for twice its longest gap. Lower
 # values end the incident sooner, but more often just before the fault returns.
 _QUIET_GAPS: Final = 4.0
-# The average of a few gaps is unreliable, so this number divided by their count is added to `_QUIET_GAPS`.
-_FEW_GAPS_MARGIN: Final = 8.0
+# The average of a few gaps is unreliable, and too short if a chance cluster has made the fault recurring. So this
+# number divided by their count is added to `_QUIET_GAPS`, which adds at most `_MAX_MARGIN_S` seconds.
+_FEW_GAPS_MARGIN: Final = 24.0
+_MAX_MARGIN_S: Final = 2 * _DAY_S
 MIN_QUIET_S: Final = 900.0
 MAX_QUIET_S: Final = 7 * _DAY_S
 # A brief occurrence is scheduled if it follows the last one by a day, give or take this many seconds. The margin
@@ -148,8 +150,9 @@ class OccurrenceSeries(Struct, frozen=True, gc=False):
         """For how many seconds the fault must stay away before it counts as over."""
         gaps = [later.began - earlier.ended for earlier, later in pairwise(self.latest)] or [0.0]
         is_serious = any(each.is_serious for each in self.latest[-RECURRING:])
-        factor = _QUIET_GAPS + _FEW_GAPS_MARGIN / len(gaps)
-        quiet_s = max(factor * sum(gaps) / len(gaps), 2 * self.longest_gap_s, MIN_QUIET_S)
+        mean_s = sum(gaps) / len(gaps)
+        margin_s = min(_FEW_GAPS_MARGIN / max(len(gaps), 2) * mean_s, _MAX_MARGIN_S)
+        quiet_s = max(_QUIET_GAPS * mean_s + margin_s, 2 * self.longest_gap_s, MIN_QUIET_S)
         return min(quiet_s, MAX_QUIET_S if is_serious else 1.5 * _DAY_S)
 
     def rebased(self, origin: float, sign: int) -> OccurrenceSeries:

@@ -19,6 +19,7 @@ from vagus_controller.core.incidents import recurrence_text
 from vagus_controller.core.incidents.incident import Incident
 from vagus_controller.core.incidents.occurrences import (
     BLIP_S,
+    MIN_QUIET_S,
     NO_SERIES,
     SAME_OCCURRENCE_S,
     Occurrence,
@@ -26,13 +27,13 @@ from vagus_controller.core.incidents.occurrences import (
     OccurrenceSeries,
 )
 from vagus_controller.core.incidents.report import Ending
-from vagus_controller.core.incidents.scopes import IncidentCause, Trouble
+from vagus_controller.core.incidents.scopes import IncidentCause, Trouble, own_cause
 from vagus_controller.models.records import Severity, worst
 
 # A drop-out of fewer seconds than this may be no more than a router that reconnects.
 _BRIEF_S: Final = 300.0
-# An acknowledged fault is recurring as soon as it returns within this many seconds, because its owner knows of it.
-_ACKNOWLEDGED_GAP_S: Final = 6 * 3600.0
+# Some faults are recurring from their second occurrence, if it follows within this many seconds.
+_SOON_S: Final = 6 * 3600.0
 _MANY_PROBLEMS: Final = 50
 
 
@@ -95,7 +96,7 @@ class Recurrences:
             return
         cause, key = incident.cause, ""
         if not (incident.is_planned or record.spike_causes):
-            key = "|".join((*self._dropout_cause(cause, active), _variant(first)))
+            key = _series_key(self._dropout_cause(cause, active), _variant(first))
         if key != record.series:
             record.series, record.recurring = key, False
         record.drops_out = any(map(_is_dropout, active)) or (record.drops_out and cause.kind == "link")
@@ -151,8 +152,14 @@ class Recurrences:
         series = incident.series = series.plus(current) if current else series
         incident.has_occurred = current is not None and bool(series.latest) and series.latest[-1].ended >= now
         if incident.has_occurred:
-            is_known = bool(record.acknowledged_by) and 0 < series.longest_gap_s <= _ACKNOWLEDGED_GAP_S
-            record.recurring = record.recurring or series.adds_up or is_known
+            record.recurring = record.recurring or series.adds_up or _is_back_soon(incident)
+            record.lacks_power = series.keeps_rebooting and self._has_had_undervoltage(incident.cause.target, now)
+
+    def _has_had_undervoltage(self, name: str, now: float) -> bool:
+        report = self._fleet.nodes[name].report if name in self._fleet.nodes else None
+        throttling = report.system.throttling if report is not None and report.system is not None else None
+        dips = self.memory.get(_series_key(own_cause(("machine", f"{name}/undervoltage:power"))), now)
+        return bool(dips.times) or (throttling is not None and throttling.undervoltage)
 
     # --- relapses ----------------------------------------------------------------------------------------------------
 
@@ -169,6 +176,23 @@ class Recurrences:
         """Return the relapses of the incident's problems, with the same keys as `IncidentReport.faults`."""
         found = ((key, self.memory.get(_relapse_key(key), now)) for key in incident.troubles)
         return {":".join(key): series for key, series in found if series is not NO_SERIES}
+
+
+def _is_back_soon(incident: Incident) -> bool:
+    """Return whether two occurrences are enough: the owner knows of the fault, or it comes in brief dips."""
+    series = incident.series
+    if not 0 < series.longest_gap_s <= _SOON_S:
+        return False
+    faults = (each.fault for each in incident.troubles.values() if incident.is_cause(each))
+    timings = (fault.check.timing for fault in faults if fault is not None)
+    is_intermittent = any(timing.comes_and_goes and timing.hold_s < BLIP_S for timing in timings)
+    # Two dips within minutes may be one disturbance.
+    are_dips = is_intermittent and series.latest[0].lasted_s < _BRIEF_S and series.longest_gap_s >= MIN_QUIET_S
+    return are_dips or bool(incident.record.acknowledged_by)
+
+
+def _series_key(cause: IncidentCause, variant: str = "") -> str:
+    return "|".join((*cause, variant))
 
 
 def _relapse_key(key: Key) -> str:

@@ -45,9 +45,11 @@ def known_remedy(trouble: Trouble) -> str:
     return fault_text.advice(trouble.fault) if trouble.fault is not None else trouble.facts.remedy
 
 
-def advice(cause: IncidentCause, series: OccurrenceSeries, remedy: str) -> str:
+def advice(cause: IncidentCause, series: OccurrenceSeries, remedy: str, *, lacks_power: bool) -> str:
     """Return what to do about the fault. `remedy` is a detector's suggestion, if there is one."""
     if series.keeps_rebooting and cause.scope == "node":
+        if lacks_power:
+            return f"Replace the power supply of {cause.target} or its cable, because it has also had under-voltage."
         return advice_text.liveness(LivenessState.REBOOTED, cause.target, cause.target)
     if remedy:
         return sentence(remedy, cause.target.split("--"))

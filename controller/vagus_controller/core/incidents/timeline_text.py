@@ -20,7 +20,7 @@ _ENDINGS: Final = {
     Ending.THRESHOLD_CHANGED: "no longer reported, after a threshold was changed",
     Ending.IGNORED: "no longer reported, because it is now ignored",
     Ending.UNCONFIGURED: "no longer configured",
-    Ending.EASED: "only an ignored fault remains",
+    Ending.EASED: "back at the level that is ignored",
     Ending.ACCEPTED: "the load has stayed higher, and now counts as usual",
     Ending.REPLACED: "now reported in a separate incident",
 }

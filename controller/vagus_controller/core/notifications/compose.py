@@ -10,6 +10,7 @@ from vagus_controller.config import Channel, SshTunnel
 from vagus_controller.core.incidents.report import IncidentChanges, IncidentReport, NotificationKind
 from vagus_controller.core.notifications import text, waves_text
 from vagus_controller.core.notifications.current import CurrentIncidents
+from vagus_controller.core.notifications.holds import Holds
 from vagus_controller.core.notifications.notification import Notification
 from vagus_controller.core.notifications.obstacles import KnownObstacles
 from vagus_controller.core.notifications.routing import ChannelFilter
@@ -23,6 +24,7 @@ class Composer:
         self,
         incidents: CurrentIncidents,
         channel_filter: ChannelFilter,
+        holds: Holds,
         site_of: Callable[[str], str],
         fleet: str,
         url: str,
@@ -30,6 +32,7 @@ class Composer:
     ) -> None:
         self._incidents = incidents
         self._filter = channel_filter
+        self._holds = holds
         self._site_of = site_of
         self._fleet = fleet
         self._url = url.rstrip("/")
@@ -44,7 +47,7 @@ class Composer:
         changes: IncidentChanges,
         wall: float | None,
     ) -> Notification:
-        still_open = self._still_open(channel) if kind == "over" else []
+        still_open = self._still_open(channel, wall) if kind == "over" else []
         fixes = self.obstacles.fixes_for(view, self._incidents.by_id.values())
         title, body = text.describe(
             view, kind, changes, self._url, tunnel=self._tunnel, still_open=still_open, fixes=fixes
@@ -69,7 +72,7 @@ class Composer:
         """Combine the notifications about the same fault on several nodes."""
         first, recovered = parts[0], tuple(key for each in parts for key in each.recovered)
         back = sorted(key.partition(":")[2] for key in recovered if key.startswith("liveness:"))
-        title, body = waves_text.describe(message, back, self._still_open(channel), self._site_of, self._url)
+        title, body = waves_text.describe(message, back, self._still_open(channel, first.at), self._site_of, self._url)
         is_partial = first.what == "over" and bool(message.others)
         return replace(
             first,
@@ -116,5 +119,8 @@ class Composer:
     def _open(self, channel: Channel) -> list[IncidentReport]:
         return [view for view in self._incidents.open() if self._filter.is_routed_to(channel, view)]
 
-    def _still_open(self, channel: Channel) -> list[IncidentReport]:
-        return [view for view in self._open(channel) if view.faults]
+    def _still_open(self, channel: Channel, wall: float | None) -> list[IncidentReport]:
+        """Return the incidents that a recovery mentions, with the ongoing faults before the recurring ones."""
+        lasting = (view for view in self._open(channel) if view.faults or view.recurring)
+        unexpected = (view for view in lasting if not self._holds.is_expected(channel, view, wall))
+        return sorted(unexpected, key=lambda view: not view.faults)

@@ -13,7 +13,12 @@ from vagus_controller.core.incidents.report import IncidentReport, NotificationK
 from vagus_controller.core.notifications import holds_text, wait
 from vagus_controller.core.notifications.mutes import active_mutes, is_muted
 from vagus_controller.core.notifications.sent import SentLog
-from vagus_controller.core.notifications.suppression import DueNotification, Suppression, suppression_reason
+from vagus_controller.core.notifications.suppression import (
+    DueNotification,
+    Suppression,
+    is_silenced,
+    suppression_reason,
+)
 from vagus_controller.models.records import Severity
 from vagus_protocol.messages import Mute
 
@@ -80,6 +85,10 @@ class Holds:
 
     def is_fleet_silenced(self, wall: float | None) -> bool:
         return bool(self._windows.covering("", "", wall)) or is_muted(active_mutes(self.mutes, wall))
+
+    def is_expected(self, channel: Channel, view: IncidentReport, wall: float | None) -> bool:
+        """Return whether a maintenance window or a mute has kept the incident from the channel."""
+        return self._is_unreported(channel, view) and is_silenced(self.due(channel, view, "began", view.severity, wall))
 
     def explain_nothing_due(self, channel: Channel, view: IncidentReport) -> None:
         """Blame the channel's filters if nothing is due about an incident that the channel does not know."""

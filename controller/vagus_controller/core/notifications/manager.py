@@ -15,6 +15,7 @@ from typing import Final, Protocol
 import msgspec
 
 from vagus_controller.core.incidents import timeline_text
+from vagus_controller.core.incidents.elections import ElectionNote
 from vagus_controller.core.incidents.lifecycle import Incidents
 from vagus_controller.core.incidents.occurrences import SavedSeries
 from vagus_controller.core.notifications.notification import Notification
@@ -57,6 +58,8 @@ class _SavedIncidentState(msgspec.Struct):
     # The monotonic time from which the ages are counted. `history/incident_parts.py` needs it.
     saved_monotonic: float = 0.0
     occurrences: list[SavedSeries] = []
+    # The elections that are not in `occurrences` yet, with ages instead of times.
+    elections: list[ElectionNote] = []
 
 
 class IncidentManager:
@@ -66,6 +69,9 @@ class IncidentManager:
         self.tracker = tracker
         self.policy = policy
         self._outbox = outbox
+        # The elections that still wait for an explanation. The first tick after a restart counts the restored ones.
+        self.uncounted: list[ElectionNote] = []
+        self._restored_elections: list[ElectionNote] = []
         # The incidents that changed since the last save, by ID.
         self._changed: dict[int, IncidentView] = {}
         # The most important fields of each open incident when it was last published, by ID. If one of these fields
@@ -73,8 +79,8 @@ class IncidentManager:
         self._published: dict[int, tuple[object, ...]] = {}
         self._save_due = 0.0
         self._saved_revision = 0
-        # The state must also be saved when one of two things changes: the epoch (leadership term), or the set of
-        # incidents that caused a move but are not shown to operators yet. This holds both values from the last tick.
+        # The state must also be saved when one of these changes: the epoch (leadership term), the incidents that caused
+        # a move but are not shown to operators yet, and `uncounted`. This holds their values from the last tick.
         self._pending: tuple[object, ...] = ()
         # Unix time minus monotonic time, now and as the restored state implies it. The two differ by the time between
         # the last save and the restart.
@@ -87,9 +93,13 @@ class IncidentManager:
         `wall` is None if the Unix time is unknown. The incidents then get 0 as their timestamps.
         """
         self._wall_offset = None if wall is None else wall - now
+        downtime_s = 0.0
         if self._wall_offset is not None and self._restored_offset is not None:
-            self.tracker.add_downtime(max(self._wall_offset - self._restored_offset, 0.0))
-            self._restored_offset = None
+            downtime_s, self._restored_offset = max(self._wall_offset - self._restored_offset, 0.0), None
+            self.tracker.add_downtime(downtime_s)
+        while self._restored_elections:
+            election = self._restored_elections.pop(0)
+            self.tracker.on_brief_event(election._replace(at=election.at - downtime_s).verdict(), now)
         changed = self.tracker.tick(now, wall or 0.0)
         for report in changed:
             # A dict keeps insertion order. Remove the incident and add it again, so that incidents are published in the
@@ -106,7 +116,7 @@ class IncidentManager:
             self.policy.on_dropped(dropped, now)
         for incident_id, reasons in self.policy.pop_explanations().items():
             self.tracker.set_not_notified(incident_id, reasons)
-        before, self._pending = self._pending, (self.policy.epoch, self.tracker.unannounced())
+        before, self._pending = self._pending, (self.policy.epoch, self.tracker.unannounced(), self.uncounted)
         is_significant = notifications or any(
             _significant_fields(incident) != self._published.get(incident.id) for incident in self._changed.values()
         )
@@ -136,6 +146,7 @@ class IncidentManager:
             saved_at=None if offset is None else now + offset,
             saved_monotonic=now,
             occurrences=self.tracker.occurrences.snapshot(now),
+            elections=[each._replace(at=now - each.at) for each in (*self._restored_elections, *self.uncounted)],
         )
         self._saved_revision = self.tracker.occurrences.revision
         self._outbox.save_incidents(msgspec.json.encode(saved))
@@ -160,6 +171,7 @@ class IncidentManager:
             return damage
         self.policy.restore(saved.notices, self.tracker.reports(now), now)
         self._restored_offset = None if saved.saved_at is None else saved.saved_at - now
+        self._restored_elections = [each._replace(at=now - each.at) for each in saved.elections]
         self._outbox.notify(saved.unsent)
         self._published = {incident.id: _significant_fields(incident) for incident in self.tracker.open(now)}
         return ""

@@ -67,7 +67,7 @@ class NotificationPolicy:
         self._news = ChannelNews(self._incidents, self._sent, self._filter)
         self._holds = Holds(windows, site_of, self._sent)
         self._waves = Waves()
-        self._composer = Composer(self._incidents, self._filter, site_of, fleet, url, tunnel)
+        self._composer = Composer(self._incidents, self._filter, self._holds, site_of, fleet, url, tunnel)
         self._standby = StandbyGate(self._sent)
         self._reminders = Reminders(self._sent, self._filter, self._waves, self._standby)
         self._summaries = Summaries(self._incidents, self._holds)

@@ -26,7 +26,8 @@ def note(view: IncidentReport, *, is_longer: bool) -> str:
     if not view.recurring or view.repeat is None or view.quorum_lost:
         return ""
     if is_longer:
-        return f"The earlier {view.times - 1} times, it usually ended within {seconds(max(view.repeat.usual_s, 1.0))}."
+        earlier = f"The earlier {view.times - 1} times, it usually" if view.times > 2 else "The first time, it"
+        return f"{earlier} ended within {seconds(max(view.repeat.usual_s, 1.0))}."
     return f"This keeps coming back. {ONLY_IF_WORSE}"
 
 

@@ -98,6 +98,10 @@ def _is_muted(due: DueNotification) -> bool:
     return bool(causes) and all(any(map(covers, nodes_of(cause))) for cause in causes)
 
 
+def is_silenced(due: DueNotification) -> bool:
+    return _in_maintenance(due) or _is_muted(due)
+
+
 def _harms_others(due: DueNotification, covers: Callable[[str], bool]) -> bool:
     """Return whether nodes that are not covered have a lasting outage, for example because they lost their relay."""
     return any(

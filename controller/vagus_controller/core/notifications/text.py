@@ -375,6 +375,8 @@ def _check(view: IncidentReport, faults: list[IncidentFault]) -> str:
     same = [item.subject for item in causes if (item.kind, item.grade) == (first.kind, first.grade)]
     reason = _reason(view, first)
     match first.kind:
+        case "liveness" if view.keeps_rebooting and first.state == "rebooted":
+            return view.advice
         case "liveness":
             place = f"site {view.cause.target}" if view.cause.scope == "site" else join_limited(same)
             return advice.liveness(first.state, place, first.subject) or f"check {first.subject}: {reason}"

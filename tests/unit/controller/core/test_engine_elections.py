@@ -108,3 +108,15 @@ def test_reported_overload_explains_elections() -> None:
         cluster.wait(600, a={"runnable": 30})
         cluster.term += 1
     assert [each.title for each in cluster.news] == [f"[test] warning: {wording.LOAD_SPIKE} a"]
+
+
+def test_elections_shortly_before_restarts_are_each_counted_once() -> None:
+    cluster = Cluster()
+    for _ in range(3):
+        assert not cluster.news
+        cluster.elect(90)
+        for _ in range(2):
+            cluster.restart()
+            cluster.wait(60)
+    [sent] = cluster.news
+    assert "etcd keeps changing its leader, 3 times since" in sent.title

@@ -112,3 +112,14 @@ def test_early_burst_hides_no_later_rise_and_an_hourly_job_is_news_once() -> Non
     for _ in range(5):
         titles += news(harness, 3000, load(8)) + news(harness, 600, load(25, "ffmpeg"))
     assert len(titles) == 1
+
+
+def test_busy_cpu_without_a_spike_is_accepted_once_and_hides_no_later_fault() -> None:
+    harness, busy = HealthHarness(step_s=300), on_a(cpu_user=0.97)
+    warning, closed = news(harness, 13 * HOUR, busy)
+    assert warning.endswith("the CPU stays busy on a")
+    assert closed.startswith("[test] closed after")
+    assert closed.endswith("the higher load on a now counts as usual")
+    harness.restart()
+    assert not news(harness, 900) + news(harness, 2 * HOUR, busy) + news(harness, 2 * HOUR)
+    assert news(harness, 2 * HOUR, busy) == [warning]

@@ -78,6 +78,8 @@ class Check(Generic[F]):
     is_hidden: Callable[[Observation, str], bool] = lacks_metrics
     # Whether the subject has stopped being watched. An open fault then ends at once, but not as a recovery.
     is_unwatched: Callable[[Observation, str], bool] = never
+    # Whether the condition now counts as usual, which ends an open fault in the same way.
+    is_accepted: Callable[[Observation, str], bool] = never
     # The key of the owner's threshold that the condition uses.
     threshold: str = ""
 

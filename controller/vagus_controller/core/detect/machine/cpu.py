@@ -22,6 +22,9 @@ _REMEMBER_S: Final = 35 * 86_400.0
 # A busy period ends once the time below `_IDLE_SHARE` outweighs the busy time by this many seconds.
 _PAUSE_S: Final = 120.0
 _IDLE_SHARE: Final = 0.8
+# A busy period of this many seconds is the node's workload. That outlasts a longer pause, such as a nightly restart.
+_WORKLOAD_S: Final = 12 * 3600.0
+_WORKLOAD_PAUSE_S: Final = 3600.0
 # A second of rest makes up for this many busy seconds, so a node that is idle a fifth of the time has no busy period.
 _REST_WEIGHT: Final = 5
 
@@ -49,6 +52,10 @@ class CpuWatch:
     def is_unusual(self) -> bool:
         return self.busy_s >= self._limit_s
 
+    @property
+    def is_workload(self) -> bool:
+        return self.busy_s >= _WORKLOAD_S
+
     def save(self, now: float) -> SavedCpu:
         return SavedCpu(self.busy_s, self._limit_s, [(now - at, length) for at, length in self._jobs])
 
@@ -66,7 +73,7 @@ class CpuWatch:
             self._rest_s = max(self._rest_s - step_s / _REST_WEIGHT, 0.0)
         elif self.busy_s and (share < _IDLE_SHARE or not self.is_unusual):
             self._rest_s += step_s
-            if self._rest_s >= _PAUSE_S:
+            if self._rest_s >= (_WORKLOAD_PAUSE_S if self.is_workload else _PAUSE_S):
                 if _MIN_BUSY_S / _USUAL_FACTOR < self.busy_s <= _MAX_JOB_S:
                     self._jobs.append((now, self.busy_s))
                 self.busy_s = self._rest_s = 0.0

@@ -15,7 +15,6 @@ from vagus_controller.core.detect.machine.check import Check
 from vagus_controller.core.detect.machine.checks import CHECKS, hardware, network, services
 from vagus_controller.core.detect.machine.checks.tailscale import BROKEN_TAILSCALE
 from vagus_controller.core.detect.machine.fault import (
-    EASED,
     IGNORED,
     RECOVERED,
     WELL,
@@ -260,7 +259,7 @@ def _verdict(node: str, record: FaultRecord, previous: Verdict | None, repair: R
         repair = None
     if previous is not None and isinstance(old := previous.facts, MachineFault):
         is_same = (old.check, old.facts, old.is_hidden, old.repair) == (check, record.facts, record.is_hidden, repair)
-        if is_same and previous.severity is record.severity:
+        if is_same and (previous.severity, old.risen_from) == (record.severity, record.risen_from):
             return previous
     fault = MachineFault(
         node=node,
@@ -269,6 +268,7 @@ def _verdict(node: str, record: FaultRecord, previous: Verdict | None, repair: R
         facts=record.facts,
         at_joining=record.at_joining,
         is_hidden=record.is_hidden,
+        risen_from=record.risen_from,
         brief=text.title(check, node, subject),
         remedy=text.remedy(check, node, record.facts, repair),
         repair=repair,
@@ -281,5 +281,5 @@ def _verdict(node: str, record: FaultRecord, previous: Verdict | None, repair: R
 
 def _ending(node: str, record: FaultRecord, state: str, now: float) -> Verdict:
     describe = text.recovery if state in (WELL, RECOVERED) else text.title_of
-    reason = text.eased(node, record.subject) if state == EASED else describe(record.check.code, node, record.subject)
+    reason = describe(record.check.code, node, record.subject)
     return Verdict("machine", node, state, Severity.OK, reason, (), now, fault=fault_id(record.check, record.subject))

@@ -14,6 +14,8 @@ from vagus_protocol.metrics import SENSORS
 # has. The others are no recoveries: a rule ended the fault, it has turned into one that a rule ignores, or it continues
 # under its subject's name.
 WELL, RECOVERED, IGNORED, EASED, REPLACED = "well", "recovered", "ignored", "eased", "replaced"
+# The condition continues, but now counts as usual.
+ACCEPTED: Final = "accepted"
 # A fault counts as the result of another if it began at most this many seconds after it. A disk that stays full must
 # not hide every later fault.
 _EFFECT_WITHIN_S: Final = 1800.0
@@ -47,10 +49,12 @@ class MachineFault(RepairableFacts, frozen=True, gc=False, kw_only=True):
     at_joining: bool = False
     is_hidden: bool = False
     repair: RepairNote | None = None
+    # The number of errors that the owner ignored, if there are far more now.
+    risen_from: int | None = None
 
     @property
     def variant(self) -> str:
-        return variant_of(self.check.code, self.facts)
+        return variant_of(self.check.code, self.facts, has_risen=self.risen_from is not None)
 
 
 def fault_id(check: Check[Any], subject: str) -> str:

@@ -42,8 +42,8 @@ def recovery(code: str, node: str, subject: str) -> str:
     return _fill(BY_CODE[code].recovery, node, subject) if code in BY_CODE else f"the fault on {node} has ended"
 
 
-def eased(node: str, subject: str) -> str:
-    return _fill("only an ignored fault of {subject} remains on {node}", node, SUBJECT_LABELS.get(subject, subject))
+def eased(fault_title: str) -> str:
+    return f'"{fault_title}" has eased to the level that is ignored'
 
 
 def _fill(template: str, node: str, subject: str) -> str:
@@ -67,6 +67,8 @@ def detail(fault: MachineFault) -> str:
     """Return whole sentences with the fault's measurements and its effect, or "" if the title says it all."""
     check = fault.check
     measured = check.detail(fault.facts) if check.detail is not None and fault.facts is not None else ""
+    if fault.risen_from is not None:
+        measured += f", up from {fault.risen_from} when this fault was ignored"
     clauses = (_HIDDEN, check.impact) if fault.is_hidden else (measured, check.impact)
     names = (fault.node, getattr(fault.facts, "source", ""))
     return printable(" ".join(sentence(clause, names) for clause in clauses if clause))

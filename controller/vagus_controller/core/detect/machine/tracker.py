@@ -8,10 +8,10 @@ from dataclasses import dataclass
 from typing import Any, Final
 
 from vagus_controller.core.detect.machine.check import WARM_UP_S, Check
-from vagus_controller.core.detect.machine.fault import EASED, IGNORED, REPLACED, explains, fault_id
+from vagus_controller.core.detect.machine.fault import ACCEPTED, EASED, IGNORED, REPLACED, explains, fault_id
 from vagus_controller.core.detect.machine.observation import Observation
 from vagus_controller.core.detect.machine.rules import NodeRules
-from vagus_controller.core.detect.machine.variants import covering, variant_of
+from vagus_controller.core.detect.machine.variants import covering, error_count, variant_of
 from vagus_controller.models.records import Severity
 
 # Seconds after a boot in which most conditions do not count.
@@ -22,6 +22,8 @@ _JOINING_S: Final = 60.0
 _SUMMARY_S: Final = 330.0
 # A cause that is due within this many seconds becomes a fault together with its effect.
 _NEARLY_DUE_S: Final = 60.0
+# Ignored errors are reported again once their number has doubled, and has grown by at least this many.
+_MIN_RISE: Final = 10
 
 
 @dataclass(slots=True)
@@ -39,6 +41,14 @@ class FaultRecord:
     absent_s: float = 0.0
     # The evidence that is still missing, in seconds. A record without any missing may still wait for a summary.
     due_in_s: float = math.inf
+    # The lowest number of errors since a rule began to ignore them.
+    ignored_count: int | None = None
+
+    @property
+    def risen_from(self) -> int | None:
+        """`ignored_count` if there are far more errors now, or else None."""
+        before, count = self.ignored_count, error_count(self.facts)
+        return before if before and count and count >= before + max(before, _MIN_RISE) else None
 
     @property
     def severity(self) -> Severity:
@@ -49,7 +59,8 @@ class FaultRecord:
 
     def ignored_by(self, rules: NodeRules) -> str:
         """Return the name of the rule that ignores this condition, or ""."""
-        return rules.rule_for(self.subject, covering(variant_of(self.check.code, self.facts)))
+        variant = variant_of(self.check.code, self.facts, has_risen=self.risen_from is not None)
+        return rules.rule_for(self.subject, covering(variant))
 
 
 # Both are keyed by code and subject.
@@ -84,14 +95,21 @@ class FaultTracker:
         for check in checks:
             for subject, facts in check.find(seen):
                 if not seen.rules.is_harmless(subject):
-                    is_ignored = seen.rules.rule_for(subject, covering(variant_of(check.code, facts)))
+                    variant = variant_of(check.code, facts, has_risen=self._has_risen((check.code, subject)))
+                    is_ignored = seen.rules.rule_for(subject, covering(variant))
                     (ignored if is_ignored else found).setdefault((check.code, subject), (check, facts))
         if not (found or ignored or self.records or self.ignored):
             return {}
         endings = {fault_id(check, subject): EASED for (_, subject), (check, _) in ignored.items()}
         endings |= self._apply_rules(seen.rules)
         self._advance(self.ignored, ignored, seen, checks, step_s)
+        for record in self.ignored.values():
+            if count := error_count(record.facts):
+                record.ignored_count = min(count, record.ignored_count or count)
         return endings | self._advance(self.records, found, seen, checks, step_s)
+
+    def _has_risen(self, key: tuple[str, str]) -> bool:
+        return any(key in records and records[key].risen_from for records in (self.records, self.ignored))
 
     def _apply_rules(self, rules: NodeRules) -> dict[str, str]:
         """Move records into or out of `ignored`. Return the newly ignored faults, in the same form as `update`."""
@@ -132,6 +150,8 @@ class FaultTracker:
     def _reason_to_drop(self, record: FaultRecord, seen: Observation) -> str:
         if seen.rules.is_harmless(record.subject) or record.check.is_unwatched(seen, record.subject):
             return IGNORED
+        if record.check.is_accepted(seen, record.subject):
+            return ACCEPTED
         # Older releases saved some faults without their subject.
         is_named = not record.subject and any(subject for code, subject in self.faults if code == record.check.code)
         return REPLACED if is_named else ""

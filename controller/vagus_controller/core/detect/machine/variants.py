@@ -13,7 +13,7 @@ from typing import Any, Final
 from vagus_controller.core.detect.machine.checks import BY_CODE
 from vagus_controller.core.detect.machine.checks.blind_spots import OmittedUnits
 from vagus_controller.core.detect.machine.checks.memory import Thrashing
-from vagus_controller.core.detect.machine.checks.mounts import CrashedMount
+from vagus_controller.core.detect.machine.checks.mounts import BtrfsErrors, CrashedMount, DiskErrors
 from vagus_controller.core.detect.machine.checks.redundancy import InactiveRaid
 from vagus_controller.core.detect.machine.checks.services import RestartingUnit, StoppedUnit
 from vagus_controller.core.detect.machine.checks.space import FullDisk, LowInodes, LowSpace
@@ -52,7 +52,10 @@ _SPECIAL: Final[dict[str, dict[str, Callable[[Any], bool]]]] = {
     },
     "blind-spot": {"unlisted-units": _has(OmittedUnits)},
 }
+# The errors of a file system have risen far beyond the number that the owner ignored.
+_RISING_ERRORS: Final = "rising-disk-errors"
 MILDER_STAGES: Final = {
+    _RISING_ERRORS: ("disk-errors",),
     "full-disk": ("disk-full-soon", "disk-above-threshold", "low-disk-space"),
     "disk-full-soon": ("low-disk-space",),
     "expired-certificate": ("expiring-certificate",),
@@ -64,12 +67,19 @@ MILDER_STAGES: Final = {
 }
 # The code of each variant.
 VARIANTS: Final = {variant: code for code in BY_CODE for variant in (code, *_SPECIAL.get(code, ()))}
+VARIANTS[_RISING_ERRORS] = "disk-errors"
 
 
-def variant_of(code: str, facts: object) -> str:
+def error_count(facts: object) -> int | None:
+    return facts.errors if isinstance(facts, DiskErrors | BtrfsErrors) else None
+
+
+def variant_of(code: str, facts: object, *, has_risen: bool = False) -> str:
     """Return a fault's variant, or "" if that depends on facts that were lost in a restart."""
     if facts is None and code in _SPECIAL:
         return ""
+    if has_risen and error_count(facts):
+        return _RISING_ERRORS
     return next((variant for variant, applies in _SPECIAL.get(code, {}).items() if applies(facts)), code)
 
 

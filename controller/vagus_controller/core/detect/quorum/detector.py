@@ -254,18 +254,6 @@ class QuorumDetector:
         changes, self._membership_log.pending = self._membership_log.pending, []
         return [text.member_change(change) for change in changes]
 
-    def pop_elections(self) -> list[Verdict]:
-        """Return a warning for each unplanned, unexplained election since the last call. `since` is its time."""
-        verdicts = []
-        for election in self.elections.pop_unexplained():
-            brief, remedy = text.past_election_cause(election.causes)
-            facts = QuorumFacts(brief=brief, remedy=remedy, leader_changes=1, unexplained=not election.causes.found)
-            reason = text.election(brief)
-            verdicts.append(
-                Verdict("quorum", self._subject, "churning", Severity.WARNING, reason, (), election.at, facts)
-            )
-        return verdicts
-
     @property
     def leader_changed_at(self) -> float | None:
         return self._changes[-1] if self._changes else None

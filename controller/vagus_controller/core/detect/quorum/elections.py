@@ -105,6 +105,10 @@ class ElectionWatch:
         past = (each for election in self.recent for each in election.causes.starved)
         return current._replace(starved=_worst((*past, *current.starved)))
 
+    def unexplained(self, now: float) -> list[Election]:
+        """Return the elections in the window that have no explanation, and are too old to turn out to be planned."""
+        return [each for each in self.recent if not each.is_explained and now - each.at > NEAR_S]
+
     def pop_unexplained(self) -> list[Election]:
         """Return the elections that have left the window since the last call, and that no incident explains."""
         finished = [each for each in self._finished if not each.is_explained]

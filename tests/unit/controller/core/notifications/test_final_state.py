@@ -270,3 +270,17 @@ def test_notifications_match_actual_faults_after_any_fault_sequence(seed: int) -
             places = ("", *pair, *map(incident_harness.site_of.get, pair))
             in_title = any(item.path in ("", path) and item.target in places for item in causes)
             assert named or in_title if (pair, path) in incident_harness.dead else not named, (pair, path)
+
+
+@pytest.mark.parametrize("paths", [("overlay",), ("overlay", "backup")])
+def test_recovery_of_the_whole_network_excepts_the_links_of_a_dead_node(paths: tuple[str, ...]) -> None:
+    harness = NotificationHarness()
+    harness.incident_harness.down = {"tokyo-1"}
+    harness.run(60)
+    for path in paths:
+        harness.incident_harness.cut(path)
+    harness.run(60)
+    harness.incident_harness.dead = set()
+    [end] = harness.run(90)
+    assert end.title.endswith("has recovered, except for links with another fault")
+    assert "Still open: tokyo-1 is unreachable" in end.text

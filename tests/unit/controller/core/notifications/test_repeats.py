@@ -66,10 +66,10 @@ def test_recurring_warning_is_one_incident_that_ends_after_several_gaps():
     assert [home.spike() for _ in range(5)] == [["began", "over"], ["back", "over"], ["back"], [], []]
     assert home.incident.title.endswith("berlin-1, 5 times since 12:00 UTC")
     assert len(home.incident.occurrences) == 5
-    assert home.wait(4 * HOUR) == []
+    assert home.wait(8 * HOUR) == []
     [end] = home.wait(2 * HOUR)
     assert (end.what, end.times) == ("over", 5)
-    assert "has not returned for 6 h" in end.text
+    assert "has not returned for 10 h" in end.text
 
 
 def test_blips_add_up_across_restarts():
@@ -122,7 +122,7 @@ def test_elections_are_not_declared_over_while_the_quorum_is_lost():
         harness.incidents.on_brief_event(election, harness.now)
         home.run(180)
     home.set_verdict("quorum", harness.config.fleet, "lost", Severity.CRITICAL, QuorumFacts())
-    home.wait(HOUR)
+    home.wait(2 * HOUR)
     assert notification_kinds(home.sent) == ["began", "began"]
 
 
@@ -188,7 +188,7 @@ def test_recurring_fault_is_not_declared_over_while_its_node_is_silent():
     for _ in range(3):
         home.spike()
     home.unplug()
-    home.wait(10 * HOUR)
+    home.wait(20 * HOUR)
     home.outage(0)
     assert home.incident.state == "open"
 
@@ -212,5 +212,34 @@ def test_recurring_fault_is_not_declared_over_while_its_sensor_is_unreadable():
     for _ in range(3):
         harness.live(60, on_a(throttling=Throttling(undervoltage=True)))
         harness.live(420)
-    assert harness.live(HOUR, on_a(throttling=Throttling(voltage_known=False))) == []
-    assert [(each.what, each.times) for each in harness.live(HOUR)] == [("over", 3)]
+    assert harness.live(2 * HOUR, on_a(throttling=Throttling(voltage_known=False))) == []
+    assert [(each.what, each.times) for each in harness.live(2 * HOUR)] == [("over", 3)]
+
+
+def test_chance_cluster_of_drop_outs_is_not_declared_over_before_the_next_one():
+    home = Home()
+    assert [home.outage(30, gap_s) for gap_s in (HOUR, 1800, 0, 4.5 * HOUR, 0)] == [[], [], ["began"], [], []]
+
+
+def test_second_voltage_dip_is_recurring_and_a_lasting_one_is_news():
+    harness, dip = HealthHarness(step_s=30.0), on_a(throttling=Throttling(undervoltage=True))
+    harness.live(600)
+    rounds = [notification_kinds(harness.live(60, dip) + harness.live(1200)) for _ in range(3)]
+    assert rounds == [["began", "over"], ["back"], []]
+    assert notification_kinds(harness.live(900, dip)) == ["worse"]
+
+
+def test_recovery_mentions_a_recurring_fault_between_its_occurrences():
+    home = flaky_home(30)
+    assert home.spike() == ["began", "over"]
+    assert "Still open: berlin-1 keeps dropping out" in home.sent[-1].text
+
+
+def test_reboot_that_first_looks_like_a_stopped_agent_ends_as_a_reboot():
+    home = Home()
+    for state in ("offline", "rebooted"):
+        home.set_verdict("liveness", NODE, state)
+        home.run(20)
+    home.set_verdict("liveness", NODE, "fresh", Severity.OK)
+    [end] = home.run(60)
+    assert "rebooted" in end.text

@@ -67,7 +67,7 @@ def _busy_cpu(seen: Observation) -> Iterator[tuple[str, BusyCpu]]:
     """
     cpu, system = seen.trends.cpu, seen.system
     is_busy = cpu.busy_s > 0 if seen.is_open("busy-cpu", "cpu") else cpu.is_unusual and not seen.around.has_load_spike
-    if system is not None and is_busy:
+    if system is not None and is_busy and not cpu.is_workload:
         top = max((*system.busiest, *system.processes), key=lambda process: process.cpu, default=None)
         yield "cpu", BusyCpu(cpu.busy_s, top.name if top is not None and top.cpu >= system.cores / 5 else "")
 
@@ -133,6 +133,7 @@ CHECKS: Final[tuple[Check[Any], ...]] = (
         code="busy-cpu",
         find=_busy_cpu,
         facts=BusyCpu,
+        is_accepted=lambda seen, _: seen.trends.cpu.is_workload,
         fixed_subject="cpu",
         # No hold time is needed: `cpu.py` reports a busy CPU only after an hour or more.
         timing=AT_ONCE,

@@ -120,11 +120,23 @@ def test_ignored_disk_that_starts_to_grow_is_notified_before_it_is_full() -> Non
     assert "will be full in" in sent.text
 
 
+@pytest.mark.parametrize("kind", ["ext4", "btrfs"])
+def test_ignored_disk_errors_are_notified_when_they_rise_clearly(kind: str) -> None:
+    harness = ignoring({"disks": disk(0.4, errors=20, type=kind)})
+    assert harness.live(300, on_a(disks=disk(0.4, errors=35, type=kind))) == []
+    harness.restart()
+    risen = on_a(disks=disk(0.4, errors=45, type=kind))
+    [sent] = (each for each in harness.live(600, risen) if each.what != "summary")
+    assert "45 errors, up from 20" in sent.text
+    assert tap_ignore(harness) == f"rising-disk-errors:{MOUNT}"
+    assert [each.what for each in harness.live(300, risen)] == ["over"]
+
+
 def test_return_to_the_ignored_stage_is_no_recovery() -> None:
     harness = ignoring(NEARLY_FULL)
     harness.live(300, on_a(**FULL))
     [sent] = harness.live(1200, on_a(**NEARLY_FULL))
-    assert f"only an ignored fault of {MOUNT} remains" in sent.title
+    assert f'"disk {MOUNT} is full on a" has eased to the level that is ignored' in sent.title
 
 
 def test_ignored_fault_is_no_recovery_even_if_the_controller_restarts_at_once() -> None:
