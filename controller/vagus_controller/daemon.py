@@ -65,6 +65,7 @@ from vagus_controller.recovery.monitor import FileMonitor
 from vagus_controller.settings.loader import ConfigError
 from vagus_controller.settings.reloader import reload_settings
 from vagus_controller.settings.store import SettingsStore
+from vagus_controller.upgrade.catch_up import keep_catching_up
 from vagus_controller.upgrade.checklist import Checklist
 from vagus_controller.upgrade.orders import Upgrades
 from vagus_controller.upgrade.rollout import RolloutProcess
@@ -168,8 +169,14 @@ class Controller:
         )
         release = Path(config.join.release) if config.join is not None else None
         self._upgrades = Upgrades(
-            release, fleet_key, lambda: known_names(self._engine), self._outbox.decision, monotonic()
+            release,
+            fleet_key,
+            lambda: known_names(self._engine),
+            self._outbox.decision,
+            monotonic(),
+            lambda state: self._store.save_state("upgrade-backlog", state),
         )
+        self._rollout = RolloutProcess(config.http, self._outbox.decision)
         self._replica = RegistryReplica(config, fleet_key, self._publish_retained)
         self._fleet_key = fleet_key
         expected = (*config.nodes, *self._joiner.names) if config.nodes and self._joiner.is_loaded else ()
@@ -306,6 +313,7 @@ class Controller:
             settings.add_done_callback(lambda _done: self._apply_config(self._settings.config))
         load_state = self._store.load_state
         self._checklist.restore(load_state("upgrade-steps"), first_start=load_state("controller") is None)
+        self._upgrades.backlog.restore(load_state("upgrade-backlog"))
         self.state.restore()
         self._deliveries.restore(self._settings.url_set_at(), self.operator.incidents())
         if restored.done() and restored.result():
@@ -326,7 +334,8 @@ class Controller:
         ]
         if self.config.join is not None:
             joining = serve_joining(self._joiner, self.config.join, self._upgrades, self._shared_joiner)
-            tasks.append(asyncio.ensure_future(joining))
+            catching_up = keep_catching_up(self._upgrades, self._rollout, self._engine, lambda: self._joiner.removed)
+            tasks += [asyncio.ensure_future(joining), asyncio.ensure_future(catching_up)]
         if (join := self.config.join) is not None and join.brokers:
             redirecting = redirects.run(
                 self.config.fleet, self._fleet_key, join, lambda: self.broker.broker, self._membership.absent_nodes
@@ -403,7 +412,7 @@ class Controller:
             guide=self._guide,
             checklist=self._checklist,
             upgrades=self._upgrades,
-            rollout=RolloutProcess(http, self._outbox.decision),
+            rollout=self._rollout,
         )
         await serve(app, http)
 

@@ -83,6 +83,8 @@ def main(parameters: Mapping[str, Any]) -> int:
         )
         if PARAMETERS["monitor_only"] and settings.tunnels(existing_settings(system) or {}):
             changes[-1] = "remove the backup, and vagus' routes and nftables tables"
+        if "--allow-upgrades" in options:
+            changes.append("allow remote upgrades, which gives the controller root on this machine")
         show(line_text.listing("This line will:", [f"install {software} in /opt/vagus", *changes]))
         if is_installed(system):
             show(f"1/4  {software} is already installed")
@@ -104,6 +106,8 @@ def main(parameters: Mapping[str, Any]) -> int:
         # Ask this last, so that a script written for release 0.6 still answers the other questions in order.
         if is_new:
             repair.offer(run, consent.make_offer(yes="--yes" in options))
+        if "--allow-upgrades" in options:
+            allow_remote_upgrades(system)
         show("4/4  Waiting up to 2 minutes for this node to report, and for its paths")
         state = wait_until_proven()
     except InstallError as failure:
@@ -119,6 +123,13 @@ def main(parameters: Mapping[str, Any]) -> int:
     for text in line_text.problems(state) if "--quiet" in options else ("", *summary):
         echo(text)
     return 0
+
+
+def allow_remote_upgrades(system: LocalSystem) -> None:
+    command = (f"{CURRENT}/bin/vagus-agent", "upgrade", "--allow-remote")
+    # Without an address, the node looks for a controller beside each broker, and so also finds a standby.
+    if system.call(*command).returncode != 0:
+        system.run(*command, "--controller", urllib.parse.urlsplit(PARAMETERS["url"]).netloc)
 
 
 def preflight(system: LocalSystem, confirm: consent.Confirm) -> None:

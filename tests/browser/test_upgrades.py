@@ -58,3 +58,14 @@ def test_operator_can_stop_a_running_upgrade(page, site, tmp_path):
     page.get_by_role("button", name="Stop rollout").click()
     expect(page.locator("#rollout")).to_contain_text("Interrupted")
     expect(page.get_by_role("button", name="Upgrade nodes")).to_be_visible()
+
+
+def test_page_shows_the_progress_and_cancels_waiting_upgrades(page, site, tmp_path):
+    offer_release(site, tmp_path, "99.0", "pi-osaka")
+    site.upgrades.wait_for(["pi-osaka"], "99.0", "owner")
+    site.open(page, "/settings")
+    expect(page.locator("#upgrades-card")).to_contain_text("Upgrading on return: pi-osaka")
+    expect(page.get_by_role("progressbar", name="Upgraded nodes")).to_be_visible()
+    page.get_by_role("button", name="Cancel waiting").click()
+    expect(page.get_by_role("button", name="Cancel waiting")).to_be_hidden()
+    assert site.upgrades.backlog.waiting("99.0") == []

@@ -9,10 +9,12 @@ from litestar.exceptions import NotFoundException
 from litestar.handlers import HTTPRouteHandler
 from litestar.params import FromPath, RequestBody
 from msgspec import Meta
+from msgspec.structs import replace
 
 from vagus_controller.api.auth import ApiRequest
 from vagus_controller.api.routes import RequestModel
 from vagus_controller.models.records import LedgerEntry, Refused
+from vagus_controller.models.upgrades import with_upgrade_permission
 from vagus_controller.models.views import Enrolment, JoiningView, LineView, Operator
 from vagus_protocol.messages import Name
 
@@ -23,7 +25,7 @@ class AddAsk(RequestModel, frozen=True, kw_only=True):
     `endpoint` is the host:port at which other nodes reach its WireGuard, if the controller cannot detect that. Set
     `again` to add an existing node again after replacing its disk or hardware. `monitored` is true for a node that is
     only monitored, and false for one that fails over. Without it, an existing node keeps its kind, and a new one
-    follows `join.monitor_only`.
+    follows `join.monitor_only`. `allow_upgrades` allows remote upgrades, which gives the controller root on the node.
     """
 
     name: Name
@@ -31,6 +33,7 @@ class AddAsk(RequestModel, frozen=True, kw_only=True):
     endpoint: Annotated[str, Meta(max_length=260)] = ""
     again: bool = False
     monitored: bool | None = None
+    allow_upgrades: bool = False
 
 
 class NodeFailoverAsk(RequestModel, frozen=True, kw_only=True):
@@ -70,9 +73,10 @@ def joining_routes(enrolment: Enrolment, operator: Operator) -> tuple[HTTPRouteH
 
     @post("/joining", sync_to_thread=False, summary="Create a join line for a node; valid once, for an hour")
     def add(request: ApiRequest, data: RequestBody[AddAsk]) -> LineView:
-        return enrolment.add(
+        created = enrolment.add(
             data.name, data.site, data.endpoint, again=data.again, who=request.state.who, monitored=data.monitored
         )
+        return replace(created, line=with_upgrade_permission(created.line)) if data.allow_upgrades else created
 
     @post(
         "/joining/{name:str}/failover",

@@ -9,6 +9,7 @@ from litestar.exceptions import NotFoundException
 from litestar.handlers import HTTPRouteHandler
 from litestar.params import FromPath, RequestBody
 from msgspec import Meta
+from msgspec.structs import replace
 
 from vagus_controller.api.auth import ApiRequest
 from vagus_controller.api.routes import RequestModel
@@ -23,14 +24,19 @@ from vagus_controller.models.shared_lines import (
     SharedEnrolment,
     SharedLineView,
 )
+from vagus_controller.models.upgrades import with_upgrade_permission
 
 
 class SharedLineAsk(RequestModel, frozen=True, kw_only=True):
-    """A request for a join line that up to `count` machines can use. Its nodes get the site `site`."""
+    """A request for a join line that up to `count` machines can use. Its nodes get the site `site`.
+
+    `allow_upgrades` allows remote upgrades, which gives the controller root on those nodes.
+    """
 
     count: Annotated[int, Meta(ge=1, le=MAX_COUNT)] = DEFAULT_COUNT
     expires_in_s: Annotated[float, Meta(ge=1, le=MAX_DAYS * DAY_S)] = DEFAULT_DAYS * DAY_S
     site: Annotated[str, Meta(max_length=64)] = ""
+    allow_upgrades: bool = False
 
 
 def shared_line_routes(enrolment: SharedEnrolment | None) -> tuple[HTTPRouteHandler, ...]:
@@ -45,7 +51,8 @@ def shared_line_routes(enrolment: SharedEnrolment | None) -> tuple[HTTPRouteHand
 
     @post("/join-lines", sync_to_thread=False, summary="Create a join line that adds many monitored nodes")
     def create_join_line(request: ApiRequest, data: RequestBody[SharedLineAsk]) -> CreatedLineView:
-        return enabled().create(data.count, data.expires_in_s, data.site, who=request.state.who)
+        created = enabled().create(data.count, data.expires_in_s, data.site, who=request.state.who)
+        return replace(created, line=with_upgrade_permission(created.line)) if data.allow_upgrades else created
 
     @delete("/join-lines/{line_id:str}", sync_to_thread=False, summary="Revoke a shared join line; its nodes stay")
     def revoke_join_line(request: ApiRequest, line_id: FromPath[str]) -> None:

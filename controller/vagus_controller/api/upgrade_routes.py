@@ -34,13 +34,20 @@ class OrderAsk(RequestModel, frozen=True, kw_only=True):
 
 
 class RolloutAsk(RequestModel, frozen=True, kw_only=True):
-    """A request to upgrade all nodes one by one, or to roll them back.
+    """A request to upgrade all nodes, or to roll them back.
 
     Give a reason in `force` to start even if the fleet is unhealthy.
     """
 
     rollback: bool = False
     force: Reason = ""
+
+
+class WaitingAsk(RequestModel, frozen=True, kw_only=True):
+    """Nodes to upgrade when they return, as long as the controller offers `version`."""
+
+    nodes: tuple[Name, ...]
+    version: Token
 
 
 def upgrade_routes(
@@ -60,7 +67,18 @@ def upgrade_routes(
 
     @delete("/upgrades/rollout", summary="Stop the rollout; a node on trial rolls back by itself")
     async def stop() -> None:
+        upgrades.cancel_waiting()
         rollout.stop()
+
+    @post("/upgrades/waiting", status_code=204, sync_to_thread=False, summary="Upgrade nodes when they return")
+    def wait(request: ApiRequest, data: RequestBody[WaitingAsk]) -> None:
+        upgrades.wait_for(data.nodes, data.version, request.state.who)
+
+    @delete("/upgrades/waiting", sync_to_thread=False, summary="Cancel the upgrades that wait for nodes to return")
+    def cancel() -> None:
+        upgrades.cancel_waiting()
+        if rollout.is_catching_up:
+            rollout.stop()
 
     @get("/upgrades/steps", sync_to_thread=False, summary="What is left to do after an upgrade")
     def steps() -> UpgradeStepsView:
@@ -71,4 +89,4 @@ def upgrade_routes(
         if checklist is not None:
             checklist.dismiss(code)
 
-    return offered, order, start, stop, steps, dismiss
+    return offered, order, start, stop, wait, cancel, steps, dismiss

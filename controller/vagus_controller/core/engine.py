@@ -170,6 +170,8 @@ class Engine:
         self.pauses = Pauses()
         self.outbox: Outbox = IncidentTap(outbox, self._on_verdicts, self._on_action)
         self.version = version
+        # The release that each node's card has lost at a boot.
+        self.lost_upgrades: dict[str, str] = {}
         self.started = self._last_call_at = now
         self._local_health = LocalHealth(now, TICK_S)
         self._assignments = Assignments(config.fleet, config.name, fleet_key, session)
@@ -437,6 +439,7 @@ class Engine:
             services_error=cluster.services_error,
             reads_kubernetes=cluster.is_reader(node),
             repair=self.restarts.note_for(node, now),
+            lost_upgrade=self.lost_upgrades.get(node, ""),
         )
 
     def _on_event(self, node: str, payload: bytes, now: float) -> None:

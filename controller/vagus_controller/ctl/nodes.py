@@ -13,7 +13,7 @@ import typer
 from vagus_controller.ctl.client import ApiClient, CtlError, decode
 from vagus_controller.ctl.node_columns import print_nodes
 from vagus_controller.ctl.output import Json, show
-from vagus_controller.ctl.shared_lines import lines
+from vagus_controller.ctl.shared_lines import AllowUpgrades, lines, upgrade_permission
 from vagus_controller.ctl.site_summary import ListAll, OnlySite, check_site_option
 from vagus_controller.models.records import LedgerEntry
 from vagus_controller.models.views import AddedView, JoiningView, LineView, NodeView
@@ -65,6 +65,7 @@ def nodes_add(
             help="Only monitor the node, or give it a backup too. The default is the choice made at setup.",
         ),
     ] = None,
+    allow_upgrades: AllowUpgrades = False,
     json: Json = False,
 ) -> None:
     """Add a node, and print the command that installs vagus on it.
@@ -72,9 +73,9 @@ def nodes_add(
     Run that command on the new node. It works once, and expires after an hour.
     """
     # Controllers before release 0.7 reject the field `monitored`.
-    kind = {} if monitored is None else {"monitored": monitored}
+    choices = ({} if monitored is None else {"monitored": monitored}) | upgrade_permission(allow=allow_upgrades)
     data = _client(context).request(
-        "POST", "/joining", {"name": name, "site": site, "endpoint": endpoint, "again": again, **kind}
+        "POST", "/joining", {"name": name, "site": site, "endpoint": endpoint, "again": again, **choices}
     )
     typer.echo(data.decode() if json else decode(data, LineView).line)
 

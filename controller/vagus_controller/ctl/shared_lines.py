@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 import time
 from typing import Annotated
 from urllib.parse import quote
@@ -29,6 +30,17 @@ lines = typer.Typer(
     context_settings={"help_option_names": ["-h", "--help"]},
 )
 
+AllowUpgrades = Annotated[
+    bool, typer.Option("--allow-upgrades", help="Allow remote upgrades. This gives the controller root on the node.")
+]
+
+
+def upgrade_permission(*, allow: bool) -> dict[str, bool]:
+    """Tell the user what the option grants, and return its request field, which controllers before 0.8 reject."""
+    if allow and sys.stderr.isatty():
+        typer.echo("This line lets the controller install releases as root on its machines.", err=True)
+    return {"allow_upgrades": True} if allow else {}
+
 
 def _client(context: typer.Context) -> ApiClient:
     client: ApiClient = context.obj.client()
@@ -52,6 +64,7 @@ def lines_create(
         str, typer.Option("--expires", metavar="DURATION", help=f"Lifetime, at most {MAX_DAYS}d.")
     ] = f"{DEFAULT_DAYS}d",
     site: Annotated[str, typer.Option("--site", help="The location of these machines.")] = "",
+    allow_upgrades: AllowUpgrades = False,
     json: Json = False,
 ) -> None:
     """Print a join line for many machines, such as the copies of an SD card image.
@@ -61,7 +74,8 @@ def lines_create(
     lifetime_s = parse_duration(expires, "--expires")
     if not 0 < lifetime_s <= MAX_DAYS * DAY_S:
         raise CtlError(f"--expires: expected a duration from 1s to {MAX_DAYS}d", 2)
-    data = _client(context).request("POST", "/join-lines", {"count": count, "expires_in_s": lifetime_s, "site": site})
+    body = {"count": count, "expires_in_s": lifetime_s, "site": site, **upgrade_permission(allow=allow_upgrades)}
+    data = _client(context).request("POST", "/join-lines", body)
     typer.echo(data.decode() if json else decode(data, CreatedLineView).line)
 
 

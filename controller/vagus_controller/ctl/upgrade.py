@@ -1,34 +1,29 @@
-"""`vagusctl upgrade`, which upgrades nodes one by one with the same health checks as Ansible's rollout.yml."""
+"""`vagusctl upgrade`, which upgrades nodes with the same health checks as Ansible's rollout.yml."""
 
 from __future__ import annotations
 
-import json
 import re
-import secrets
 import time
 from collections.abc import Callable, Sequence
 from contextlib import suppress
+from itertools import groupby
 from typing import Annotated, Any, Final
 
 import typer
 
-from vagus_controller.ctl.client import EXIT_FORBIDDEN, EXIT_UNREACHABLE, ApiClient, CtlError, decode
+from vagus_controller.ctl.client import EXIT_UNREACHABLE, ApiClient, CtlError, decode
 from vagus_controller.ctl.output import new_console, parse_duration
 from vagus_controller.ctl.prose import print_wrapped
-from vagus_controller.ctl.site_summary import MAX_ROWS, SMALL_FLEET_NODES
+from vagus_controller.ctl.site_summary import SMALL_FLEET_NODES
+from vagus_controller.ctl.upgrade_api import UpgradeApi, listed_nodes, new_order
+from vagus_controller.ctl.upgrade_batches import BatchRunner
 from vagus_controller.ctl.upgrade_steps import fetch_steps, print_outcome, print_steps
-from vagus_controller.models.phrases import join_limited
-from vagus_controller.models.upgrades import UpgradesView
 from vagus_controller.models.views import JoiningView
-from vagus_controller.upgrade import advice, health_gate
-from vagus_protocol.upgrades import TRIAL_S, Action, Order, State
+from vagus_controller.upgrade import advice, batches, health_gate, scope
+from vagus_controller.upgrade.trial import ORDER_TIMEOUT_S, STALL_TIMEOUT_S, TrialLimits
+from vagus_protocol.upgrades import TRIAL_S, Order, State
 
 _POLL_INTERVAL_S: Final = 2.0
-# A node polls the controller for upgrade commands every 10 s. One minute after the last poll, the controller removes
-# the node from its list of upgradable nodes. If the node then stays off the list for this many seconds, its upgrade
-# counts as stalled.
-_STALL_TIMEOUT_S: Final = 30.0
-_ORDER_TIMEOUT_S: Final = 3600.0
 _AUTO_ROLLBACK_NOTE: Final = f"rolls back by itself within {TRIAL_S / 60 + 1:.0f} minutes"
 
 
@@ -55,18 +50,26 @@ def upgrade(
             "--dismiss", metavar="STEP", help="Only hide one of those steps, or `all`, until the next upgrade."
         ),
     ] = None,
+    cancel: Annotated[bool, typer.Option("--cancel", help="Only cancel the upgrades that wait for nodes.")] = False,
 ) -> None:
-    """Upgrade nodes to the controller's release, one by one.
+    """Upgrade nodes to the controller's release.
 
-    A node that is not healthy afterwards is rolled back, and the rollout stops. First allow remote upgrades on
-    each node with `sudo vagus-agent upgrade --allow-remote`.
+    Nodes that fail over go one by one, and monitored nodes in batches. A node that is not healthy afterwards is
+    rolled back, and a bad release stops the rollout. First allow remote upgrades on each node with
+    `sudo vagus-agent upgrade --allow-remote`.
     """
     limits = parse_duration(steady, "--steady"), parse_duration(timeout, "--timeout")
     if (steps or dismiss is not None) and (nodes or rollback or dry_run or force):
         raise CtlError("--steps and --dismiss upgrade nothing, so they take no nodes and no other options", 2)
     if dismiss is not None and not re.fullmatch(r"[a-z-]+", dismiss):
         raise CtlError("--dismiss: expected `all`, or a step that `sudo vagusctl upgrade --steps` lists", 2)
+    if cancel and (nodes or rollback or dry_run or force or steps or dismiss):
+        raise CtlError("--cancel upgrades nothing, so it takes no nodes and no other options", 2)
     client = context.obj.client()
+    if cancel:
+        client.request("DELETE", "/upgrades/waiting")
+        _echo("Nodes that missed the rollout will not upgrade when they return.")
+        return
     if dismiss is not None:
         client.request("DELETE", f"/upgrades/steps/{dismiss}")
     if steps or dismiss is not None:
@@ -94,17 +97,13 @@ def _print_remaining(client: ApiClient, *, unless: bool) -> None:
         print_steps(new_console(), None if unless else fetch_steps(client, wait=True))
 
 
-def _listed(names: Sequence[str]) -> str:
-    return ", ".join(names) if len(names) <= SMALL_FLEET_NODES else join_limited(names, MAX_ROWS)
-
-
 def _echo(text: str) -> None:
     indent = " " * (len(text) - len(text.lstrip()))
     print_wrapped(new_console(), text.lstrip(), first=indent, rest=indent)
 
 
 class RolloutRunner:
-    """Upgrades or rolls back nodes one by one. Its methods raise `CtlError` on failure."""
+    """Upgrades or rolls back nodes. Its methods raise `CtlError` on failure."""
 
     def __init__(
         self,
@@ -122,37 +121,91 @@ class RolloutRunner:
         self._steady_s = steady_s
         self._timeout_s = timeout_s
         self._force = force
-        self._clock = clock
-        self._sleep = sleep
+        self._api = UpgradeApi(client, echo, clock, sleep)
         self._noted_incidents: set[int] = set()
+        # The monitored nodes that run no controller.
+        self._batched: set[str] = set()
 
     def run(self, requested: Sequence[str], *, rollback: bool = False, dry_run: bool = False) -> None:
-        if wait_s := decode(self._client.request("GET", "/upgrades"), UpgradesView).complete_in_s:
-            self._echo(f"The controller has just started: waiting {wait_s:.0f} s for its nodes")
-            self._sleep(wait_s)
-        snapshot, (version, states) = self._fetch_snapshot(), self._fetch_upgrades()
+        view = self._api.complete_view()
+        snapshot, states = self._api.snapshot(), {node.name: node.state for node in view.nodes}
+        controllers = {name for name, state in states.items() if state.controller}
+        self._batched = {node["name"] for node in snapshot["fleet"]["nodes"] if node.get("monitored")} - controllers
         fleet_nodes = [node["name"] for node in snapshot["fleet"]["nodes"]]
         if unknown := [name for name in requested if name not in fleet_nodes]:
-            raise CtlError(f"there is no node {unknown[0]}; there are: {_listed(fleet_nodes) or 'none'}")
-        names = list(requested) or fleet_nodes
+            raise CtlError(f"there is no node {unknown[0]}; there are: {listed_nodes(fleet_nodes) or 'none'}")
+        forgetful = [] if requested or rollback else [name for name in fleet_nodes if name in view.forgetful]
+        names = list(requested) or [name for name in fleet_nodes if name not in forgetful]
+        version = "" if rollback else view.version
         if rollback:
             queue, skipped = self._plan_rollback(names, states)
         else:
             queue, skipped = self._plan_upgrade(names, states, snapshot, version)
         if queue:
-            plan = ", ".join(queue) if dry_run else _listed(queue)
+            queue = queue if requested else self._batched_first(queue, states, snapshot)
+            plan = ", ".join(queue) if dry_run else listed_nodes(queue)
             self._echo(f"{'Rolling back' if rollback else f'Upgrading to {version}'}: {plan}")
-        if queue and dry_run and not rollback:
-            self._check_ready(snapshot, queue)
-        for number, name in enumerate(() if dry_run else queue, 1):
-            self._echo(f"[{number}/{len(queue)}] {name}")
-            if rollback:
-                self._roll_back(name, health_gate.EMPTY_BASELINE)
-            else:
-                self._upgrade(name, version, queue[number - 1 :])
-        if skipped:
-            raise NodesLeftOut(self._explain_skipped(skipped, snapshot, rollback=rollback))
-        self._echo("Dry run: nothing was changed." if dry_run else "Done." if queue else "Nothing to do.")
+        if queue and not rollback:
+            singles = [name for name in queue if name not in self._batched]
+            self._check_ready(scope.without_nodes(snapshot, self._batched), singles)
+        runner = BatchRunner(self._api, self._echo, TrialLimits(self._steady_s, self._timeout_s), version)
+        if not dry_run:
+            if rollback or not requested:
+                self._api.change_waiting("DELETE")
+            self._run_queue(queue, version, runner)
+        present = scope.reporting_nodes(snapshot) | states.keys()
+        off = [name for name in skipped if name not in present] + runner.missed
+        off = off if rollback else self._wait_for(off, version, dry_run=dry_run)
+        problems = [
+            f"{text}: {listed_nodes(nodes)}."
+            for text, nodes in (
+                (f"{version or 'the rollback'} failed on these nodes", runner.failed),
+                ("these nodes were left out, because they are not reporting", off),
+                ("these nodes were left out, because they lose each upgrade at boot", forgetful),
+            )
+            if nodes
+        ]
+        if refusing := [name for name in skipped if name in present]:
+            problems.append(self._explain_skipped(refusing, snapshot, rollback=rollback))
+        if problems:
+            raise NodesLeftOut(" Also, ".join(problems))
+        self._echo("Dry run: nothing was changed." if dry_run else "Done." if queue or skipped else "Nothing to do.")
+
+    def _batched_first(
+        self, queue: list[str], states: dict[str, State], snapshot: health_gate.ApiSnapshot
+    ) -> list[str]:
+        """Let the monitored nodes try a release before the cluster does, after any node that is already on trial."""
+        sites = {node["name"]: node["site"] for node in snapshot["fleet"]["nodes"]}
+        reporting = scope.reporting_nodes(snapshot)
+        # A node's last order is forgotten once it runs a new release, so a finished order means a failed attempt.
+        doubtful = {name for name in queue if states[name].done or name not in reporting}
+        batched = batches.batch_order([name for name in queue if name in self._batched], sites, doubtful)
+        return sorted(dict.fromkeys(batched + queue), key=lambda name: not states[name].on_trial)
+
+    def _run_queue(self, queue: list[str], version: str, runner: BatchRunner) -> None:
+        """Upgrade the nodes to `version`, or roll them back if that is empty."""
+        for is_batched, group in groupby(queue, self._batched.__contains__):
+            names = list(group)
+            if is_batched:
+                runner.run(names, queue.index(names[0]), len(queue))
+                continue
+            for index, name in enumerate(names):
+                self._echo(f"[{queue.index(name) + 1}/{len(queue)}] {name}")
+                if version:
+                    self._upgrade(name, version, names[index:])
+                else:
+                    self._roll_back(name, health_gate.EMPTY_BASELINE)
+
+    def _wait_for(self, off: list[str], version: str, *, dry_run: bool) -> list[str]:
+        """Have the controller upgrade the monitored nodes in `off` later. Return the other nodes."""
+        waiting = [name for name in off if name in self._batched]
+        if not waiting or not (dry_run or self._api.change_waiting("POST", {"nodes": waiting, "version": version})):
+            return off
+        self._echo(
+            f"Not reporting: {listed_nodes(waiting)}. Each node that allows remote upgrades gets {version} when it "
+            "returns. To cancel that, run `sudo vagusctl upgrade --cancel`."
+        )
+        return [name for name in off if name not in self._batched]
 
     def _explain_skipped(self, names: list[str], snapshot: health_gate.ApiSnapshot, *, rollback: bool) -> str:
         versions = {node["name"]: node["version"] for node in snapshot["fleet"]["nodes"]}
@@ -168,7 +221,7 @@ class RolloutRunner:
             self._echo(remedy)
         if is_long:
             self._echo("For another node's steps, repeat this command with its name and --dry-run.")
-        return f"these nodes were left out, because {reason}: {_listed(names)}."
+        return f"these nodes were left out, because {reason}: {listed_nodes(names)}."
 
     def _plan_upgrade(
         self, names: list[str], states: dict[str, State], snapshot: health_gate.ApiSnapshot, version: str
@@ -181,7 +234,8 @@ class RolloutRunner:
                 f"the controller runs {snapshot['fleet']['version']} and offers {version}. Upgrade it first, in the "
                 "release's folder: sudo ./install-release --release . --upgrade"
             )
-        outdated = health_gate.outdated(snapshot, names, version)
+        current = {node["name"] for node in snapshot["fleet"]["nodes"] if node["version"] == version} & self._batched
+        outdated = [name for name in health_gate.outdated(snapshot, names, version) if name not in current]
         on_trial = [name for name in names if name in states and states[name].on_trial]
         due = {*outdated, *on_trial, *(name for name, state in states.items() if state.active != version)}
         queue = [name for name in names if name in states and name in due]
@@ -208,11 +262,11 @@ class RolloutRunner:
                 text = f"a rollout of {version} goes on although this is open: {self._force}"
                 self._client.request("POST", f"/incidents/{incident['id']}/note", {"text": text[:1000]})
         baseline = health_gate.make_baseline(snapshot)
-        order = _new_order("upgrade")
+        order = new_order("upgrade")
         state = self._execute_order(name, order)
         problems = [state.error] if state.error else self._wait_until_healthy(name, version, baseline, order)
         if not problems:
-            final_state = self._execute_order(name, _new_order("keep"))
+            final_state = self._execute_order(name, new_order("keep"))
             if final_state.error or final_state.active != version:
                 raise CtlError(f"{name} did not keep {version}: {final_state.error or f'it has {final_state.active}'}")
             self._echo(f"  {name} is healthy on {version}")
@@ -225,12 +279,12 @@ class RolloutRunner:
     def _check_ready(self, snapshot: health_gate.ApiSnapshot, queue: list[str]) -> None:
         if reason := health_gate.observer_problem(snapshot):
             raise CtlError(f"no upgrade now: {reason}")
-        if (blockers := health_gate.blockers(snapshot, queue)) and not self._force:
+        if queue and (blockers := health_gate.blockers(snapshot, queue)) and not self._force:
             raise CtlError(f"no upgrade now: {'; '.join(blockers)}. Fix that first, or give --force REASON")
 
     def _roll_back(self, name: str, baseline: dict[str, Any]) -> State:
         self._echo("  Rolling back")
-        order = _new_order("rollback")
+        order = new_order("rollback")
         state = self._execute_order(name, order)
         if state.error:
             raise CtlError(f"{name} could not roll back: {state.error}")
@@ -241,13 +295,13 @@ class RolloutRunner:
 
     def _execute_order(self, name: str, order: Order) -> State:
         """Send an upgrade command to a node, wait until the node has carried it out, and return the node's state."""
-        started_at = last_seen_at = self._clock()
+        started_at = last_seen_at = self._api.clock()
         step = ""
-        while self._clock() - last_seen_at < _STALL_TIMEOUT_S and self._clock() - started_at < _ORDER_TIMEOUT_S:
-            self._resend_order(name, order)
-            self._sleep(_POLL_INTERVAL_S)
+        while self._api.clock() - last_seen_at < STALL_TIMEOUT_S and self._api.clock() - started_at < ORDER_TIMEOUT_S:
+            self._api.send_order(name, order)
+            self._api.sleep(_POLL_INTERVAL_S)
             try:
-                state = self._fetch_upgrades()[1].get(name)
+                state = next((node.state for node in self._api.view().nodes if node.name == name), None)
             except CtlError as error:
                 if error.code != EXIT_UNREACHABLE:
                     raise
@@ -258,7 +312,7 @@ class RolloutRunner:
                 return state
             if state.step not in ("", step):
                 self._echo(f"  {state.step}")
-            last_seen_at, step = self._clock(), state.step
+            last_seen_at, step = self._api.clock(), state.step
         raise CtlError(
             f"{name} has not finished: see `sudo journalctl -u vagus-upgrade` there. "
             f"If it is on trial, it {_AUTO_ROLLBACK_NOTE}"
@@ -267,39 +321,18 @@ class RolloutRunner:
     def _wait_until_healthy(self, name: str, version: str, baseline: dict[str, Any], order: Order) -> list[str]:
         """Wait for the fleet to be healthy. Return the remaining problems on timeout, or an empty list on success."""
         self._echo(f"  Waiting until the fleet has been healthy for {self._steady_s:.0f} s")
-        watch = health_gate.HealthWatch(baseline, {name: version}, "", self._steady_s, self._timeout_s, self._clock())
+        watch = health_gate.HealthWatch(
+            baseline, {name: version}, "", self._steady_s, self._timeout_s, self._api.clock()
+        )
         while True:
-            self._resend_order(name, order)
+            self._api.send_order(name, order)
             try:
-                verdict = watch.evaluate(self._fetch_snapshot(), "", self._clock())
+                verdict = watch.evaluate(self._fetch_snapshot(), "", self._api.clock())
             except CtlError as error:
-                verdict = watch.evaluate(None, str(error), self._clock())
+                verdict = watch.evaluate(None, str(error), self._api.clock())
             if verdict != "wait":
                 return [] if verdict == "healthy" else watch.failure_reasons()
-            self._sleep(_POLL_INTERVAL_S)
-
-    def _resend_order(self, name: str, order: Order) -> None:
-        """Send the upgrade command again.
-
-        After a restart, the controller refuses commands for a node until the node has polled the controller again. This
-        method therefore ignores all errors except a rejected token.
-        """
-        try:
-            self._client.request("POST", "/upgrades", {"node": name, "id": order.id, "action": order.action})
-        except CtlError as error:
-            if error.code == EXIT_FORBIDDEN:
-                raise
-
-    def _fetch_upgrades(self) -> tuple[str, dict[str, State]]:
-        view = decode(self._client.request("GET", "/upgrades"), UpgradesView)
-        return view.version, {node.name: node.state for node in view.nodes}
+            self._api.sleep(_POLL_INTERVAL_S)
 
     def _fetch_snapshot(self) -> health_gate.ApiSnapshot:
-        return {
-            resource: json.loads(self._client.request("GET", f"/{resource}"))
-            for resource in ("fleet", "plans", "drills")
-        }
-
-
-def _new_order(action: Action) -> Order:
-    return Order(id=secrets.token_hex(8), action=action)
+        return scope.without_nodes(self._api.snapshot(), self._batched)

@@ -8,6 +8,11 @@ from vagus_controller.models.records import View
 from vagus_protocol.upgrades import State
 
 
+def with_upgrade_permission(line: str) -> str:
+    """Return a join line that also allows remote upgrades. Whoever runs the line can see that."""
+    return f"{line} -s -- --allow-upgrades"
+
+
 class FollowerView(View, frozen=True, kw_only=True):
     """A node that allows remote upgrades, with the upgrade state that it last reported."""
 
@@ -29,12 +34,17 @@ class UpgradesView(View, frozen=True, kw_only=True):
     have polled the controller within the last minute. Just after the controller starts, some nodes have not polled yet.
     `complete_in_s` is the number of seconds until the list is complete. `rollout` is the latest rollout since this
     controller started.
+
+    The nodes in `waiting` missed the rollout, and upgrade when they return. Those in `forgetful` lost an upgrade at
+    their next boot, and are upgraded only by name.
     """
 
     version: str
     nodes: tuple[FollowerView, ...]
     complete_in_s: float = 0.0
     rollout: RolloutView | None = None
+    waiting: tuple[str, ...] = ()
+    forgetful: tuple[str, ...] = ()
 
 
 class UpgradeStepView(View, frozen=True, kw_only=True):

@@ -15,9 +15,11 @@ from collections.abc import Callable, Collection
 from pathlib import Path
 from typing import Final, NamedTuple
 
+from vagus_controller.models.phrases import count
 from vagus_controller.models.records import Refused
 from vagus_controller.models.upgrades import FollowerView, UpgradesView
 from vagus_controller.upgrade import releases
+from vagus_controller.upgrade.backlog import UpgradeBacklog
 from vagus_protocol import upgrades
 from vagus_protocol.codec import Rejected
 from vagus_protocol.signing import node_key
@@ -25,6 +27,8 @@ from vagus_protocol.upgrades import Order, State, Status, UpgradeAnswer
 
 ORDER_TTL_S: Final = 30.0
 STATE_TTL_S: Final = 60.0
+# A machine that has just booted is busy and has no proven paths, so its upgrade waits for this many seconds.
+SETTLE_S: Final = 120.0
 _UNKNOWN_NODE_ERROR: Final = "this node's key is not one of this fleet, or the controller does not know the node"
 
 
@@ -38,7 +42,7 @@ class Upgrades:
 
     `release` is the release directory, or None if `[join]` is not configured. `names` returns the fleet's node names,
     and `record(who, action, node, reason)` writes a ledger entry. `now` is monotonic time. The methods `offer` and
-    `file` read from disk.
+    `file` read from disk. `save` receives each change of the `backlog` to store.
     """
 
     def __init__(
@@ -48,7 +52,10 @@ class Upgrades:
         names: Callable[[], Collection[str]] = tuple,
         record: Callable[[str, str, str, str], object] = lambda *_: None,
         now: float = -STATE_TTL_S,
+        save: Callable[[bytes], None] = lambda _: None,
     ) -> None:
+        self.backlog = UpgradeBacklog()
+        self._save = save
         self._release = release
         self._fleet_key = fleet_key
         self._names = names
@@ -57,6 +64,7 @@ class Upgrades:
         # list of such nodes is therefore considered complete 15 s after startup.
         self._complete_at = now + 15.0
         self._states: dict[str, tuple[State, float]] = {}
+        self._returned_at: dict[str, float] = {}
         self._orders: dict[str, tuple[Order, float]] = {}
 
     def offer(self) -> OfferedRelease:
@@ -88,7 +96,10 @@ class Upgrades:
         if isinstance(status, Rejected):
             raise Refused(_UNKNOWN_NODE_ERROR)
         if status.state is not None:
+            if node not in self._states or now - self._states[node][1] >= STATE_TTL_S:
+                self._returned_at[node] = now
             self._states[node] = status.state, now
+            self.backlog.on_state(node, status.state)
         return status
 
     def answer(self, node: str, status: Status, offer: OfferedRelease, now: float) -> bytes:
@@ -106,7 +117,13 @@ class Upgrades:
     def view(self, offer: OfferedRelease, now: float) -> UpgradesView:
         recent = sorted((name, state) for name, (state, at) in self._states.items() if now - at < STATE_TTL_S)
         nodes = tuple(FollowerView(name=name, state=state) for name, state in recent)
-        return UpgradesView(version=offer.version, nodes=nodes, complete_in_s=max(self._complete_at - now, 0.0))
+        return UpgradesView(
+            version=offer.version,
+            nodes=nodes,
+            complete_in_s=max(self._complete_at - now, 0.0),
+            waiting=tuple(self.backlog.waiting(offer.version)),
+            forgetful=tuple(sorted(self.backlog.lost_upgrades)),
+        )
 
     def order(self, node: str, order: Order, who: str, now: float) -> None:
         """Give or renew an upgrade order for a node. Raises `Refused` if the node does not accept remote upgrades."""
@@ -118,6 +135,31 @@ class Upgrades:
         if order != self._pending_order(node, now):
             self._record(who, "upgrade", node, f"ordered: {order.action}; it has {self._states[node][0].active}")
         self._orders[node] = order, now
+        self.backlog.on_order(node, order)
+
+    def wait_for(self, nodes: Collection[str], version: str, who: str) -> None:
+        """Upgrade these nodes to `version` when they return. Raises `Refused` for an unknown node."""
+        if unknown := set(nodes) - set(self._names()):
+            raise Refused(f"there is no node {min(unknown)}")
+        self._record(who, "upgrade", "fleet", f"postponed the upgrade of {count(len(nodes), 'node')} to {version}")
+        self.backlog.add(nodes, version)
+        self.save_backlog()
+
+    def cancel_waiting(self) -> None:
+        self.backlog.cancel()
+        self.save_backlog()
+
+    def save_backlog(self) -> None:
+        self.backlog.save_if_changed(self._save)
+
+    def take_due(self, version: str, now: float) -> list[str]:
+        """Return the waiting nodes that are back. None is due during a rollout."""
+        if any(self._pending_order(node, now) for node in self._orders):
+            return []
+        polling = (node for node, (_, at) in self._states.items() if now - at < STATE_TTL_S)
+        return self.backlog.take_due(
+            version, {node for node in polling if now - self._returned_at[node] >= SETTLE_S}, now
+        )
 
     def _pending_order(self, node: str, now: float) -> Order | None:
         pending = self._orders.get(node)

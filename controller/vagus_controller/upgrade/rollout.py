@@ -1,4 +1,4 @@
-"""Runs `vagusctl upgrade` against this controller on behalf of the web page, and captures its output."""
+"""Runs `vagusctl upgrade` for the web page or for returning nodes, and captures its output."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ import asyncio
 import signal
 import sys
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from typing import Final
 
@@ -27,6 +27,11 @@ class RolloutProcess:
         self._lines: deque[str] = deque(maxlen=_MAX_LINES)
         self._task: asyncio.Task[int] | None = None
         self._process: asyncio.subprocess.Process | None = None
+        self.is_catching_up = False
+
+    @property
+    def is_running(self) -> bool:
+        return self._task is not None and not self._task.done()
 
     def view(self) -> RolloutView | None:
         if self._task is None:
@@ -38,11 +43,17 @@ class RolloutProcess:
 
     def start(self, who: str, *, rollback: bool, force: str) -> None:
         """Start a rollout or a rollback. Raises `Refused` if one is already running."""
-        if self._task is not None and not self._task.done():
+        if self.is_running:
             raise Refused("a rollout is running: wait until it ends, or stop it")
         self._record(who, "upgrade", "fleet", f"started a {'rollback' if rollback else 'rollout'}")
         self._lines.clear()
+        self.is_catching_up = False
         self._task = asyncio.create_task(self._run(*["--rollback"] * rollback, f"--force={force}"))
+
+    def catch_up(self, nodes: Sequence[str]) -> None:
+        """Upgrade nodes that missed the rollout. The output continues that of the rollout."""
+        self.is_catching_up = True
+        self._task = asyncio.create_task(self._run("--", *nodes))
 
     def stop(self) -> None:
         """Interrupt the running rollout with SIGINT, like Ctrl-C."""

@@ -60,6 +60,7 @@ class ModelledAgent:
         self.disk_used, self.temperature_c = 0.31, 48.0
         self.config = self._file_config = config
         self.name = config.node
+        self.version = __version__
         self.roster: m.Roster | None = None
         self.refused: dict[str, str] = {}
         self._world, self._key = world, key
@@ -152,7 +153,7 @@ class ModelledAgent:
         )
         card = seal_card(m.Card(v=1, fleet=config.fleet, member=member), self._key)
         machine = self._id.hexdigest()[:16]
-        presence = report.online_presence(config, self.session, self.boot_id, __version__, machine, card)
+        presence = report.online_presence(config, self.session, self.boot_id, self.version, machine, card)
         self._publish("presence", encode(presence), retain=True)
 
     def _tick(self) -> None:

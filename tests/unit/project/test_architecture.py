@@ -361,6 +361,7 @@ PURE_MODULES = (
     *within(f"{AGENT}.diagnostics", "finding model checks schedule silence volume"),
     *within(f"{AGENT}.diagnostics.machine", "faults blind_spots causes"),
     *within(CONTROLLER, "models config core views mqtt.home_assistant_messages upgrade.health_gate"),
+    *within(CONTROLLER, "upgrade.scope upgrade.trial upgrade.batches upgrade.backlog"),
     *within(f"{CONTROLLER}.accounts", "model throttle sessions"),
     *within(f"{CONTROLLER}.settings", "additions toml_export reload"),
     *within(f"{CONTROLLER}.history", "figures rollup charts"),

@@ -68,6 +68,7 @@ export const restartTailscaled = (node, reason) => call('POST', '/restarts', { n
 export const upgrades = () => call('GET', '/upgrades');
 // `ask`: rollback, force.
 export const startRollout = (ask) => call('POST', '/upgrades/rollout', ask);
+export const cancelWaitingUpgrades = () => call('DELETE', '/upgrades/waiting');
 export const stopRollout = () => call('DELETE', '/upgrades/rollout');
 
 export const windows = () => call('GET', '/windows');

@@ -35,17 +35,22 @@ const status = (severity, words) => h('p.status-line', {}, icon(severity, severi
 export function drawUpgrades(fleet) {
   place('upgrades-card').hidden = !shown?.version;
   if (!shown?.version) return;
-  const { version, nodes, rollout } = shown;
+  const { version, nodes, rollout, waiting = [], forgetful = [] } = shown;
   const running = rollout?.state === 'running';
   const behind = fleet.nodes.filter((node) => node.version !== version).map((node) => node.name);
-  const closedOff = behind.filter((name) => !nodes.some((node) => node.name === name));
+  const online = new Set(fleet.nodes.filter((node) => node.online).map((node) => node.name));
+  const done = fleet.nodes.length - behind.length;
+  const closedOff = behind.filter((name) => online.has(name) && !nodes.some((node) => node.name === name));
   const tooOld = fleet.nodes.some((node) => closedOff.includes(node.name) && BEFORE_UPGRADE_COMMAND.test(node.version));
   const hint = tooOld ? [' Releases before 0.3 lack that command. To see how to upgrade those nodes, run ', h('code', {}, 'sudo vagusctl upgrade --dry-run'), '.'] : [];
   replaceChildren(
     place('upgrades'),
     behind.length ? status('unknown', `Not on release ${version}: ${listed(behind)}`) : status('ok', `All nodes run release ${version}`),
     closedOff.length > 0 && h('p.muted', {}, `To include ${listed(closedOff)}, run `, h('code', {}, 'sudo vagus-agent upgrade --allow-remote'), ' there. That gives this controller root on the node.', ...hint),
+    waiting.length > 0 && h('p.muted', {}, `Upgrading on return: ${listed(waiting)}.`),
+    forgetful.length > 0 && status('warning', `Losing each upgrade at boot, and left out: ${listed(forgetful)}`),
     rollout && status(...STATES[rollout.state]),
+    (running || waiting.length > 0) && h('p', {}, h('progress', { value: done, max: fleet.nodes.length, 'aria-label': 'Upgraded nodes' }), ` ${done} of ${fleet.nodes.length} nodes run ${version}.`),
   );
   const output = place('rollout');
   const text = rollout?.lines.join('\n') ?? '';
@@ -54,7 +59,9 @@ export function drawUpgrades(fleet) {
     output.textContent = text;
     output.scrollTop = output.scrollHeight;
   }
-  place('upgrade').hidden = running || !nodes.some(({ state }) => state.active !== version || state.on_trial);
+  const canWait = fleet.nodes.some((node) => node.monitored && !node.online && node.version !== version && !waiting.includes(node.name));
+  place('upgrade').hidden = running || !(canWait || nodes.some(({ state }) => state.active !== version || state.on_trial));
+  place('cancel-upgrades').hidden = running || waiting.length === 0;
   place('roll-back').hidden = running || !nodes.some(({ state }) => !state.controller && state.previous && state.previous !== state.active);
   place('stop-rollout').hidden = !running;
 }
@@ -62,7 +69,10 @@ export function drawUpgrades(fleet) {
 place('upgrade').addEventListener('click', () =>
   ask({
     title: `Upgrade nodes to ${shown?.version}`,
-    consequence: ['One node at a time; no traffic moves. A node that is not healthy afterwards is rolled back, and the rollout stops.'],
+    consequence: [
+      'No traffic moves. A node that is not healthy afterwards is rolled back, and a bad release stops the rollout.',
+      'Monitored nodes go in batches, or later if they are off. Other nodes go one at a time.',
+    ],
     reason: true,
     force: 'Start even if an incident is open or a node is missing',
     confirm: 'Upgrade',
@@ -77,7 +87,7 @@ place('upgrade').addEventListener('click', () =>
 place('roll-back').addEventListener('click', () =>
   ask({
     title: 'Roll nodes back',
-    consequence: ['Each node goes back to its previous release, one at a time. A controller’s machine is left out.'],
+    consequence: ['Each node goes back to its previous release. A controller’s machine is left out.'],
     confirm: 'Roll back',
     async act() {
       await api.startRollout({ rollback: true });
@@ -86,4 +96,5 @@ place('roll-back').addEventListener('click', () =>
   }),
 );
 
+place('cancel-upgrades').addEventListener('click', () => api.cancelWaitingUpgrades().then(loadUpgrades, (error) => toast(closed(error.message), 'critical')));
 place('stop-rollout').addEventListener('click', () => api.stopRollout().then(loadUpgrades, (error) => toast(closed(error.message), 'critical')));

@@ -22,7 +22,7 @@ MANAGERS = {"operator", "file"}
 EVERYBODY = {*PEOPLE, *OPERATORS, "viewer token"}
 COMMANDS = (
     *("switchover", "failback", "pairs/1/approve", "plans", "drills", "pauses", "joining", "windows", "mutes"),
-    *("upgrades", "upgrades/rollout", "restarts", "peers", "joining/1/failover"),
+    *("upgrades", "upgrades/rollout", "upgrades/waiting", "restarts", "peers", "joining/1/failover"),
     *("incidents/1/acknowledge", "incidents/1/note", "incidents/1/resolve"),
     *("notifications/test", "heartbeat/test", "settings/restore"),
 )
@@ -34,6 +34,7 @@ PERMISSIONS = {
     "post join-lines": (OPERATORS, {}),
     "delete join-lines/1": (OPERATORS, None),
     "delete upgrades/rollout": (OPERATORS, None),
+    "delete upgrades/waiting": (OPERATORS, None),
     "delete upgrades/steps/1": (OPERATORS, None),
     "delete mutes": (OPERATORS, None),
     "delete guide": (OPERATORS, None),

@@ -104,6 +104,8 @@ class UpgradeHarness:
                 raise CtlError(str(refused)) from None
         elif path == "/upgrades":
             return msgspec.json.encode(self.controller.view(OFFER, self.fleet.now))
+        elif method == "DELETE":
+            self.controller.cancel_waiting()
         elif path == "/joining":
             added = {"name": "b", "site": "", "addresses": [], "joined_at": 1, "line_ends_in_s": None, "who": "ann"}
             return msgspec.json.encode({"possible": True, "nodes": [added]})

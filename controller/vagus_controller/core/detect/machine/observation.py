@@ -41,6 +41,8 @@ class Surroundings(NamedTuple):
     reads_kubernetes: bool = False
     # What vagus does about the node's tailscaled, if that is at fault.
     repair: RepairNote | None = None
+    # The release that the node had installed, and has lost at a boot.
+    lost_upgrade: str = ""
 
 
 class Observation(Struct, frozen=True, kw_only=True):

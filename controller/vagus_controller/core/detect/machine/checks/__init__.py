@@ -19,6 +19,7 @@ from vagus_controller.core.detect.machine.checks import (
     mounts,
     network,
     redundancy,
+    release,
     services,
     space,
     system,
@@ -37,6 +38,7 @@ CHECKS: Final[tuple[Check[Any], ...]] = (
     *services.CHECKS,
     *cluster.CHECKS,
     *system.CHECKS,
+    *release.CHECKS,
     *blind_spots.CHECKS,
     *kubernetes_services.CHECKS,
 )

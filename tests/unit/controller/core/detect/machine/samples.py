@@ -157,6 +157,9 @@ SAMPLES = (
     ),
     Sample("refused-address", "FalseClaim", "address", prepare=_refuse),
     Sample("left-out", "LeftOut", "fleet-size", prepare=_leave_out),
+    Sample(
+        "lost-upgrade", "LostUpgrade", "upgrade", prepare=lambda harness: harness.engine.lost_upgrades.update(a="9")
+    ),
     Sample("full-conntrack-table", "FullConntrack", "conntrack", {"conntrack_used": 0.95}),
     Sample(
         "broken-tailscale", "BrokenTailscale", "tailscale-routing", {"tailscale": replace(_RUNNING, gaps=("ipv6",))}

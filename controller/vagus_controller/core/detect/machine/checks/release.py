@@ -1,0 +1,36 @@
+"""The check of vagus' own installation."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Any, Final, NamedTuple
+
+from vagus_controller.core.detect.machine.check import AT_ONCE, Check, never
+from vagus_controller.core.detect.machine.observation import Observation
+
+
+class LostUpgrade(NamedTuple):
+    version: str
+
+
+def _lost_upgrade(seen: Observation) -> Iterator[tuple[str, LostUpgrade]]:
+    if seen.around.lost_upgrade:
+        yield "upgrade", LostUpgrade(seen.around.lost_upgrade)
+
+
+CHECKS: Final[tuple[Check[Any], ...]] = (
+    Check(
+        code="lost-upgrade",
+        find=_lost_upgrade,
+        facts=LostUpgrade,
+        fixed_subject="upgrade",
+        is_hidden=never,
+        timing=AT_ONCE,
+        title="{node} has lost its upgrade",
+        recovery="{node} has been upgraded again",
+        detail=lambda lost: f"release {lost.version} is gone, probably because its card discards all changes at boot",
+        impact="rollouts leave it out",
+        remedy=lambda _: "turn the read-only overlay off while you upgrade it, or replace the card",
+        has_reminders=False,
+    ),
+)
