@@ -193,6 +193,7 @@ class Engine:
             self.fleet, self.failover, self.plans, self.pauses, self.outbox, self.situation, liveness_verdicts
         )
         self.rosters = Rosters(config.fleet, config.nodes, self._assignments.key, config.join)
+        self.fleet.was_monitored = self.rosters.peers.only_monitors
         self.restarts = Restarts(
             self.fleet,
             self.failover,

@@ -14,13 +14,17 @@ def without_nodes(snapshot: ApiSnapshot, names: Collection[str]) -> ApiSnapshot:
     """Return the snapshot without these nodes, their pairs and the incidents that they cause."""
     fleet = snapshot["fleet"]
     nodes = [node for node in fleet["nodes"] if node["name"] not in names]
-    sites = {node["site"] for node in fleet["nodes"]} - {node["site"] for node in nodes}
+    sites = {node["site"] for node in nodes}
 
     def is_theirs(cause: ApiSnapshot) -> bool:
-        left_out = sites if cause["scope"] in ("site", "sites") else names
-        groups = [group.split(",") for group in cause["target"].split("--")]
-        remaining = [group for group in groups if any(name not in left_out for name in group)]
-        return cause["scope"] != "fleet" and (cause["target"] in left_out or len(remaining) < min(len(groups), 2))
+        target = cause["target"]
+        if cause["scope"] == "site":
+            return target not in sites
+        if cause["scope"] == "sites":
+            return not any(target == f"{a}--{b}" for a in sites for b in sites)
+        groups = [group.split(",") for group in target.split("--")]
+        remaining = [group for group in groups if any(name not in names for name in group)]
+        return cause["scope"] != "fleet" and len(remaining) < min(len(groups), 2)
 
     pairs = [pair for pair in fleet["pairs"] if not any(name in names for name in pair["nodes"])]
     incidents = [incident for incident in fleet["incidents"] if not is_theirs(incident["cause"])]

@@ -21,7 +21,7 @@ from __future__ import annotations
 
 import math
 from collections import deque
-from collections.abc import Collection
+from collections.abc import Callable, Collection
 from typing import Final, Literal, NamedTuple
 
 from msgspec.structs import replace
@@ -84,6 +84,8 @@ class Fleet:
         """Create an empty fleet. `removed` names nodes that have left but may still appear in other nodes' messages."""
         self.config = config
         self._removed = frozenset(removed)
+        # Tells whether the leader last knew a node as only monitored, even before this controller started.
+        self.was_monitored: Callable[[str], bool] = lambda _node: False
         self.connected = False
         # When the controller last connected to or disconnected from the broker; None before the first time.
         self.session_at: float | None = None

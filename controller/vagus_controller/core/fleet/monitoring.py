@@ -7,7 +7,10 @@ from vagus_controller.core.fleet.fleet import Fleet, Pair
 
 def covers_node(fleet: Fleet, name: str) -> bool:
     presence = fleet.nodes[name].presence if name in fleet.nodes else None
-    return presence is not None and presence.monitor_only
+    if presence is None or not (presence.online or presence.paths):
+        # The node was already gone when this controller started, and its last will has no settings.
+        return fleet.was_monitored(name)
+    return presence.monitor_only
 
 
 def covers_pair(fleet: Fleet, pair: Pair) -> bool:

@@ -8,6 +8,7 @@ import msgspec
 
 from vagus_agent.upgrade import UpgradeError
 from vagus_agent.upgrade.remote import OrderPoller
+from vagus_agent.uplink.report import last_will
 from vagus_controller.ctl.client import CtlError
 from vagus_controller.ctl.upgrade import RolloutRunner
 from vagus_controller.upgrade.orders import OfferedRelease, Upgrades
@@ -15,6 +16,7 @@ from vagus_controller.views.snapshot import EngineSnapshot
 from vagus_lab.offline.modelled_agent import ModelledAgent
 from vagus_lab.offline.modelled_fleet import HUB, ModelledFleet
 from vagus_protocol import __version__, upgrades
+from vagus_protocol.codec import encode
 from vagus_protocol.signing import node_key
 
 OLD, NEW, KEY = "0.7.0", __version__, b"k" * 32
@@ -82,6 +84,7 @@ class UpgradingNode(ModelledAgent):
 
     def unplug(self):
         self.has_power = False
+        self._publish("presence", encode(last_will(self.config, self.session)), retain=True)
 
     def boot(self):
         self._start_poller()

@@ -29,6 +29,9 @@ def test_kiosks_that_are_off_hold_up_nobody_and_upgrade_when_they_return(tmp_pat
     fleet = UpgradingFleet(tmp_path, 5, cluster=2)
     off, unplugged = fleet.kiosks[0], fleet.kiosks[2]
     off.unplug()
+    fleet.run(20)
+    # The controller is always upgraded first, and then knows that kiosk only from its last will.
+    fleet.start_controller(fleet.saved)
     fleet.run(120)
     fleet.after(120, unplugged.unplug)
     assert fleet.roll_out() == ""
