@@ -30,7 +30,7 @@ CHECKS: Final[tuple[Check[Any], ...]] = (
         recovery="{node} has been upgraded again",
         detail=lambda lost: f"release {lost.version} is gone, probably because its card discards all changes at boot",
         impact="rollouts leave it out",
-        remedy=lambda _: "turn the read-only overlay off while you upgrade it, or replace the card",
+        remedy=lambda _: "make the root file system writable and upgrade again, or replace the card",
         has_reminders=False,
     ),
 )
