@@ -193,7 +193,7 @@ class Engine:
             self.fleet, self.failover, self.plans, self.pauses, self.outbox, self.situation, liveness_verdicts
         )
         self.rosters = Rosters(config.fleet, config.nodes, self._assignments.key, config.join)
-        self.fleet.was_monitored = self.rosters.peers.only_monitors
+        self.fleet.was_monitored = self.rosters.peers.is_only_monitored
         self.restarts = Restarts(
             self.fleet,
             self.failover,
@@ -228,7 +228,6 @@ class Engine:
             self._thresholds,
             self._is_in_window,
             self.machines,
-            self.rosters.peers.is_only_monitored,
         )
         notification_policy = NotificationPolicy(
             config.notify,

@@ -73,10 +73,6 @@ class PeerPlan:
     def witnesses_of(self, node: str) -> Collection[str]:
         return self._witnesses.peers.get(node, ())
 
-    def only_monitors(self, node: str) -> bool:
-        entry = self.mesh.entries.get(node)
-        return entry is not None and not entry.steers
-
     def pop_changed(self) -> set[str]:
         changed, self._changed = self._changed, set()
         return changed

@@ -125,7 +125,7 @@ class Incidents:
 
     `new_id(n)` returns an incident ID greater than `n`. `members()` returns the nodes that run a voting etcd member.
     `missing()` returns the etcd nodes that are outside the quorum. `in_maintenance(node)` tells whether a node's faults
-    are expected now. `was_monitored(node)` tells whether a node was last known to be only monitored, without etcd.
+    are expected now.
     """
 
     def __init__(
@@ -139,9 +139,7 @@ class Incidents:
         thresholds: Thresholds = NO_THRESHOLDS,
         in_maintenance: Callable[[str], bool] = lambda _node: False,
         machines: MachineDetector | None = None,
-        was_monitored: Callable[[str], bool] = lambda _node: False,
     ) -> None:
-        self._was_monitored = was_monitored
         self._fleet = fleet
         self._failover = failover
         self._members = members
@@ -247,7 +245,7 @@ class Incidents:
         report = incident.report(now, self._recurrences.relapses(incident, now), traffic_flows=self._traffic_flows)
         if report.ending and report.recovered and not report.recurring and self._has_links_left(incident.cause):
             report = msgspec.structs.replace(report, ending=incident_text.with_exceptions(report.ending))
-        peripheral = self.is_large_fleet and is_peripheral(report, self._fleet, self._was_monitored)
+        peripheral = self.is_large_fleet and is_peripheral(report, self._fleet)
         return msgspec.structs.replace(report, is_peripheral=peripheral)
 
     def _has_links_left(self, cause: IncidentCause) -> bool:

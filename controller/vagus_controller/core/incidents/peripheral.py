@@ -2,24 +2,16 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
-
 from vagus_controller.core.assessment.problem import nodes_of
 from vagus_controller.core.fleet import monitoring
 from vagus_controller.core.fleet.fleet import Fleet
 from vagus_controller.core.incidents.report import IncidentReport
 
 
-def is_peripheral(
-    report: IncidentReport, fleet: Fleet, was_monitored: Callable[[str], bool] = lambda _node: False
-) -> bool:
+def is_peripheral(report: IncidentReport, fleet: Fleet) -> bool:
     """Return whether the cause lies with monitored nodes that run no etcd, and has no effect beyond their links."""
 
     def is_monitored(node: str) -> bool:
-        presence = fleet.nodes[node].presence if node in fleet.nodes else None
-        if presence is None or not (presence.online or presence.paths):
-            # The node was already gone when this controller started, and its last will has no settings.
-            return was_monitored(node)
         return monitoring.covers_node(fleet, node) and not fleet.nodes[node].runs_etcd
 
     ongoing = [(fault.kind, fault.subject) for fault in report.faults.values()]
