@@ -305,7 +305,7 @@ class Controller:
         settings = asyncio.ensure_future(threads.run("settings", self._settings.read))
         folder = self.config.http.accounts
         restored = asyncio.ensure_future(threads.run("restore", lambda: restore_marker.is_recent(folder)))
-        checked = asyncio.ensure_future(threads.run("files", self._files.check))
+        checked = asyncio.ensure_future(self._check_files(accounts))
         await asyncio.wait([accounts, settings, restored, checked], timeout=START_TIMEOUT_S)
         if settings.done():
             self._apply_config(self._settings.config)
@@ -374,6 +374,11 @@ class Controller:
             self._deliveries.save()
             self.state.save_incidents_whole()
             self._store.stop()
+
+    async def _check_files(self, accounts: asyncio.Future[AccessManager]) -> None:
+        # Loading the accounts replaces a damaged token, which must not be reported as missing meanwhile.
+        await asyncio.wait([accounts])
+        await threads.run("files", self._files.check)
 
     def _read_accounts(self) -> AccessManager:
         """Load the token, users and sessions from disk. This call blocks."""

@@ -13,6 +13,7 @@ from __future__ import annotations
 
 import contextlib
 import os
+import re
 from collections.abc import Callable
 from pathlib import Path
 from typing import Final
@@ -28,6 +29,9 @@ ACCOUNTS_FILE: Final = "accounts.json"
 SESSIONS_FILE: Final = "sessions.json"
 FIRST_PASSWORD_FILE: Final = "first-password"
 VERSION: Final = 1
+MIN_TOKEN_LENGTH: Final = 16
+# Too short for a token, and without the end of its line.
+_TOKEN_START: Final = re.compile(rb"[!-~]{1,%d}" % (MIN_TOKEN_LENGTH - 1))
 
 
 def accounts_file(folder: Path) -> StateFile:
@@ -45,7 +49,9 @@ def first_password_file(folder: Path) -> StateFile:
 
 def token_file(file: str) -> StateFile:
     path = Path(file).absolute()
-    return StateFile(path.parent, path.name, _validate_token, is_editable=True, is_disposable=True)
+    return StateFile(
+        path.parent, path.name, _validate_token, is_editable=True, is_disposable=True, fragment=_TOKEN_START
+    )
 
 
 def _validate_token(data: bytes) -> None:

@@ -22,7 +22,7 @@ from litestar.exceptions import HTTPException
 from litestar.types import ASGIApp, Receive, Scope, Send
 
 from vagus_controller.accounts.access import AccessManager, Identity
-from vagus_controller.accounts.files import token_file
+from vagus_controller.accounts.files import MIN_TOKEN_LENGTH, token_file
 from vagus_controller.api.connections import mark_authenticated
 from vagus_controller.storage.state_file import FileCondition
 from vagus_runtime import settings
@@ -38,7 +38,6 @@ DEVICE_COOKIE_MAX_AGE_S: Final = 400 * 86400
 # after a successful CORS preflight, and this server never approves a preflight.
 PAGE_HEADER: Final = "x-vagus-request"
 ACTOR_HEADER: Final = "x-vagus-who"
-MIN_TOKEN_LENGTH: Final = 16
 _MAX_ACTOR_LENGTH: Final = 64
 _MAX_COOKIES: Final = 180
 _API_PREFIXES: Final = ("/api/", "/metrics")

@@ -53,13 +53,13 @@ class ControllerHealth:
         if not self.broker.connected:
             problems.append("no broker session")
         accounts = self.access.problems if self.access is not None else []
-        files = [fault.detail for fault in self._file_faults() if fault.kind is not FileFaultKind.REPAIRED]
+        files = [fault.detail for fault in self._file_faults() if not fault.kind.is_usable]
         return list(dict.fromkeys(problems + files + accounts + self.dispatcher.problems()))
 
     def notes(self) -> list[str]:
         """Return warnings for the operator about things that do not stop the controller from working."""
         config = self.engine.config
-        disks = (note for note in (self.store.note, self.archive.note, self.store.damage, self.archive.damage) if note)
+        disks = (note for note in (self.store.note, self.archive.note) if note)
         accounts = self.access.notes if self.access is not None else []
         # A notification can link to the web page only if `http.url` is set. Operators often add a notification channel
         # before they set the URL, so mention the missing URL.
@@ -72,6 +72,8 @@ class ControllerHealth:
 
         Warnings go into the event log so that they appear on the web page. The page does not show the daemon's own log.
         """
+        for database in (*self.store.pop_damaged(), *self.archive.pop_damaged()):
+            self.files.on_lost_data(database)
         files = self._file_faults()
         self.engine.on_disk_problems(self._disk_problems(), monotonic(), files)
         # The verdict's own event names only the first file.

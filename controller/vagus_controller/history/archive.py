@@ -180,10 +180,8 @@ class Archive:
         """Why chart data is not being saved and how to fix that; "" if saving works."""
         return self._problem or self._database.hang_problem("charts are")
 
-    @property
-    def damage(self) -> str:
-        """A warning that some data could not be read; otherwise ""."""
-        return self._database.damage
+    def pop_damaged(self) -> list[str]:
+        return self._database.pop_damaged()
 
     @property
     def note(self) -> str:
@@ -608,7 +606,7 @@ class Archive:
             try:
                 yield rollup.decode(_decompress(data))
             except (zlib.error, msgspec.MsgspecError, ValueError, RecursionError) as error:
-                self._database.report_damage()
+                self._database.report_damage(str(error))
                 log.warning("history: skipping a corrupt row of %s: %s", self._database.name, error)
 
     # --- error handling ----------------------------------------------------------------------------------------------

@@ -37,6 +37,7 @@ _HANG_TIMEOUT_S: Final = 20.0
 START_TIMEOUT_S: Final = 5.0
 # Maximum number of threads that read at the same time.
 MAX_READERS: Final = 8
+_SIGNS_OF_DAMAGE: Final = ("not a database", "malformed", "unsupported file format", "Could not decode to UTF-8")
 # Default connection options for libpq, which the URL can override. With TCP keepalives, the controller notices a dead
 # server. The server also closes the sessions of a dead controller. Otherwise the restarted controller would find those
 # sessions and refuse to use the database.
@@ -70,8 +71,10 @@ class Database:
         self._version = version
         # If a newer release wrote the database, this is the database's schema version. Otherwise it is 0.
         self._newer_version = 0
-        # A warning about data that was lost although the database works; "" if there is none.
-        self.damage = ""
+        self._known_damage: set[str] = set()
+        self._reported_damage = 0
+        # False after a failed attempt to open the database, which can leave an empty file behind.
+        self._expects_content = True
         self._log_limiter = LogRateLimiter(_LOG_INTERVAL_S)
         # For each thread that is waiting for the database: the thread's ID, and the time when the wait began.
         self._waiting_since: dict[int, float] = {}
@@ -93,14 +96,21 @@ class Database:
             f"{self._version}) and left unchanged. Until you upgrade again, {subject} kept in {self.name}"
         )
 
-    def report_damage(self) -> None:
-        self.damage = f"{self.name} was damaged, and vagus continues without the data that it cannot read"
+    def report_damage(self, cause: str) -> None:
+        """Note that data was lost. Each cause counts once, because a damaged row is read many times."""
+        self._known_damage.add(cause)
+
+    def pop_damaged(self) -> list[str]:
+        """Return the database's name in a list if new damage was found since the last call."""
+        before, self._reported_damage = self._reported_damage, len(self._known_damage)
+        return [self.name] if self._reported_damage > before else []
 
     def _check_emptied(self) -> None:
-        # SQLite treats an empty file as a new database.
+        # SQLite treats a file of at most one byte as a new database.
         with suppress(OSError):
-            if self.is_sqlite and not Path(self.name).stat().st_size:
-                self.report_damage()
+            if self.is_sqlite and self._expects_content and Path(self.name).stat().st_size <= 1:
+                self.report_damage("emptied")
+        self._expects_content = False
 
     @contextmanager
     def opened(self) -> Iterator[tuple[Engine, Connection]]:
@@ -110,6 +120,7 @@ class Database:
 
         If an error occurs, the engine is closed. Otherwise the engine stays open for the caller.
         """
+        self._check_emptied()
         self._newer_version = self._detect_newer_version()
         engine = self._create_engine(fallback=self._newer_version > 0)
         try:
@@ -121,6 +132,7 @@ class Database:
         except BaseException:
             engine.dispose()
             raise
+        self._expects_content = True
 
     def _create_engine(self, *, fallback: bool) -> Engine:
         if self.is_sqlite:
@@ -248,7 +260,6 @@ class Database:
 
         def work() -> None:
             with self.track_wait():
-                self._check_emptied()
                 setup()
             ready.set()
             loop()
@@ -288,6 +299,9 @@ class Database:
         """Return the problem message for `error`, and log it. A repeated message is logged only occasionally."""
         message = " ".join((str(error.orig) if isinstance(error, DBAPIError) else str(error)).split())
         problem = f"{self.name}: {subject} kept in memory only: {message}; {_remedy(message)}"
+        # A damaged page may fail only a single read, after which saving works again.
+        if _is_damage(message):
+            self.report_damage(message)
         if self._log_limiter.due(time.monotonic(), "failure", problem):
             log.error("%s: %s", log.name.rpartition(".")[2], problem)
         return problem
@@ -304,12 +318,16 @@ def _close_connection(_connection: object, record: ConnectionPoolEntry) -> None:
     record.close()
 
 
+def _is_damage(message: str) -> bool:
+    return any(sign in message for sign in _SIGNS_OF_DAMAGE)
+
+
 def _remedy(message: str) -> str:
     if "full" in message:
         return "free some disk space; saving resumes automatically"
     if "readonly" in message or "read-only" in message:
         return "give this user write access, or remount the disk read-write; saving resumes automatically"
-    if "not a database" in message or "malformed" in message:
+    if _is_damage(message):
         return "the file is damaged: move it away with its -wal and -shm files, and vagus creates a new one"
     if "unable to open" in message:
         return "create its directory, and give this user write access"

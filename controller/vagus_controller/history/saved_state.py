@@ -59,7 +59,7 @@ class StatePersistence:
 
     def _skip(self, message: str, detail: object) -> None:
         log.error(message, detail)
-        self._store.report_damage()
+        self._store.report_damage(message)
 
     def _restore_peering(self) -> None:
         """Restore the choice of peers from its own key, because release 0.6 drops it from the engine's state."""

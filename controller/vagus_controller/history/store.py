@@ -16,6 +16,7 @@ import time
 import zlib
 from collections.abc import Callable, Collection
 from contextlib import suppress
+from json import JSONDecodeError
 from typing import Any, Final, NamedTuple
 
 import msgspec
@@ -106,13 +107,11 @@ class HistoryStore:
         """Why history is not being saved and how to fix that; "" if saving works."""
         return self._problem or self._database.hang_problem("history is")
 
-    def report_damage(self) -> None:
-        self._database.report_damage()
+    def report_damage(self, cause: str) -> None:
+        self._database.report_damage(cause)
 
-    @property
-    def damage(self) -> str:
-        """A warning that some data could not be read; otherwise ""."""
-        return self._database.damage
+    def pop_damaged(self) -> list[str]:
+        return self._database.pop_damaged()
 
     @property
     def note(self) -> str:
@@ -323,7 +322,7 @@ class HistoryStore:
                 return self._unsaved[key].value
         rows = self._read(sa.select(journals.state.c.value).where(journals.state.c.key == key))
         if rows and not isinstance(rows[0]["value"], bytes | memoryview):
-            self.report_damage()
+            self.report_damage(key)
             return None
         return bytes(rows[0]["value"]) if rows else None
 
@@ -369,8 +368,8 @@ class HistoryStore:
         for row in rows:
             try:
                 entries.append(from_row(row, kind))
-            except (msgspec.ValidationError, TypeError):
-                self.report_damage()
+            except (msgspec.ValidationError, TypeError) as error:
+                self.report_damage(str(error))
         return entries
 
     def _read(self, query: sa.Select[Any]) -> list[dict[str, Any]]:
@@ -381,6 +380,8 @@ class HistoryStore:
                 # SQLAlchemy's column names are a subclass of str, which msgspec does not accept as keys.
                 return [{str(name): row[name] for name in row} for row in connection.execute(query).mappings()]
         except (SQLAlchemyError, TypeError, ValueError) as error:
+            if isinstance(error, JSONDecodeError):
+                self.report_damage(str(error))
             self._on_failure(error)
             return []
 

@@ -13,6 +13,11 @@ from typing import Final
 
 # Bytes that nobody types. A flash card returns 0x00 or 0xff for a block that it has lost.
 _NOT_TEXT: Final = re.compile(rb"[\x00-\x08\xff]")
+# The version and the field names of a document. A field with a damaged name is ignored, even one that revokes a line.
+_STRUCTURE: Final = re.compile(rb'"v": ?\d+|"\w+":')
+# A hash or a random token: a long word that is hexadecimal, or changes its case several times.
+_WORD: Final = re.compile(rb"[\w+/=$-]{32,}")
+_RANDOM: Final = re.compile(rb"[0-9a-f]{32}|(?:[a-z][^A-Z]*+[A-Z][^a-z]*+){4}")
 
 
 class FileHistory(Enum):
@@ -32,15 +37,34 @@ def is_damaged_form(data: bytes, copy: bytes, history: FileHistory, *, is_valid:
     """
     if history is FileHistory.UNTOUCHED:
         return True
-    differences = list(islice((a ^ b for a, b in zip(data, copy, strict=False) if a != b), 2))
-    is_one_byte = len(data) == len(copy) and len(differences) == 1
-    is_one_bit = is_one_byte and differences[0].bit_count() == 1
+    if _changed_byte(data, copy) is not None:
+        if not is_valid:
+            return True
+        return not (is_editable and history is FileHistory.REPLACED) and _is_unlikely_edit(data, copy)
     if history is FileHistory.REPLACED:
-        # No command changes so little of a file.
-        return is_one_bit and not is_editable if is_valid else is_one_byte
-    if is_one_byte:
-        return is_one_bit or not (is_valid and is_editable)
+        return False
     if len(data) == len(copy):
         return not is_valid and _NOT_TEXT.search(data) is not None
     # An owner may empty a file to withdraw its secret.
     return copy.startswith(data) and data != copy.rstrip() and bool(data or not is_editable)
+
+
+def differs_by_one_bit(data: bytes, copy: bytes) -> bool:
+    at = _changed_byte(data, copy)
+    return at is not None and (data[at] ^ copy[at]).bit_count() == 1
+
+
+def _changed_byte(data: bytes, copy: bytes) -> int | None:
+    """Return the position of the only byte that differs, or None if there is any other difference."""
+    if len(data) != len(copy):
+        return None
+    positions = list(islice((at for at, byte in enumerate(data) if byte != copy[at]), 2))
+    return positions[0] if len(positions) == 1 else None
+
+
+def _is_unlikely_edit(data: bytes, copy: bytes) -> bool:
+    """Return whether a change of one byte is in a part of the file that nobody edits."""
+    if _STRUCTURE.findall(data) != _STRUCTURE.findall(copy):
+        return True
+    secrets = (word for word in _WORD.finditer(copy) if _RANDOM.search(word[0]))
+    return differs_by_one_bit(data, copy) and any(data[word.start() : word.end()] != word[0] for word in secrets)

@@ -13,6 +13,7 @@ from __future__ import annotations
 
 import fcntl
 import os
+import re
 import stat
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
@@ -21,7 +22,7 @@ from enum import Enum, auto
 from pathlib import Path
 from typing import NamedTuple
 
-from vagus_controller.storage.comparison import FileHistory, is_damaged_form
+from vagus_controller.storage.comparison import FileHistory, differs_by_one_bit, is_damaged_form
 from vagus_controller.storage.copies import SecondCopies, checksum, size_limit
 from vagus_runtime import durable, text
 from vagus_runtime.settings import ConfigError, require_private
@@ -57,6 +58,8 @@ class _Inspection(NamedTuple):
     condition: FileCondition
     content: bytes = b""
     reason: str = ""
+    # The earlier content of a changed file, if the change may also be damage.
+    previous: bytes | None = None
 
 
 @dataclass(frozen=True)
@@ -74,6 +77,8 @@ class StateFile:
     is_disposable: bool = False
     # Whether it is a fault if the file disappears.
     is_permanent: bool = False
+    # Matches valid content that counts as cut short, unless a copy shows that the owner wrote it.
+    fragment: re.Pattern[bytes] | None = None
 
     @property
     def path(self) -> Path:
@@ -91,6 +96,11 @@ class StateFile:
     @property
     def damaged_copy_path(self) -> Path:
         return self.damaged_path.with_suffix(".copy.damaged")
+
+    @property
+    def previous_path(self) -> Path:
+        """Where the earlier content is preserved after a change that may be either an edit or damage."""
+        return self.damaged_path.with_suffix(".previous")
 
     def read(self) -> bytes | None:
         """Return valid content, from the copy if necessary, or None if there is no file. Raises `ConfigError`."""
@@ -127,9 +137,11 @@ class StateFile:
             durable.write(self.path, data)
             self.copies.remove(keep=self.copies.add(self.path, data))
             return
-        if self._inspect().condition in (FileCondition.RECOVERABLE, FileCondition.LOST):
-            with suppress(OSError):
+        found = self._inspect()
+        with suppress(OSError):
+            if found.condition in (FileCondition.RECOVERABLE, FileCondition.LOST):
                 self._preserve()
+            self._preserve_previous(found)
         with durable.replacing(self.path) as stream:
             stream.write(data)
             stream.flush()
@@ -166,6 +178,7 @@ class StateFile:
                 copy.replace(self.path)
                 self.copies.remove(keep=self.copies.add(self.path, found.content))
             case FileCondition.CHANGED:
+                self._preserve_previous(found)
                 # Remove the outdated copy first, because it may be tied to the same inode.
                 self.copies.remove(keep={copy})
                 self.copies.add(self.path, found.content)
@@ -185,6 +198,10 @@ class StateFile:
     def _preserve(self) -> None:
         self.damaged_path.unlink(missing_ok=True)
         os.link(self.path, self.damaged_path, follow_symlinks=False)
+
+    def _preserve_previous(self, found: _Inspection) -> None:
+        if found.previous is not None:
+            self.copies.path(checksum(found.previous)).replace(self.previous_path)
 
     def _inspect(self) -> _Inspection:
         try:
@@ -221,11 +238,14 @@ class StateFile:
         reason = self._error(data)
         if copy is not None and is_damaged_form(data, copy, history, is_valid=not reason, is_editable=self.is_editable):
             return _Inspection(FileCondition.RECOVERABLE, copy)
+        if self.fragment and self.fragment.fullmatch(data) and (copy is None or history is FileHistory.REPLACED):
+            reason = "it is cut short"
         if reason:
             return _Inspection(FileCondition.LOST, data, reason)
         if history is FileHistory.UNTOUCHED:
             return _Inspection(FileCondition.LOST, reason="wrong checksum")
-        return _Inspection(FileCondition.CHANGED, data)
+        is_doubtful = copy is not None and differs_by_one_bit(data, copy)
+        return _Inspection(FileCondition.CHANGED, data, previous=copy if is_doubtful else None)
 
     def _error(self, data: bytes) -> str:
         try:

@@ -7,20 +7,23 @@ import shutil
 import subprocess
 from collections.abc import Iterator
 from contextlib import contextmanager
+from itertools import product
 from pathlib import Path
 
 import pytest
 from msgspec.structs import replace
 
+import previous_release
 from contract.controller_process import JOIN_SETTINGS, ControllerProcess, fetch_events
 from contract.rollback import usage
 from contract.rollback.api_recorder import ApiRecorder
 from contract.stored.record import sign_in
 from contract.webhook_receiver import WebhookReceiver
 from file_damage import DAMAGE, damage
+from vagus_controller.accounts.files import accounts_file
 from vagus_controller.core.detect.store.facts import FileFaultKind
 from vagus_controller.history.store import HistoryStore
-from vagus_controller.joining import provision, registry_file
+from vagus_controller.joining import provision, registry_file, shared_lines_file
 from vagus_controller.maintenance import restore
 from vagus_controller.maintenance.backup import back_up
 from vagus_controller.models.records import Refused
@@ -52,8 +55,8 @@ class UsedController(ControllerProcess):
             provision.provision(replace(self.config, mqtt=login), folder, (), print)
 
     @contextmanager
-    def running(self) -> Iterator[ApiRecorder]:
-        self.start()
+    def running(self, environ: dict[str, str] | None = None) -> Iterator[ApiRecorder]:
+        self.start(environ or {})
         try:
             until(self.health, lambda: self.log, every_s=0.1)
             yield ApiRecorder(self)
@@ -77,6 +80,7 @@ def used(tmp_path_factory: pytest.TempPathFactory) -> Iterator[UsedController]:
                 api.send("POST", "/notifications/test", channel="phone")
                 api.send("POST", "/joining", name="tokyo")
                 api.send("DELETE", f"/join-lines/{api.send('POST', '/join-lines', count=1)['id']}")
+                api.send("POST", "/join-lines", count=1)
                 usage.add_accounts(api)
             controller.state.rename(controller.folder / "intact")
             yield controller
@@ -93,8 +97,9 @@ def controller(used: UsedController) -> UsedController:
     return used
 
 
-@pytest.mark.parametrize("keep_time", [True, False])
-@pytest.mark.parametrize("kind", DAMAGE)
+@pytest.mark.parametrize(
+    ("kind", "keep_time"), [*((kind, True) for kind in DAMAGE), ("zeroed", False), ("cut short", False)]
+)
 def test_each_file_in_turn_is_repaired_preserved_and_named(
     controller: UsedController, kind: str, keep_time: bool
 ) -> None:
@@ -126,25 +131,61 @@ def test_controller_starts_with_every_file_damaged_and_notifies(controller: Used
     with controller.running() as api:
         assert sign_in(api.url, *usage.USER)
         assert {user["name"] for user in api.get("/users")} == {"operator", usage.USER[0]}
-        assert [line["state"] for line in api.get("/join-lines")] == ["revoked"]
+        assert sorted(line["state"] == "revoked" for line in api.get("/join-lines")) == [False, True]
         assert [node["name"] for node in api.get("/joining")["nodes"]] == ["tokyo"]
         until(lambda: title in str(controller.inbox.received), lambda: controller.log, every_s=0.1)
+        assert kind == "one bit" or "vagus.db" in str(controller.inbox.received)
         reported = str(fetch_events(controller)) + controller.health()
         assert [path for path in files if str(path) not in reported] == []
 
 
-@pytest.mark.parametrize(
-    "change", [lambda data: data.replace(b"info", b"ynfo"), lambda _: b""], ids=["one bit in a value", "emptied"]
-)
-def test_damage_that_sqlite_does_not_notice_is_reported(controller: UsedController, change) -> None:
-    damage(controller.state / "vagus.db", change)
+def test_emptied_database_is_notified_by_name(controller: UsedController) -> None:
+    damage(controller.state / "vagus.db", lambda _: b"")
+    with controller.running():
+        until(
+            lambda: "has lost data in vagus.db" in str(controller.inbox.received), lambda: controller.log, every_s=0.1
+        )
+
+
+@pytest.mark.parametrize("value", [b"ynfo", b"\xe9nfo"], ids=["another letter", "not UTF-8"])
+def test_changed_bit_in_a_row_is_reported_once(controller: UsedController, value: bytes) -> None:
+    damage(controller.state / "vagus.db", lambda data: data.replace(b"info", value))
     store = HistoryStore(controller.config.store.url, 90, 1000)
     store.start()
     try:
-        store.events(HistoryQuery(100))
-        assert ("vagus.db" in store.damage, store.problem) == (True, "")
+        for expected in ([str(controller.state / "vagus.db")], []):
+            store.events(HistoryQuery(100))
+            assert store.pop_damaged() == expected
     finally:
         store.stop()
+
+
+def test_access_that_the_previous_release_has_withdrawn_never_returns(
+    controller: UsedController, tmp_path: Path
+) -> None:
+    with controller.running(previous_release.environment(previous_release.extract(tmp_path))) as api:
+        assert api.get("/fleet")["version"] == previous_release.VERSION
+        api.send("DELETE", f"/users/{usage.USER[0]}")
+        api.send("PUT", "/users/operator", password="a password from the rollback")
+        api.send("DELETE", f"/tokens/{api.get('/tokens')[0]['id']}")
+        [line] = (each for each in api.get("/join-lines") if each["state"] != "revoked")
+        api.send("DELETE", f"/join-lines/{line['id']}")
+    state, files = controller.state, (accounts_file(controller.state), shared_lines_file.state_file(controller.state))
+    state.rename(tmp_path / "rolled-back")
+    for change, keep_time in product((bytes, lambda _: b"", *DAMAGE.values()), (True, False)):
+        shutil.rmtree(state, ignore_errors=True)
+        subprocess.run(["cp", "-a", tmp_path / "rolled-back", state], check=True)
+        contents = [damage(file.path, change, keep_time=keep_time) for file in files]
+        FileMonitor(controller.config).check()
+        assert [(file.path.read_bytes(), file.previous_path.exists()) for file in files] == [
+            (each, False) for each in contents
+        ]
+        assert not list(state.glob("*first-password*"))
+        if change is bytes:
+            # After the upgrade, the copies hold what the previous release wrote.
+            for file in files:
+                damage(file.path, DAMAGE["zeroed"])
+            assert [file.read() for file in files] == contents
 
 
 def test_lost_channels_are_in_the_headline_and_stop_the_heartbeat(controller: UsedController) -> None:

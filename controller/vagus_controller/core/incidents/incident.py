@@ -779,7 +779,7 @@ def _blocks_upgrade(trouble: Trouble) -> bool:
     if isinstance(trouble.facts, LoadFacts):
         return not trouble.facts.is_lasting
     if trouble.key[0] != "machine" or trouble.state not in BY_CODE:
-        return trouble.state != FileFaultKind.REPAIRED
+        return not any(kind.is_usable and trouble.state == kind for kind in FileFaultKind)
     return (trouble.fault.check if trouble.fault is not None else BY_CODE[trouble.state]).blocks_upgrade
 
 

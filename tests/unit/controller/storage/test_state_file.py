@@ -24,11 +24,25 @@ def file(tmp_path: Path) -> StateFile:
     return file
 
 
-@pytest.mark.parametrize("keep_time", [True, False])
-def test_every_changed_bit_is_found(file: StateFile, keep_time: bool) -> None:
+def test_every_changed_bit_is_found(file: StateFile) -> None:
     for bit in range(8 * len(OLD)):
-        damage(file.path, lambda _, bit=bit: flip(OLD, bit), keep_time=keep_time)
+        damage(file.path, lambda _, bit=bit: flip(OLD, bit))
         assert file.read() == OLD
+
+
+@pytest.mark.parametrize("write", [durable.write, Path.write_bytes])
+@pytest.mark.parametrize(("name", "is_one_bit"), [(b"ana", False), (b"ano", True)])
+def test_valid_edit_of_one_character_is_kept(file: StateFile, write, name: bytes, is_one_bit: bool) -> None:
+    write(file.path, edited := OLD.replace(b"ann", name))
+    assert (file.read(), file.repair(), file.read()) == (edited, FileCondition.INTACT, edited)
+    assert [path.read_bytes() for path in file.folder.glob("state.json.*")] == [OLD] * is_one_bit
+
+
+@pytest.mark.parametrize("change", [(b"revoked", b"revokad"), (b": 1", b": 3"), (b"abc", b"acc"), (b"xYz", b"yYz")])
+def test_changed_field_name_version_or_hash_is_damage_despite_a_new_time(file: StateFile, change) -> None:
+    file.write(intact := json.dumps({"v": 1, "revoked": True, "hashes": ["abc0" * 8, "xYz0" * 8]}).encode())
+    file.path.write_bytes(intact.replace(*change, 1))
+    assert file.read() == intact
 
 
 @pytest.mark.parametrize("kind", DAMAGE)
@@ -102,3 +116,12 @@ def test_withdrawn_token_does_not_return(tmp_path: Path, withdraw) -> None:
     old = load_token(str(tmp_path / "token"))
     withdraw(tmp_path / "token")
     assert load_token(str(tmp_path / "token")) != old
+
+
+@pytest.mark.parametrize("has_outdated_copy", [False, True])
+def test_token_that_is_cut_short_without_a_usable_copy_is_replaced(tmp_path: Path, has_outdated_copy: bool) -> None:
+    path = tmp_path / "token"
+    old = load_token(str(path)) if has_outdated_copy else ""
+    durable.write(path, b"Zk3-x")
+    assert load_token(str(path)) == load_token(str(path)) != old
+    assert (tmp_path / "token.damaged").read_bytes() == b"Zk3-x"

@@ -19,7 +19,7 @@ def store_verdict(
     files = sorted(files, key=lambda file: list(FileFaultKind).index(file.kind))
     details = [file.detail for file in files]
     codes = (*(f"{file.kind}:{file.name}" for file in files), *(["unsaved"] if problems and files else []))
-    if problems and all(file.kind is FileFaultKind.REPAIRED for file in files):
+    if problems and all(file.kind.is_usable for file in files):
         state, reasons, facts = "unsaved", (*problems, *details), Facts(problems=codes)
     else:
         state, reasons = files[0].kind.value, (*details, *problems)

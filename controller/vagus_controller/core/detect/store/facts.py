@@ -18,7 +18,14 @@ class FileFaultKind(StrEnum):
 
     UNREADABLE = "unreadable-file"
     MISSING = "missing-file"
+    LOST_DATA = "lost-data"
+    CHANGED = "changed-file"
     REPAIRED = "repaired-file"
+
+    @property
+    def is_usable(self) -> bool:
+        """Whether the controller can work with the file as it is now."""
+        return self not in (FileFaultKind.UNREADABLE, FileFaultKind.MISSING)
 
 
 class FileFault(NamedTuple):

@@ -13,6 +13,8 @@ CHECK_DISK: Final = "run `sudo dmesg` on the controller, because its disk may be
 _PHRASES: Final[dict[str, str]] = {
     FileFaultKind.UNREADABLE: "cannot read {}",
     FileFaultKind.MISSING: "has lost {}",
+    FileFaultKind.LOST_DATA: "has lost data in {}",
+    FileFaultKind.CHANGED: "has found a changed character in {}",
     FileFaultKind.REPAIRED: "has repaired damage to {}",
 }
 
