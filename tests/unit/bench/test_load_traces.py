@@ -90,7 +90,7 @@ def test_simulated_requests_take_longer_when_other_work_takes_the_cpu() -> None:
 
 @pytest.mark.parametrize(
     ("machine", "findings", "notifications"),
-    [("steal, 2 cores", 5, 1), ("make -j12, 8 cores", 0, 0), ("nightly backup, 4 cores", 2, 1)],
+    [("steal, 2 cores", 0, 0), ("make -j12, 8 cores", 0, 0), ("nightly backup, 4 cores", 2, 1)],
 )
 @pytest.mark.slow
 def test_busy_machines_cause_few_false_alarms_in_two_days(machine: str, findings: int, notifications: int) -> None:

@@ -107,6 +107,15 @@ def test_harmless_cpu_steal_is_silent(share: float, hours: float) -> None:
     assert harness.live(hours * HOUR, on_a(cpu_steal=share)) + harness.live(600) == []
 
 
+@pytest.mark.slow
+def test_queue_behind_cpu_steal_is_silent_for_a_burst_and_one_incident_if_it_lasts() -> None:
+    harness, burst = fleet(), on_a(cpu_steal=0.85, runnable=10)
+    assert harness.live(120, on_a(cpu_steal=0.85, runnable=5)) + harness.live(600, burst) == []
+    [began] = harness.live(600, burst)
+    assert "CPU steal" in began.text
+    assert kinds(harness.live(HOUR, burst) + harness.live(1200)) == ["over"]
+
+
 @pytest.mark.parametrize(("load1", "expected"), [(0.5, []), (3.0, ["began"])], ids=["io_uring", "network storage"])
 def test_io_pressure_beside_idle_disks_is_a_stall_only_if_tasks_wait(load1: float, expected: list[str]) -> None:
     idle = {"psi_io": Pressure(some=0.99, full=0.97), "disk_io": (DiskIo(device="sda", busy=0.01),), "load1": load1}

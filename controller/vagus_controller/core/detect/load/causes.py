@@ -76,7 +76,7 @@ def find_causes(report: Report, system: System, context: SpikeContext) -> list[S
     storm = _find_retransmit_storm(report, context)
     if storm is not None:
         causes.append(storm)
-    busy = _busy_processes(system, context)
+    busy = busy_processes(system, context)
     if busy:
         names, cores = tuple(each.name for each in busy), tuple(each.cpu for each in busy)
         causes.append(SpikeCause("process", processes=names, cores=cores))
@@ -165,7 +165,7 @@ def _find_retransmit_storm(report: Report, context: SpikeContext) -> SpikeCause 
     return SpikeCause("retransmits", context.retransmits, link=next(iter(impaired_links(report)), None))
 
 
-def _busy_processes(system: System, context: SpikeContext) -> list[Process]:
+def busy_processes(system: System, context: SpikeContext) -> list[Process]:
     by_name: dict[str, Process] = {}
     for process in (*system.processes, *system.busiest):
         if process.cpu >= max(_PROCESS_CORES, context.usual.get(process.name, 0.0) + _PROCESS_EXTRA_CORES):

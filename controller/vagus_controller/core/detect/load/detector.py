@@ -39,7 +39,7 @@ from vagus_controller.core.detect.load.facts import SpikeCause, SpikeKind
 from vagus_controller.core.detect.load.load1 import Load1
 from vagus_controller.core.detect.load.progress import Acceptance, SpikeProgress
 from vagus_controller.core.detect.load.stall import Stall
-from vagus_controller.core.detect.load.steal import Steal
+from vagus_controller.core.detect.load.steal import MAX_EPISODE_S, Steal
 from vagus_controller.core.detect.load.surge import Surge
 from vagus_controller.core.detect.quorum import members
 from vagus_controller.core.detect.thresholds import NO_THRESHOLDS, Thresholds
@@ -222,7 +222,8 @@ class _NodeLoad:
         if cause in self.long_causes:
             return
         if lasted_s <= _FIRST_CAUSE_S:
-            older = {kind for kind, each in self.stalls.items() if each.length_s > _SAME_ONSET_S}
+            onset_s = _SAME_ONSET_S + (MAX_EPISODE_S if cause == "steal" else 0.0)
+            older = {kind for kind, each in self.stalls.items() if each.length_s > onset_s}
             self.covered = tuple(sorted({*self.covered, *(set(stall.NAMED_BY.get(cause, ())) - older)}))
         elif lasted_s >= _LONG_SPIKE_S:
             self.long_causes += (cause,)
@@ -499,6 +500,8 @@ class LoadDetector:
         boot_allowance = _BOOT_TASKS_PER_CORE * max(0.0, 1.0 - system.uptime_s / _BOOT_S)
         settings, level = self._settings(node), _level(tasks, system)
         queued = series.steal.update(system, tasks, surge.average * max(system.cores, MIN_CORES), step, now)
+        if series.steal.backlog > queued and not causes.busy_processes(system, _context(series, system, now)):
+            queued = series.steal.backlog
         # If an operator has set the threshold, apply it exactly and make no exception for harmless load.
         can_excuse = not surge.active and self._thresholds.for_node(node).get("load_per_core") is None
         benign = (

@@ -7,8 +7,12 @@ Suppose that the usual work needs d cores, and the host steals the fraction s. T
 utilisation u = d / (cores · (1 - s)). By the M/M/1 queueing model, the mean queue length is u² / (1 - u). A queue of a
 few times this length can be explained by steal alone.
 
-The load detector ignores these queued tasks only on a node that has several periods of steal a day. The first few
-periods can still be reported as spikes, and so can any period that lasts longer than `_MAX_EPISODE_S`.
+The load detector ignores a queue in two cases, for at most `MAX_EPISODE_S` seconds:
+
+- Any node: the host leaves little more than the usual work needs, and nothing points to new work. Such a queue grows
+  by a few tasks at a time, and its random peaks are far above the mean. New work is detected without delay if it
+  arrives at once, if a busy process explains it, or if it exceeds those peaks.
+- A node with several periods of steal a day: a few times the mean length is ignored, however quickly it has grown.
 """
 
 from __future__ import annotations
@@ -22,7 +26,7 @@ from vagus_protocol.messages import System
 # seconds with less steal, which gives the queued tasks time to finish.
 _MIN_STEAL_SHARE: Final = 0.25
 _DRAIN_S: Final = 60.0
-_MAX_EPISODE_S: Final = 900.0
+MAX_EPISODE_S: Final = 900.0
 # Tasks queued by CPU steal are ignored only after the node has had more than this many steal episodes in about a day.
 _ROUTINE_EPISODES: Final = 5.0
 _FORGET_TAU_S: Final = 86_400.0
@@ -30,19 +34,50 @@ _FORGET_TAU_S: Final = 86_400.0
 # but also hides larger spikes.
 _PEAK_FACTOR: Final = 3.0
 _MAX_UTILISATION: Final = 0.95
+# Time constant in seconds of the usual CPU use.
+_USUAL_TAU_S: Final = 900.0
+# From this utilisation, the usual work can build a queue as long as a spike.
+_QUEUEING: Final = 0.45
+# New work can itself cause steal, because an idle guest loses no time. So this higher utilisation is needed until the
+# node has been calm at least `_ONSET_S` seconds into the episode, with at most `_CALM_TASKS` more tasks than usual.
+_QUEUEING_AT_ONSET: Final = 0.6
+_ONSET_S, _CALM_TASKS = 45.0, 2.0
+# A queue reaches n tasks with the probability uⁿ. It is not explained if that is less likely than this, or n is larger.
+_UNLIKELY, _MAX_BACKLOG = 1e-5, 40.0
+# The most tasks by which the usual work lengthens its queue in one sample, and in two.
+_MAX_RISE, _MAX_DOUBLE_RISE = 7.0, 10.0
 
 
 class Steal:
-    """Tracks CPU steal on one node. `episodes` counts recent steal episodes, with older ones weighted less."""
+    """Tracks CPU steal on one node. `episodes` counts recent steal episodes, with older ones weighted less.
 
-    __slots__ = ("_last_seen_at", "_queue", "_started_at", "episodes")
+    `backlog` is the number of tasks that look like the usual work in a queue.
+    """
+
+    __slots__ = (
+        "_cpu",
+        "_cpu_s",
+        "_has_jumped",
+        "_last_seen_at",
+        "_queue",
+        "_recent",
+        "_started_at",
+        "_was_calm",
+        "backlog",
+        "episodes",
+    )
 
     def __init__(self) -> None:
-        self.episodes = self._queue = 0.0
+        self.episodes = self.backlog = self._queue = 0.0
         self._started_at = self._last_seen_at = -math.inf
+        # The usual share of CPU time, and the seconds over which it was measured.
+        self._cpu = self._cpu_s = 0.0
+        # The numbers of tasks in the last two samples, the newest first.
+        self._recent = (0.0, 0.0)
+        self._has_jumped = self._was_calm = False
 
     def update(self, system: System, tasks: float, usual_tasks: float, step: float, now: float) -> float:
-        """Process a sample, and return the number of tasks to ignore because CPU steal explains them."""
+        """Process a sample, and return the number of tasks to ignore on a node where steal is routine."""
         self.episodes *= max(0.0, 1.0 - step / _FORGET_TAU_S)
         steal, drained = system.cpu_steal or 0.0, now - self._last_seen_at > _DRAIN_S
         # Never ignore more tasks than the node has now. Otherwise new load would be ignored after the queued tasks have
@@ -57,4 +92,32 @@ class Steal:
                 usual_tasks / available_cores if usual_tasks < _MAX_UTILISATION * available_cores else _MAX_UTILISATION
             )
             self._queue = max(self._queue, _PEAK_FACTOR * utilisation**2 / (1.0 - utilisation))
-        return self._queue if self.episodes > _ROUTINE_EPISODES and now - self._started_at < _MAX_EPISODE_S else 0.0
+        self._update_backlog(system, tasks, step, now, is_calm=tasks <= usual_tasks + _CALM_TASKS)
+        return self._queue if self.episodes > _ROUTINE_EPISODES and now - self._started_at < MAX_EPISODE_S else 0.0
+
+    def _update_backlog(self, system: System, tasks: float, step: float, now: float, *, is_calm: bool) -> None:
+        if now - self._last_seen_at > _DRAIN_S:
+            self.backlog, self._has_jumped, self._was_calm = 0.0, False, False
+            if is_calm:
+                self._learn_cpu(system, step)
+        else:
+            episode_s = now - self._started_at
+            self._was_calm |= is_calm and episode_s >= _ONSET_S
+            self._has_jumped &= not is_calm
+            self._has_jumped |= tasks > min(self._recent[0] + _MAX_RISE, self._recent[1] + _MAX_DOUBLE_RISE)
+            self.backlog = self._explain(system.cpu_steal or 0.0, tasks, episode_s)
+        self._recent = tasks, self._recent[0]
+
+    def _learn_cpu(self, system: System, step: float) -> None:
+        if step > 0.0 and system.cpu_user is not None:
+            self._cpu_s = min(self._cpu_s, _USUAL_TAU_S) + step
+            self._cpu += (system.cpu_user + (system.cpu_system or 0.0) - self._cpu) * step / self._cpu_s
+
+    def _explain(self, steal: float, tasks: float, episode_s: float) -> float:
+        if self._has_jumped or episode_s >= MAX_EPISODE_S or tasks > _MAX_BACKLOG:
+            return 0.0
+        utilisation = min(self._cpu / max(1.0 - steal, 0.01), 1.0)
+        if steal < _MIN_STEAL_SHARE or utilisation < (_QUEUEING if self._was_calm else _QUEUEING_AT_ONSET):
+            # An earlier queue is draining.
+            return min(self.backlog, tasks)
+        return tasks if utilisation**tasks >= _UNLIKELY else 0.0

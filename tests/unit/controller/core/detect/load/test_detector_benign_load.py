@@ -12,6 +12,7 @@ import pytest
 from unit.controller.core.detect.load.load_harness import LoadHarness
 from vagus_controller.core.detect.load.detector import LoadDetector
 from vagus_lab.offline.messages import config, link
+from vagus_protocol.messages import Process
 
 IDLE = {"cores": 2, "active_mean": 0.5, "load1": 0.5, "load5": 0.5, "load15": 0.5}
 QUEUED = IDLE | {"active_mean": 15.0, "runnable": 15, "cpu_steal": 0.75}
@@ -67,3 +68,25 @@ def test_load_spike_keeps_its_cause_while_it_decays() -> None:
         verdict = machine.sample(load1=round(1 + 24 * 0.92 ** (sample * 2 // 5), 2))
         assert verdict.state == "normal" or verdict.facts.kinds == ("steal",)
     assert verdict.state == "normal"
+
+
+@pytest.mark.parametrize(
+    ("metrics", "tasks", "is_spike"),
+    [
+        ({}, (3, 6, 9, 12), False),
+        ({"cpu_steal": 0.6}, (*[1] * 30, 3, 6, 9, 12), False),
+        ({"cpu_steal": 0.6}, (3, 6, 9, 12), True),
+        ({}, (1, 1, 12), True),
+        (DEGRADED, (3, 6, 9, 12), True),
+        ({"busiest": (Process(name="ffmpeg", count=9, cpu=0.5, rss_bytes=1),)}, (3, 6, 9, 12), True),
+    ],
+    ids=["starved", "steal came first", "load came with the steal", "sudden", "harmful", "new process"],
+)
+def test_first_burst_of_steal_is_a_spike_only_with_harm_or_a_sign_of_new_work(
+    metrics: dict[str, Any], tasks: tuple[int, ...], is_spike: bool
+) -> None:
+    machine = LoadHarness()
+    machine.run(60, **IDLE, cpu_user=0.2)
+    for number in (*tasks, 12, 12):
+        verdict = machine.sample(**(QUEUED | metrics | {"active_mean": float(number)}))
+    assert (verdict.state == "spike") is is_spike
