@@ -22,6 +22,11 @@ CONNTRACK_USED: Final = 0.9
 DEFAULT_LIMIT_C: Final = 80.0
 # A machine is waiting if it loses this share of its time.
 LOST_SHARE: Final = 0.5
+# A disk is too slow for etcd if it stalls for the first number of seconds twice within the second.
+DISK_STALL_S: Final = 2.0
+DISK_STALLS_WITHIN_S: Final = 2 * 3600.0
+# Seconds before the expiry of a Kubernetes certificate at which vagus warns.
+CERTIFICATE_NOTICE_S: Final = 14 * 86_400.0
 # A disk is idle if it is busy for less than this share of the time.
 _IDLE_DISK: Final = 0.2
 # The load average shows waiting tasks if it exceeds the busy cores by this much. A smaller difference can be noise.
@@ -47,6 +52,7 @@ CRASHED: Final = "ENOTCONN"
 _NOT_BLIND: Final = (*NOT_MOUNTED, *BROKEN, CRASHED, UnreadCause.HANGS, UnreadCause.UNUSED)
 _ESCAPE: Final = re.compile(rb"\\x([0-9a-f]{2})")
 
+ETCD_DISK_REMEDY: Final = "move etcd's data to an SSD, or stop other heavy writes to that disk"
 SYSTEMD_REMEDY: Final = "run `sudo apt-get install -y dbus && sudo systemctl start dbus`"
 # With systemd-resolved, /etc/resolv.conf lists only a local address, and the second file has the real servers.
 LIST_NAME_SERVERS: Final = "grep -s ^nameserver /etc/resolv.conf /run/systemd/resolve/resolv.conf"
@@ -101,6 +107,21 @@ def raid_remedy(command: str, *, is_rebuilding: bool) -> str:
     if is_rebuilding:
         return f"leave all disks connected until the rebuild ends. `{command}` shows its progress"
     return f"run `{command}`. Unless it shows a rebuild, check the lost disk's cable and power, or replace that disk"
+
+
+def certificate_name(role: str, where: str) -> str:
+    if role == "client":
+        return "the client certificate in the agent's kubeconfig"
+    return f"the {'CA ' * (role == 'ca')}certificate at {where}"
+
+
+def certificate_remedy(role: str) -> str:
+    if role == "ca":
+        return "rotate the cluster's CA certificate, which a restart does not renew"
+    return (
+        "run `sudo systemctl try-restart 'k3s*'`, which renews it. Without k3s, use your cluster's tool"
+        + ". Then restart vagus-agent" * (role == "client")
+    )
 
 
 def explain_blind_spot(entry: Unread) -> tuple[str, str]:

@@ -322,6 +322,8 @@ class DiskIo(Message, frozen=True, kw_only=True):
     read_bps: Number = 0.0
     write_bps: Number = 0.0
     await_s: Seconds | None = None
+    # The length of a stall that has just ended. Only etcd members measure it.
+    stall_s: Seconds | None = None
 
 
 class NetIo(Message, frozen=True, kw_only=True):

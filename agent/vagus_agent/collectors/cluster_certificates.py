@@ -53,7 +53,7 @@ class ClusterCertificates:
         return os.path.isdir(self._k3s_run)
 
     def _read(self) -> tuple[Expiry | None, bool]:
-        """Return the certificate that expires first, and whether every server has answered. This call blocks."""
+        """Return the certificate that expires first, and whether that result is certain. This call blocks."""
         servers = [("127.0.0.1", self._kubelet_port)] if self._has_k3s() else []
         found: list[Expiry] = []
         is_loaded = self._kubeconfig is None
@@ -64,4 +64,5 @@ class ClusterCertificates:
                 found += access.expiries
         served = [certificates.server_expiries(*server, kubeconfig.PemFiles(), _TIMEOUT_S) for server in servers]
         found += (expiry for expiries in served for expiry in expiries)
-        return min(found, key=lambda expiry: expiry.at, default=None), is_loaded and all(served)
+        # If the API server answers, the kubelet may listen elsewhere: k3s renews its certificate at every start.
+        return min(found, key=lambda expiry: expiry.at, default=None), is_loaded and all(served[-1:])

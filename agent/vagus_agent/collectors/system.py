@@ -27,6 +27,7 @@ from msgspec.structs import replace
 
 from vagus_agent import config
 from vagus_agent.collectors.container import ContainerLoad
+from vagus_agent.collectors.disk_stalls import DiskStalls
 from vagus_agent.collectors.disks import DiskProbe
 from vagus_agent.collectors.hang_guard import HangGuard
 from vagus_agent.collectors.sensors import Sensors, parse_int
@@ -140,6 +141,7 @@ class SystemProbe:
         self._ticks: dict[int, _ProcessCounters] = {}
         self._devices: dict[str, _DiskCounters] = {}
         self._disks: frozenset[str] = frozenset()
+        self.disk_stalls = DiskStalls()
         self._has_zfs = False
         # The received and sent byte counters of each interface at the last read.
         self._traffic: dict[str, tuple[int, int]] = {}
@@ -198,6 +200,11 @@ class SystemProbe:
             active_mean=self._pop_mean(),
             psi_cpu=last.psi_cpu and _parse_pressure(_read(f"{self._proc}/pressure/cpu")),
         )
+
+    def sample_disks(self, now: float) -> None:
+        """Look for stalled disks. This runs in the event loop, so it skips the file of lxcfs, which can hang."""
+        if self._has_own_task_counts:
+            self.disk_stalls.observe(_read(f"{self._proc}/diskstats") or "", self._disks, now)
 
     def _record_tasks(self, running: int | None, blocked: int | None, cores: int, now: float) -> None:
         if running is None:
@@ -283,7 +290,7 @@ class SystemProbe:
             swap_used_bytes=memory.swap_used,
             oom_kills=_parse_oom_kills(self._read_text(f"{self._proc}/vmstat")),
             disks=storage.disks,
-            disk_io=self._disk_io(elapsed),
+            disk_io=self._disk_io(elapsed, now),
             net_io=self._net_io(net, elapsed),
             # These are totals since boot, for both directions.
             net_errors=sum(nic.errin + nic.errout for nic in nics) if nics else None,
@@ -370,7 +377,7 @@ class SystemProbe:
         count, limit = parse_int(_read(f"{prefix}_count") or ""), parse_int(_read(f"{prefix}_max") or "")
         return round(min(count / limit, 1.0), 2) if count is not None and limit else None
 
-    def _disk_io(self, elapsed: float) -> tuple[DiskIo, ...]:
+    def _disk_io(self, elapsed: float, now: float) -> tuple[DiskIo, ...]:
         last = self._devices
         self._devices = {}
         counters = self._query_psutil("diskstats", lambda: psutil.disk_io_counters(perdisk=True, nowrap=False)) or {}
@@ -395,6 +402,7 @@ class SystemProbe:
                     read_bps=round((device.read_bytes - before.read_bytes) / elapsed, 1),
                     write_bps=round((device.written_bytes - before.written_bytes) / elapsed, 1),
                     await_s=(device.wait_ms - before.wait_ms) / 1000 / ops if ops else None,
+                    stall_s=self.disk_stalls.latest_s(name, now),
                 )
             )
         return tuple(rates)

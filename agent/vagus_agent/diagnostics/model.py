@@ -70,6 +70,9 @@ class MachineState:
     failing_checks: tuple[messages.Service, ...] = ()
     kubernetes_error: str = ""
     lacks_coordination: bool = False
+    cluster_certificates: tuple[messages.Certificate, ...] = ()
+    # On an etcd member, each disk that keeps stalling, with its longest stall in seconds.
+    stalling_disks: tuple[tuple[str, float], ...] = ()
 
 
 @dataclass(frozen=True, kw_only=True)

@@ -111,6 +111,8 @@ class Reporter:
         while True:
             now = monotonic()
             etcd = self._update_etcd(now)
+            if etcd is not None:
+                sources.system.sample_disks(now)
             may_hold = self._core.may_hold_report(etcd, self._snapshot(), now)
             load = sources.system.read_load(system, now) if system and may_hold else None
             if system is None or load is None:

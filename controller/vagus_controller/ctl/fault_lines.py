@@ -41,6 +41,11 @@ def describe_fault(fleet: FleetView, fault: FaultView, node: str = "") -> FaultL
     return FaultLines(fault.text, fault.severity, (advice or NO_ACTION, _history(fleet, fault)))
 
 
+def describe_health(fleet: FleetView, node: NodeView, fault: HealthFaultView) -> FaultLines:
+    details = (fault.detail, fault.advice, _history(fleet, fault), _ignore(node.name, fault.rule, fault.subject))
+    return FaultLines(sentence(fault.title, [node.name]), fault.severity, details)
+
+
 def fleet_faults(fleet: FleetView) -> list[FaultLines]:
     """Return the fleet's faults except pauses. The surplus faults of a machine become one entry."""
     totals, seen = Counter(map(_machine_of, fleet.faults)), Counter[str]()
@@ -70,9 +75,7 @@ def node_faults(fleet: FleetView, node: NodeView) -> list[FaultLines]:
         if (node.name in fault.nodes or fault.kind == "controller" or (fault.dormant and fault.incident in dormant))
         and not any(_is_same(fault, node.name, own) for own in health)
     ]
-    for own in health:
-        details = (own.detail, own.advice, _history(fleet, own), _ignore(node.name, own.rule, own.subject))
-        entries.append(FaultLines(sentence(own.title, [node.name]), own.severity, details))
+    entries += (describe_health(fleet, node, own) for own in health)
     return sorted(entries, key=lambda entry: -rank(entry.severity or Severity.OK))
 
 

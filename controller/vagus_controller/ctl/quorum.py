@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+from typing import Final
+
 from rich.console import Console
 
-from vagus_controller.ctl.fault_lines import describe_fault, print_faults
+from vagus_controller.ctl.fault_lines import FaultLines, describe_fault, describe_health, print_faults
 from vagus_controller.ctl.grid import TableColumn
 from vagus_controller.ctl.prose import NO_ACTION, explain, heading, hint
 from vagus_controller.ctl.ratings import is_stale, member_severity, quorum_severity
@@ -14,19 +16,34 @@ from vagus_controller.models.records import Severity
 from vagus_controller.models.views import FaultView, FleetView, MemberView, QuorumView
 from vagus_protocol.messages import Etcd
 
+# The faults of a member's machine that can slow down or stop etcd.
+_THREATS: Final = (
+    "slow-etcd-disk",
+    "io-stall",
+    "full-disk",
+    "read-only-disk",
+    "expiring-certificate",
+    "expired-certificate",
+)
+
 
 def print_quorum(console: Console, fleet: FleetView, *, verbose: bool = False) -> None:
-    quorum = fleet.quorum
+    quorum, threats = fleet.quorum, _threats(fleet)
     if faults := _faults(fleet):
         print_faults(console, [describe_fault(fleet, fault) for fault in faults])
     elif quorum.verdict.state == "healthy":
         advice = (
-            NO_ACTION if quorum_severity(quorum) is Severity.OK else "etcd needs three members to survive a failure."
+            NO_ACTION * (not threats)
+            if quorum_severity(quorum) is Severity.OK
+            else "etcd needs three members to survive a failure."
         )
         explain(console, _describe_healthy(quorum), quorum_severity(quorum), advice)
     else:
         reason = sentence(quorum.verdict.reason, {node.name for node in fleet.nodes})
         explain(console, reason, quorum_severity(quorum))
+    if threats:
+        console.print()
+        print_faults(console, threats)
     if not quorum.members:
         return
     console.print()
@@ -48,6 +65,20 @@ def _faults(fleet: FleetView) -> list[FaultView]:
     failing = {member.node for member in fleet.quorum.members if member_severity(member) is not Severity.OK}
     return [fault for fault in fleet.faults if fault.kind == "quorum"] or [
         fault for fault in fleet.faults if fault.kind in ("liveness", "link") and not failing.isdisjoint(fault.nodes)
+    ]
+
+
+def _threats(fleet: FleetView) -> list[FaultLines]:
+    """Return what endangers etcd even while it has a quorum: its recurring faults, and those of its machines."""
+    members = {member.node for member in fleet.quorum.members}
+    incidents = {
+        each.id for each in fleet.incidents if each.cause.kind == "quorum" or each.cause.state == "slow-etcd-disk"
+    }
+    return [describe_fault(fleet, fault) for fault in fleet.faults if fault.dormant and fault.incident in incidents] + [
+        describe_health(fleet, node, fault)
+        for node in fleet.nodes
+        for fault in node.health
+        if node.name in members and fault.code in _THREATS and fault.title
     ]
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Iterable, Iterator
 from shlex import quote
 from typing import Final
@@ -37,6 +38,7 @@ def find(config: Config, facts: MachineFacts) -> Iterator[Finding]:
         yield from _hardware(system)
     yield from _dns_and_clock(facts)
     yield from _services(state, agent)
+    yield from _cluster(agent)
     yield from _agent_faults(agent)
 
 
@@ -206,6 +208,22 @@ def _services(state: MachineState, agent: MachineState) -> Iterator[Finding]:
         yield _fault("failed-service", f"{unit} {broken[unit]}", remedy, explained_by=("full-disk", "read-only-disk"))
 
 
+def _cluster(agent: MachineState) -> Iterator[Finding]:
+    for device, stall_s in agent.stalling_disks:
+        text = f"disk {device} keeps stalling for up to {stall_s:.1f} s, which is too slow if it holds etcd's data"
+        yield _fault("slow-etcd-disk", text, health.ETCD_DISK_REMEDY)
+    for each in agent.cluster_certificates:
+        if each.expires_s is None or each.expires_s >= health.CERTIFICATE_NOTICE_S:
+            continue
+        name, remedy = health.certificate_name(each.role, each.where), health.certificate_remedy(each.role)
+        if each.expires_s <= 0:
+            text = f"{name} has expired, and Kubernetes needs it"
+            yield _fault("expired-certificate", text, remedy, is_cause=True, explained_by=("wrong-clock",))
+        else:
+            text = f"{name} expires within {count(math.ceil(each.expires_s / 86_400), 'day')}, and Kubernetes needs it"
+            yield _fault("expiring-certificate", text, remedy)
+
+
 def _agent_faults(agent: MachineState) -> Iterator[Finding]:
     """Yield the faults that only the running agent can find."""
     network = ("full-conntrack-table",)
@@ -220,7 +238,9 @@ def _agent_faults(agent: MachineState) -> Iterator[Finding]:
     if agent.kubernetes_error:
         text = f"the agent cannot reach the Kubernetes API: {agent.kubernetes_error}"
         remedy = "run `sudo kubectl get --raw /readyz` on a server, and check the log of k3s or the kubelet"
-        yield _fault("kubernetes-api-failure", text, remedy, explained_by=(*network, *STOPS_PROGRAMS))
+        yield _fault(
+            "kubernetes-api-failure", text, remedy, explained_by=(*network, "expired-certificate", *STOPS_PROGRAMS)
+        )
     if agent.lacks_coordination:
         text, remedy = "Tailscale cannot reach its coordination server", "run `tailscale netcheck`"
         yield _fault("no-coordination-server", text, remedy, explained_by=(*network, "dns-failure"))

@@ -88,6 +88,12 @@ SHOWN = [
     ("failed-service", failed("nginx.service")),
     ("failed-service", agent(units=Units(restarting=("nginx.service",)))),
     ("failing-check", agent(failing_checks=(messages.Service(name="pihole", ok=False),))),
+    ("slow-etcd-disk", agent(stalling_disks=(("mmcblk0", 7.5),))),
+    (
+        "expiring-certificate",
+        agent(cluster_certificates=(messages.Certificate(where="127.0.0.1:6443", expires_s=9e5),)),
+    ),
+    ("expired-certificate", agent(cluster_certificates=(messages.Certificate(where="127.0.0.1:6443", expires_s=-1),))),
     ("kubernetes-api-failure", agent(kubernetes_error="connection refused")),
     ("blind-spot", agent(units=Units(error="no bus"))),
     ("blind-spot", agent(units=Units(omitted=("*",)))),
@@ -102,9 +108,6 @@ NOT_SHOWN = {
     "broken-tailscale": "the doctor's checks of Tailscale report it, under the same code",
     "magicdns-failure": "it takes several lookups, a minute apart",
     "unready-service": "it is a fault of the cluster, and not of this machine",
-    "slow-etcd-disk": "it takes hours of reports to find, which the controller keeps",
-    "expired-certificate": "the agent sends the expiry only to the controller",
-    "expiring-certificate": "the agent sends the expiry only to the controller",
     "busy-cpu": "it is a fault only in comparison with the node's history, which the controller keeps",
     **{each.state: "only the owner can set its threshold" for each in SENSORS if each.threshold is None},
 }

@@ -2,9 +2,16 @@
 
 from __future__ import annotations
 
-import pytest
+import io
 
+import pytest
+from rich.console import Console
+
+from unit.controller.core.engine_harness import NODES
 from unit.controller.core.health_harness import Fault, HealthHarness, on_a
+from vagus_agent.collectors.disk_stalls import DiskStalls
+from vagus_controller.ctl.prose import NO_ACTION
+from vagus_controller.ctl.quorum import print_quorum
 from vagus_lab.offline import messages as build
 from vagus_protocol.messages import Certificate, DiskIo
 
@@ -43,6 +50,41 @@ def test_second_stall_is_notified_and_ends_only_after_hours_without_one(stall: F
 )
 def test_disk_that_does_not_delay_etcd_is_silent(fault: Fault) -> None:
     assert HealthHarness(step_s=60).live(1800, fault) == []
+
+
+def test_stalls_that_the_mean_latency_hides_are_reported_with_their_length() -> None:
+    stalls = DiskStalls()
+
+    def card(node: str, now: float) -> dict[str, object]:
+        """The card completes 50 quick writes a second, and stalls from second 61 of every three minutes."""
+        etcd = build.member(node, *set(NODES) - {node})
+        if node != "a":
+            return {"etcd": etcd}
+        for at in range(round(now) - 8, round(now) + 1, 2):
+            busy_ms = at // 180 * 7500 + min(max(at % 180 - 61, 0) * 1000, 7500)
+            writes, wait_ms = 50 * at - busy_ms // 20, busy_ms // 7500 * 7500
+            stalls.observe(f"179 0 mmcblk0 0 0 0 0 {writes} 0 0 {wait_ms} 1 {busy_ms} 0", ["mmcblk0"], at)
+        disk = DiskIo(device="mmcblk0", busy=0.7, write_bps=5e4, await_s=0.06, stall_s=stalls.latest_s("mmcblk0", now))
+        return {"etcd": etcd, "disk_io": (disk,)}
+
+    def quorum() -> str:
+        print_quorum(Console(file=(output := io.StringIO()), width=1000), harness.view)
+        return output.getvalue()
+
+    harness = HealthHarness()
+    assert (harness.live(180, card), stalls.repeated(180)) == ([], {})
+    assert NO_ACTION in quorum()
+    [sent] = harness.live(180, card)
+    assert all("mmcblk0 take up to 7.5 s" in text for text in (sent.text, quorum()))
+    assert NO_ACTION not in quorum()
+    assert (stalls.repeated(360), stalls.repeated(DAY)) == ({"mmcblk0": 7.5}, {})
+
+
+def test_alert_at_the_start_of_a_stall_has_the_length_of_the_one_before() -> None:
+    harness = HealthHarness()
+    assert harness.live(10, member(7.5)) + harness.live(180, member(0.095)) == []
+    [sent] = harness.live(60, member(2.0))
+    assert "7.5 s" in sent.text
 
 
 def test_certificate_gets_worse_when_it_expires_and_stays_reported_while_unreadable() -> None:

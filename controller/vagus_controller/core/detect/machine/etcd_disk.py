@@ -9,12 +9,11 @@ from __future__ import annotations
 import math
 from typing import Final, NamedTuple
 
+from vagus_protocol.health import DISK_STALL_S, DISK_STALLS_WITHIN_S
 from vagus_protocol.messages import DiskIo, Etcd
 
-# A second stall within this many seconds is a fault, which ends after as long without any.
-REPEAT_S: Final = 2 * 3600.0
-# A latency in seconds is a stall from the first value if etcd suffers, and otherwise from the second.
-_HARMFUL_S, _STALL_S = 0.5, 2.0
+# While etcd suffers, a latency of this many seconds already counts as a stall.
+_HARMFUL_S: Final = 0.5
 # Signs of a stall within this many seconds belong together.
 _SAME_STALL_S: Final = 20.0
 # A disk is too slow if its latency stays at the first number of seconds for the second. Good SD cards take a tenth.
@@ -40,7 +39,8 @@ class EtcdDiskWatch:
         self._written_at: dict[str, float] = {}
         # For how many seconds each disk has been busy without completing a request.
         self._hanging_s: dict[str, float] = {}
-        self._worst = SlowEtcdDisk("", 0.0)
+        # The worst sample of the latest delay, and of all stalls in a row. A new stall looks short at first.
+        self._worst = self._longest = SlowEtcdDisk("", 0.0)
         self._delayed_at = self._suffered_at = self._stalled_at = self._previous_stall_at = -math.inf
         self._slow_s = 0.0
 
@@ -56,16 +56,18 @@ class EtcdDiskWatch:
                 self._worst = sample
             self._delayed_at = now
         is_harmful = now - min(self._delayed_at, self._suffered_at) <= _SAME_STALL_S
-        is_stalled = is_harmful or (is_certain and sample.latency_s >= _STALL_S)
+        is_stalled = is_harmful or (is_certain and sample.latency_s >= DISK_STALL_S)
         if is_stalled:
+            if now - self._stalled_at > DISK_STALLS_WITHIN_S or self._worst.latency_s > self._longest.latency_s:
+                self._longest = self._worst
             if now - self._stalled_at > step_s + _SAME_STALL_S / 2:
                 self._previous_stall_at = self._stalled_at
             self._stalled_at = now
         is_slow = is_stalled or (is_certain and sample.latency_s >= _SLOW_S)
         self._slow_s = min(max(self._slow_s + (step_s if is_slow else -step_s), 0.0), _SLOW_FOR_S)
         stays_slow = is_slow and self._slow_s >= _SLOW_FOR_S
-        self.finding = self._worst if is_stalled else sample if stays_slow else None
-        self.is_confirmed = stays_slow or now - self._previous_stall_at <= REPEAT_S
+        self.finding = self._longest if is_stalled else sample if stays_slow else None
+        self.is_confirmed = stays_slow or now - self._previous_stall_at <= DISK_STALLS_WITHIN_S
 
     def _observe_member(self, etcd: Etcd, now: float) -> None:
         has_elected = None not in (self._term, etcd.term) and etcd.term != self._term
@@ -83,4 +85,4 @@ class EtcdDiskWatch:
         }
 
     def _latency_s(self, disk: DiskIo) -> float:
-        return disk.await_s or self._hanging_s.get(disk.device, 0.0)
+        return max(disk.await_s or 0.0, disk.stall_s or 0.0, self._hanging_s.get(disk.device, 0.0))

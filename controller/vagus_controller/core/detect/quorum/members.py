@@ -169,11 +169,10 @@ def find_starved_members(fleet: Fleet, nodes: list[str], now: float) -> list[Sta
         system = _system(fleet, name, now)
         if system is None:
             continue
-        slow = max(
-            (disk for disk in system.disk_io if disk.await_s), key=lambda disk: disk.await_s or 0.0, default=None
-        )
-        if slow is not None and (slow.await_s or 0.0) >= _DISK_S:
-            findings.append(StarvedMember(name, "disk", slow.await_s or 0.0, slow.device))
+        latencies = ((max(disk.await_s or 0.0, disk.stall_s or 0.0), disk.device) for disk in system.disk_io)
+        latency_s, device = max(latencies, default=(0.0, ""))
+        if latency_s >= _DISK_S:
+            findings.append(StarvedMember(name, "disk", latency_s, device))
         elif system.psi_io is not None and (system.psi_io.full or 0.0) >= _PSI and is_waiting_for_disk(system):
             findings.append(StarvedMember(name, "pressure", system.psi_io.full or 0.0))
         tasks = ((system.runnable or 0) + (system.blocked or 0)) / system.cores

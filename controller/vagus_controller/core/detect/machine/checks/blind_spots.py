@@ -36,6 +36,10 @@ class OmittedUnits(NamedTuple):
     pass
 
 
+class UnreadCertificates(NamedTuple):
+    pass
+
+
 class OldAgent(NamedTuple):
     version: str
 
@@ -92,6 +96,16 @@ def _no_systemd(seen: Observation) -> Iterator[tuple[str, NoSystemd]]:
 def _omitted_units(seen: Observation) -> Iterator[tuple[str, OmittedUnits]]:
     """Use a unit template as the subject, so that a rule which ignores its instances also ignores this fault."""
     return (("systemd" if pattern == "*" else pattern, OmittedUnits()) for pattern in _omitted_patterns(seen))
+
+
+def _unread_certificates(seen: Observation) -> Iterator[tuple[str, UnreadCertificates]]:
+    """A stopped k3s shows no certificate either, and a silent API server has its own check."""
+    if seen.report.cluster_certificates is None:
+        active = seen.trends.units.active
+        is_running = active is not None and any(unit.startswith("k3s") for unit in active.running)
+        is_explained = any(code == "kubernetes-api-failure" for code, _ in seen.faults)
+        if (is_running and not is_explained) or seen.is_open(_CODE, "certificates"):
+            yield "certificates", UnreadCertificates()
 
 
 def _old_agent(seen: Observation) -> Iterator[tuple[str, OldAgent]]:
@@ -154,6 +168,19 @@ CHECKS: Final[tuple[Check[Any], ...]] = (
         remedy=lambda _: (
             "run `systemctl --failed --no-pager`, and clear the old failures with `sudo systemctl reset-failed`"
         ),
+    ),
+    Check(
+        code=_CODE,
+        find=_unread_certificates,
+        facts=UnreadCertificates,
+        fixed_subject="certificates",
+        timing=Timing(hold_s=900.0),
+        title="vagus cannot watch the certificates of k3s on {node}",
+        recovery=_SEES_AGAIN,
+        can_be_harmless=True,
+        has_reminders=False,
+        impact="they would expire without a warning",
+        remedy=lambda _: "check in the log of k3s that its kubelet has started, and listens on 127.0.0.1:10250",
     ),
     Check(
         code=_CODE,

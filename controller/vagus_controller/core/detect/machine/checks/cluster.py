@@ -8,15 +8,15 @@ from functools import partial
 from typing import Any, Final, NamedTuple
 
 from vagus_controller.core.detect.machine.check import AT_ONCE, Check, Timing
-from vagus_controller.core.detect.machine.etcd_disk import REPEAT_S, SlowEtcdDisk
+from vagus_controller.core.detect.machine.etcd_disk import SlowEtcdDisk
 from vagus_controller.core.detect.machine.observation import Observation
 from vagus_controller.models.durations import duration
 from vagus_controller.models.phrases import count
 from vagus_controller.models.records import Severity
+from vagus_protocol import health
 
 _DAY_S: Final = 86_400.0
 _BOOT_S: Final = 600.0
-_WARN_S: Final = 14 * _DAY_S
 
 
 class ClusterCertificate(NamedTuple):
@@ -36,7 +36,8 @@ def _certificate(seen: Observation, *, expired: bool) -> Iterator[tuple[str, Clu
     clock, offset = seen.report.clock, seen.around.wall_offset
     ahead_s = 0.0 if clock is None or offset is None else clock - seen.now - offset
     for each in (seen.report.cluster_certificates or ())[:1]:
-        if each.expires_s is not None and (left_s := each.expires_s + ahead_s) < _WARN_S and (left_s <= 0) == expired:
+        left_s = math.inf if each.expires_s is None else each.expires_s + ahead_s
+        if left_s < health.CERTIFICATE_NOTICE_S and (left_s <= 0) == expired:
             yield "certificates", ClusterCertificate(each.role, each.where, math.ceil(left_s / _DAY_S))
 
 
@@ -46,18 +47,11 @@ def _is_unread(seen: Observation, _subject: str) -> bool:
 
 
 def _name(certificate: ClusterCertificate) -> str:
-    if certificate.role == "client":
-        return "the client certificate in the agent's kubeconfig"
-    return f"the {'CA ' * (certificate.role == 'ca')}certificate at {certificate.where}"
+    return health.certificate_name(certificate.role, certificate.where)
 
 
 def _renewal(certificate: ClusterCertificate) -> str:
-    if certificate.role == "ca":
-        return "rotate the cluster's CA certificate, which a restart does not renew"
-    return (
-        "run `sudo systemctl try-restart 'k3s*'`, which renews it. Without k3s, use your cluster's tool"
-        + ". Then restart vagus-agent" * (certificate.role == "client")
-    )
+    return health.certificate_remedy(certificate.role)
 
 
 CHECKS: Final[tuple[Check[Any], ...]] = (
@@ -67,12 +61,12 @@ CHECKS: Final[tuple[Check[Any], ...]] = (
         facts=SlowEtcdDisk,
         fixed_subject="etcd-disk",
         is_hidden=lambda seen, _: seen.system is None or not seen.system.disk_io,
-        timing=Timing(hold_s=0.0, clear_s=REPEAT_S),
+        timing=Timing(hold_s=0.0, clear_s=health.DISK_STALLS_WITHIN_S),
         title="the disk of {node} is too slow for etcd",
         recovery="the disk of {node} no longer delays etcd",
         detail=lambda disk: f"requests to {disk.device} take up to {duration(disk.latency_s)}",
         impact="etcd's writes can time out, and it can lose its leader",
-        remedy=lambda _: "move etcd's data to an SSD, or stop other heavy writes to that disk",
+        remedy=lambda _: health.ETCD_DISK_REMEDY,
     ),
     Check(
         code="expired-certificate",

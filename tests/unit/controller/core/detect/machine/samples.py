@@ -201,6 +201,7 @@ SAMPLES = (
     ),
     Sample("expired-certificate", "ClusterCertificate", "certificates", _certificate(-60.0)),
     Sample("expiring-certificate", "ClusterCertificate", "certificates", _certificate(500_000.0)),
+    Sample("blind-spot", "UnreadCertificates", "certificates", {"cluster_certificates": None}),
     Sample("busy-cpu", "BusyCpu", "cpu", {"cpu_user": 0.97}),
     Sample("stolen-cpu", "StolenCpu", "cpu", {"cpu_steal": 0.9}),
     Sample("wrong-clock", "WrongClock", "clock", {"clock_ahead_s": -90}),
