@@ -109,8 +109,8 @@ def test_harmless_cpu_steal_is_silent(share: float, hours: float) -> None:
 
 @pytest.mark.slow
 def test_queue_behind_cpu_steal_is_silent_for_a_burst_and_one_incident_if_it_lasts() -> None:
-    harness, burst = fleet(), on_a(cpu_steal=0.85, runnable=10)
-    assert harness.live(120, on_a(cpu_steal=0.85, runnable=5)) + harness.live(600, burst) == []
+    harness, burst = fleet(), on_a(cpu_steal=0.9, runnable=10)
+    assert harness.live(120, on_a(cpu_steal=0.9, runnable=5)) + harness.live(600, burst) == []
     [began] = harness.live(600, burst)
     assert "CPU steal" in began.text
     assert kinds(harness.live(HOUR, burst) + harness.live(1200)) == ["over"]

@@ -11,7 +11,8 @@ The load detector ignores a queue in two cases, for at most `MAX_EPISODE_S` seco
 
 - Any node: the host leaves little more than the usual work needs, and nothing points to new work. Such a queue grows
   by a few tasks at a time, and its random peaks are far above the mean. New work is detected without delay if it
-  arrives at once, if a busy process explains it, or if it exceeds those peaks.
+  arrives at once, if a busy process explains it, or if it exceeds those peaks. Other new work is detected once the
+  queue should have emptied.
 - A node with several periods of steal a day: a few times the mean length is ignored, however quickly it has grown.
 """
 
@@ -44,6 +45,8 @@ _QUEUEING_AT_ONSET: Final = 0.6
 _ONSET_S, _CALM_TASKS = 45.0, 2.0
 # A queue reaches n tasks with the probability uⁿ. It is not explained if that is less likely than this, or n is larger.
 _UNLIKELY, _MAX_BACKLOG = 1e-5, 40.0
+# A queue empties again within this many seconds, divided by (1 - √u)².
+_RELAXATION_S: Final = 2.5
 # The most tasks by which the usual work lengthens its queue in one sample, and in two.
 _MAX_RISE, _MAX_DOUBLE_RISE = 7.0, 10.0
 
@@ -55,6 +58,7 @@ class Steal:
     """
 
     __slots__ = (
+        "_calm_at",
         "_cpu",
         "_cpu_s",
         "_has_jumped",
@@ -62,19 +66,18 @@ class Steal:
         "_queue",
         "_recent",
         "_started_at",
-        "_was_calm",
         "backlog",
         "episodes",
     )
 
     def __init__(self) -> None:
         self.episodes = self.backlog = self._queue = 0.0
-        self._started_at = self._last_seen_at = -math.inf
+        self._started_at = self._last_seen_at = self._calm_at = -math.inf
         # The usual share of CPU time, and the seconds over which it was measured.
         self._cpu = self._cpu_s = 0.0
         # The numbers of tasks in the last two samples, the newest first.
         self._recent = (0.0, 0.0)
-        self._has_jumped = self._was_calm = False
+        self._has_jumped = False
 
     def update(self, system: System, tasks: float, usual_tasks: float, step: float, now: float) -> float:
         """Process a sample, and return the number of tasks to ignore on a node where steal is routine."""
@@ -96,16 +99,16 @@ class Steal:
         return self._queue if self.episodes > _ROUTINE_EPISODES and now - self._started_at < MAX_EPISODE_S else 0.0
 
     def _update_backlog(self, system: System, tasks: float, step: float, now: float, *, is_calm: bool) -> None:
+        if is_calm:
+            self._calm_at = now
         if now - self._last_seen_at > _DRAIN_S:
-            self.backlog, self._has_jumped, self._was_calm = 0.0, False, False
+            self.backlog, self._has_jumped = 0.0, False
             if is_calm:
                 self._learn_cpu(system, step)
         else:
-            episode_s = now - self._started_at
-            self._was_calm |= is_calm and episode_s >= _ONSET_S
             self._has_jumped &= not is_calm
             self._has_jumped |= tasks > min(self._recent[0] + _MAX_RISE, self._recent[1] + _MAX_DOUBLE_RISE)
-            self.backlog = self._explain(system.cpu_steal or 0.0, tasks, episode_s)
+            self.backlog = self._explain(system.cpu_steal or 0.0, tasks, now)
         self._recent = tasks, self._recent[0]
 
     def _learn_cpu(self, system: System, step: float) -> None:
@@ -113,11 +116,13 @@ class Steal:
             self._cpu_s = min(self._cpu_s, _USUAL_TAU_S) + step
             self._cpu += (system.cpu_user + (system.cpu_system or 0.0) - self._cpu) * step / self._cpu_s
 
-    def _explain(self, steal: float, tasks: float, episode_s: float) -> float:
-        if self._has_jumped or episode_s >= MAX_EPISODE_S or tasks > _MAX_BACKLOG:
+    def _explain(self, steal: float, tasks: float, now: float) -> float:
+        if self._has_jumped or now - self._started_at >= MAX_EPISODE_S or tasks > _MAX_BACKLOG:
             return 0.0
         utilisation = min(self._cpu / max(1.0 - steal, 0.01), 1.0)
-        if steal < _MIN_STEAL_SHARE or utilisation < (_QUEUEING if self._was_calm else _QUEUEING_AT_ONSET):
+        was_calm = self._calm_at - self._started_at >= _ONSET_S
+        if steal < _MIN_STEAL_SHARE or utilisation < (_QUEUEING if was_calm else _QUEUEING_AT_ONSET):
             # An earlier queue is draining.
             return min(self.backlog, tasks)
-        return tasks if utilisation**tasks >= _UNLIKELY else 0.0
+        is_overdue = (now - max(self._calm_at, self._started_at)) * (1.0 - math.sqrt(utilisation)) ** 2 > _RELAXATION_S
+        return tasks if utilisation**tasks >= _UNLIKELY and not is_overdue else 0.0

@@ -76,11 +76,20 @@ def test_load_spike_keeps_its_cause_while_it_decays() -> None:
         ({}, (3, 6, 9, 12), False),
         ({"cpu_steal": 0.6}, (*[1] * 30, 3, 6, 9, 12), False),
         ({"cpu_steal": 0.6}, (3, 6, 9, 12), True),
+        ({"cpu_steal": 0.6}, (*[1] * 30, 3, 6, *[9] * 15), True),
         ({}, (1, 1, 12), True),
         (DEGRADED, (3, 6, 9, 12), True),
         ({"busiest": (Process(name="ffmpeg", count=9, cpu=0.5, rss_bytes=1),)}, (3, 6, 9, 12), True),
     ],
-    ids=["starved", "steal came first", "load came with the steal", "sudden", "harmful", "new process"],
+    ids=[
+        "starved",
+        "steal came first",
+        "load came with the steal",
+        "never empties",
+        "sudden",
+        "harmful",
+        "new process",
+    ],
 )
 def test_first_burst_of_steal_is_a_spike_only_with_harm_or_a_sign_of_new_work(
     metrics: dict[str, Any], tasks: tuple[int, ...], is_spike: bool

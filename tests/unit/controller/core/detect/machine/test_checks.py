@@ -33,6 +33,9 @@ EXCLUSIVE = (
     {"blind-spot-UnreadCertificates", "kubernetes-api-failure-ApiServerDown"},
     {"blind-spot-UnreadCertificates", "expired-certificate-ClusterCertificate"},
     {"blind-spot-UnreadCertificates", "expiring-certificate-ClusterCertificate"},
+    # Without the list of units, vagus does not know whether k3s runs.
+    {"blind-spot-UnreadCertificates", "blind-spot-NoSystemd"},
+    {"blind-spot-UnreadCertificates", "unknown-service-state-UnknownUnit"},
     {"expired-certificate-ClusterCertificate", "expiring-certificate-ClusterCertificate"},
     {"dns-failure-DnsFailure", "magicdns-failure-NoMagicDns"},
     {"io-stall-Thrashing", "io-stall-SlowDisk"},
