@@ -10,6 +10,8 @@ The baseline is prometheus-node-exporter, scraped every 15 s in the same run. Fi
 homes. A wake-up is a voluntary context switch. Traffic counts both directions, with tunnel and Ethernet headers.
 wireguard-go runs only on nodes whose kernel has no WireGuard. The controller's memory is read again after the web page
 has been used.
+
+`bench/footprint containers` measures what it costs to watch 30 containers instead, and has its own options.
 """
 
 from __future__ import annotations

@@ -191,6 +191,83 @@ SECOND_ROUND: Final = (
     ),
 )
 
+AS_KIOSK: Final = "runuser -u kiosk -- env XDG_RUNTIME_DIR=/run/user/1500"
+
+
+def container(runtime: str, name: str, options: str, script: str = "sleep 99999") -> str:
+    return f"{runtime} run -d --pull never --network host --name {name} {options} app /bin/sh -c {quote(script)}"
+
+
+def user_service(name: str, *settings: str) -> str:
+    lines = " ".join(map(quote, ("[Service]", *settings)))
+    write = f"printf '%s\\n' {lines} | {AS_KIOSK} tee /home/kiosk/.config/systemd/user/{name}"
+    return f"{AS_KIOSK} mkdir -p /home/kiosk/.config/systemd/user; {write}; {AS_KIOSK} systemctl --user start {name}"
+
+
+def _container_faults(runtime: str) -> tuple[Fault, ...]:
+    health = "--health-cmd 'echo No database; false' --health-interval 20s --health-retries 1"
+    return (
+        Fault(
+            "failed-workload/RestartingWorkload",
+            container(runtime, f"{runtime}-viewer", "--restart always", "echo No screen; sleep 15; exit 1"),
+            f"container {runtime}-viewer keeps restarting",
+            shows="No screen",
+            undo=f"{runtime} stop -t 0 {runtime}-viewer",
+        ),
+        Fault(
+            "failed-workload/UnhealthyContainer",
+            container(runtime, f"{runtime}-wiki", health),
+            f"container {runtime}-wiki is unhealthy",
+            shows="No database",
+            undo=f"{runtime} stop -t 0 {runtime}-wiki",
+        ),
+        Fault(
+            "failed-workload/DeadWorkload",
+            container(runtime, f"{runtime}-zigbee", "--restart on-failure:1", "echo No adapter; exit 1"),
+            f"container {runtime}-zigbee has died",
+            shows="No adapter",
+        ),
+    )
+
+
+# These faults need the host of `container_host.py`.
+WORKLOADS: Final = (
+    *_container_faults("docker"),
+    *_container_faults("podman"),
+    Fault(
+        "failed-workload/DeadWorkload",
+        container("sudo -iu kiosk podman", "radio", "--restart on-failure:1", "echo No sound card; exit 1"),
+        "container radio of kiosk has died",
+        shows="No sound card",
+    ),
+    Fault(
+        "failed-workload/RestartingWorkload",
+        user_service("browser.service", _CRASH.format("display"), "Restart=always", "RestartSec=10"),
+        "user service browser.service of kiosk keeps restarting",
+        shows="Cannot open display",
+    ),
+    Fault(
+        "failed-workload/StoppedWorkload",
+        container("docker", "dns", "") + "; vagusctl health require container:dns; docker stop -t 0 dns",
+        "container dns is not running",
+        shows="dns$",
+    ),
+)
+RUNTIME_FAULTS: Final = (
+    Fault(
+        "blind-spot/RuntimeProblem",
+        "systemctl disable --now podman.socket podman.service",
+        "cannot watch the container runtime Podman",
+        ends="can watch the container runtime Podman on austin again",
+    ),
+    Fault(
+        "unresponsive-runtime/RuntimeProblem",
+        "kill -STOP $(systemctl show -P MainPID docker)",
+        "Docker is not responding",
+        ends="Docker on austin responds again",
+    ),
+)
+
 _POD_VOLUME: Final = "/var/lib/kubelet/pods/1/volumes/kubernetes.io~csi/data/mount"
 _MIRROR: Final = "mdadm --create {} --run --assume-clean --level 1 --raid-devices 2 $one $two"
 
@@ -305,6 +382,7 @@ NOT_CAUSED: Final = {
     "no-coordination-server/NoCoordination": "it takes 30 minutes",
     "network-stalls/Stalled": "it needs peers, and the advice has a command only for a host with Wi-Fi",
     "refused-address/FalseClaim": "it needs a second node in a fleet with failover",
+    "blind-spot/RepeatingService": "it needs a host without the helper; the tests of the installer run its command",
     "left-out/LeftOut": "it needs a fleet of more than 80 nodes",
     "blind-spot/OldAgent": "it needs a second node that has run a release before 0.6 for 30 minutes",
 }

@@ -77,6 +77,7 @@ from vagus_agent.uplink.events import EventPublisher, HealthEvents
 from vagus_agent.uplink.membership import Membership
 from vagus_agent.uplink.subnet_service import SubnetService
 from vagus_agent.wireguard.service import WireGuardService
+from vagus_agent.workloads.probe import WorkloadProbe
 from vagus_protocol.codec import encode
 from vagus_protocol.drops import NodeFindings
 from vagus_protocol.messages import Etcd, EventKind, Unprotected
@@ -251,6 +252,7 @@ class Agent:
             self._settings.run_reloads(),
             self._checks.run(),
             self._units.run(),
+            self._workloads.run(),
             self._kubernetes.run(),
             self._kubernetes.certificates.run(),
             self._certificates.run(),
@@ -332,7 +334,9 @@ class Agent:
     # --- creating the components -------------------------------------------------------------------------------------
 
     def _create_collectors(self, config: Config) -> None:
-        self._system = SystemProbe(config.report, interfaces=[path.interface for path in config.paths])
+        self._workloads = WorkloadProbe()
+        interfaces = [path.interface for path in config.paths]
+        self._system = SystemProbe(config.report, interfaces=interfaces, container_of=self._workloads.container_of)
         self._checks = ServiceChecks(config.checks, config.addresses, self._health.on_service_change)
         self._units = UnitProbe(SystemdBus())
         self._dns = DnsProbe(config.state_dir)
@@ -484,6 +488,7 @@ class Agent:
             etcd=self._etcd,
             kubernetes=self._kubernetes,
             units=self._units,
+            workloads=self._workloads,
             dns=self._dns,
             checks=self._checks,
             certificates=self._certificates,

@@ -21,6 +21,7 @@ MODULES: Final = (
                 "advertised",
                 "consent",
                 "repair",
+                "workloads",
                 "node",
                 "remove",
                 "leftovers",

@@ -8,7 +8,7 @@ from __future__ import annotations
 import tomllib
 from collections.abc import Callable, Collection
 
-from vagus_install import consent, leftovers, node, record, remove, repair
+from vagus_install import consent, leftovers, node, record, remove, repair, workloads
 from vagus_install.apply import InstallRun
 from vagus_install.machine import AGENT, CONTROLLER_TOML, CURRENT, ETC, InstallError
 from vagus_install.system import LocalSystem
@@ -25,13 +25,21 @@ def _start_run(echo: Printer, *, check: bool) -> InstallRun:
 
 
 def set_up_node(
-    echo: Printer, *, check: bool, yes: bool, enable_failover: bool = False, repair_tailscale: bool | None = None
+    echo: Printer,
+    *,
+    check: bool,
+    yes: bool,
+    enable_failover: bool = False,
+    repair_tailscale: bool | None = None,
+    watch_containers: bool | None = None,
 ) -> None:
-    """Set up this node. On an installed node, `repair_tailscale` alone changes only that choice."""
+    """Set up this node. On an installed node, `repair_tailscale` and `watch_containers` change only those choices."""
     run = _start_run(echo, check=check)
     system = run.system
+    choices = {"vagus_repair_tailscale": repair_tailscale, "vagus_watch_containers": watch_containers}
+    chosen = [f"`{variable}`" for variable, choice in choices.items() if choice is not None]
     if AGENT in record.read(system.path(ETC)).ansible:
-        what = "change the inventory" if repair_tailscale is None else "set `vagus_repair_tailscale` in the inventory,"
+        what = f"set {' and '.join(chosen)} in the inventory," if chosen else "change the inventory"
         raise InstallError(f"nothing was changed: Ansible set this machine up: {what} and run site.yml")
     spec = node.current_spec(system)
     system.shipped()
@@ -43,7 +51,7 @@ def set_up_node(
     if repair_tailscale:
         repair.require_tailscale(system)
     is_new = repair.is_new_node(system)
-    if is_new or enable_failover or repair_tailscale is None:
+    if is_new or enable_failover or not chosen:
         if enable_failover:
             spec = node.with_failover(run, spec)
         for note in node.set_up(run, spec, consent.make_confirm(yes=yes)):
@@ -56,6 +64,10 @@ def set_up_node(
             echo(repair.describe(allowed=repair_tailscale))
     elif is_new and not check:
         repair.offer(run, consent.make_offer(yes=yes))
+    if watch_containers is not None:
+        workloads.choose(run, allowed=watch_containers)
+    elif is_new and not check:
+        workloads.offer(run, consent.make_offer(yes=yes))
     if check and not run.changes:
         echo("  nothing to change")
 

@@ -39,6 +39,7 @@ from vagus_install import (
     settings,
     shared_line,
     survey,
+    workloads,
 )
 from vagus_install.apply import InstallRun
 from vagus_install.machine import (
@@ -103,9 +104,10 @@ def main(parameters: Mapping[str, Any]) -> int:
         # Print the manual steps before waiting, because the node may not connect until they are done.
         for note in notes:
             echo(f"To do: {note}")
-        # Ask this last, so that a script written for release 0.6 still answers the other questions in order.
+        # Ask these last, so that a script written for release 0.6 still answers the other questions in order.
         if is_new:
             repair.offer(run, consent.make_offer(yes="--yes" in options))
+            workloads.offer(run, consent.make_offer(yes="--yes" in options))
         if "--allow-upgrades" in options:
             allow_remote_upgrades(system)
         show("4/4  Waiting up to 2 minutes for this node to report, and for its paths")

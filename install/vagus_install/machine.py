@@ -50,7 +50,7 @@ class NodeSpec(NamedTuple):
     automatic monitoring of etcd and Kubernetes. `edited` is true if `settings` includes the user's edits. `advertised`
     lists the routes that Ansible may advertise in Tailscale. `failover_settings` is the agent.toml that a node which
     only monitors would have with failover. `repairs_tailscale` is whether vagus may restart a stuck tailscaled, or None
-    to keep the node's current choice.
+    to keep the node's current choice. `watches_containers` is the same for the helper that lists containers.
     """
 
     settings: str
@@ -65,6 +65,7 @@ class NodeSpec(NamedTuple):
     advertised: Sequence[str] = ()
     failover_settings: str = ""
     repairs_tailscale: bool | None = None
+    watches_containers: bool | None = None
 
 
 class ControllerSpec(NamedTuple):

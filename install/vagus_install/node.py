@@ -20,6 +20,7 @@ from vagus_install import (
     repair,
     settings,
     survey,
+    workloads,
 )
 from vagus_install.apply import InstallChange, InstallRun
 from vagus_install.machine import (
@@ -77,6 +78,7 @@ def apply(run: InstallRun, node: NodeSpec, shipped: ShippedFiles, *, restart: bo
     reload = [TUNNEL] if tunnels and (change == "reload" or (restart and not run.force)) else []
     run.apply(plan(facts), restart=[AGENT] * restart, reload=reload, wait=AGENT)
     repair.apply(run, config, shipped, node.repairs_tailscale)
+    workloads.apply(run, shipped, node.watches_containers)
     tunnel_missing = not run.check and not all(_is_tunnel_up(system, path) for path in tunnels)
     # The tunnel has now started, so we can see whether it uses wireguard-go or the kernel's WireGuard.
     facts = facts._replace(wireguard_go=_uses_wireguard_go(system, config))

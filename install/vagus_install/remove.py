@@ -12,7 +12,7 @@ from collections.abc import Collection, Iterator
 from pathlib import Path
 from typing import Final, Literal
 
-from vagus_install import monitoring, outside, plans, record, repair, survey
+from vagus_install import monitoring, outside, plans, record, repair, survey, workloads
 from vagus_install.apply import InstallChange, InstallRun
 from vagus_install.machine import (
     ACCESS,
@@ -80,6 +80,9 @@ def _remove_node(run: InstallRun, *, keep_addresses: bool, withdraw: bool) -> It
     _remove_units(run, plans.FALLBACK, repair.SOCKET.removesuffix(".socket"))
     service = f"{UNITS}/{repair.SERVICE}"
     _delete(run, *map(system.path, (f"{service}.d", service, repair.STATE_DIR, repair.REPAIR_FILE, repair.ANSWER_FILE)))
+    _remove_units(run, workloads.SOCKET.removesuffix(".socket"))
+    service = f"{UNITS}/{workloads.SERVICE}"
+    _delete(run, *map(system.path, (f"{service}.d", service, workloads.WATCH_FILE, workloads.ANSWER_FILE)))
     text = system.read(AGENT_TOML)
     if text is not None and run.record_change(InstallChange("run", "vagus-agent routes clear")):
         result = system.call(f"{CURRENT}/bin/{AGENT}", "routes", "clear")

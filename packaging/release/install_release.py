@@ -95,6 +95,8 @@ _TAILSCALE_UNITS = ("vagus-fallback.service", "vagus-netmap@.service", *_ENABLED
 # The root units that restart a stuck tailscaled since release 0.7, and the directory in which they count the attempts.
 _REPAIR_UNITS = ("vagus-repair.socket", "vagus-repair@.service")
 _REPAIR_STATE = "/var/lib/vagus-repair"
+# The root units that list containers and user services since release 0.8.
+_WORKLOAD_UNITS = ("vagus-workloads.socket", "vagus-workloads@.service")
 # The line of agent.toml that releases before 0.5 reject.
 _ENFORCE_ACCESS_LINE = re.compile(rb"^[ \t]*(?:tailscale\.)?enforce_access[ \t]*=.*\n?", re.MULTILINE)
 # The number of releases that --upgrade keeps.
@@ -794,23 +796,32 @@ class SavedSettings:
         elif content is not None and fallback.is_file() and not os.path.lexists(unit):
             _replace(unit, content, fallback.stat())
 
-    def switch_repair_units(self, version: str) -> list[str]:
-        """Remove `_REPAIR_UNITS` if `version` has none, or restore them if the owner has allowed restarts.
+    def switch_helper_units(self, version: str) -> list[str]:
+        """Remove the optional root helpers that `version` lacks, and restore those that the owner has allowed.
 
         The file with the owner's choice survives a rollback. Return notes for the user.
         """
-        shipped, socket = self.tree.shipped(version), self.units / _REPAIR_UNITS[0]
-        agent, is_allowed = self.units / "vagus-agent.service", (self.folder / "repair-tailscale").exists()
+        return [
+            *self._switch_helper(
+                version, _REPAIR_UNITS, "repair-tailscale", "restart a stuck tailscaled", _REPAIR_STATE
+            ),
+            *self._switch_helper(version, _WORKLOAD_UNITS, "watch-containers", "watch containers"),
+        ]
+
+    def _switch_helper(
+        self, version: str, names: Sequence[str], choice: str, purpose: str, state: str = ""
+    ) -> list[str]:
+        shipped, socket = self.tree.shipped(version), self.units / names[0]
+        agent, is_allowed = self.units / "vagus-agent.service", (self.folder / choice).exists()
         if socket.name not in shipped and socket.is_file():
             _run(["systemctl", "disable", "--quiet", "--now", socket.name], self.tree.root)
-            for name in _REPAIR_UNITS:
+            for name in names:
                 (self.units / name).unlink(missing_ok=True)
-            shutil.rmtree(_REPAIR_STATE, ignore_errors=True)
-            return [
-                f"release {version} does not restart a stuck tailscaled; the next upgrade turns that on again"
-            ] * is_allowed
+            if state:
+                shutil.rmtree(state, ignore_errors=True)
+            return [f"release {version} does not {purpose}; the next upgrade turns that on again"] * is_allowed
         if socket.name in shipped and is_allowed and agent.is_file() and not os.path.lexists(socket):
-            for name in reversed(_REPAIR_UNITS):
+            for name in reversed(names):
                 _replace(self.units / name, shipped[name], agent.stat())
             _run(["systemctl", "daemon-reload"], self.tree.root)
             result = _run(["systemctl", "enable", "--quiet", "--now", socket.name], self.tree.root)
@@ -1111,7 +1122,7 @@ class Installer:
             self.settings.switch_nftables_unit(version)
             self.notes += self.settings.switch_access_units(version, leaving)
             self.settings.switch_names_unit(version)
-            self.notes += self.settings.switch_repair_units(version)
+            self.notes += self.settings.switch_helper_units(version)
 
     def restart(self, services: ServiceManager, *, undo: bool) -> None:
         """Restart the services on the active release. With `undo`, roll back to the previous release if that fails."""

@@ -635,6 +635,35 @@ class ActiveServices(Message, frozen=True, kw_only=True):
     aliases: dict[Text, Text] = {}
 
 
+class Workload(Message, frozen=True, kw_only=True):
+    """A container or a user service. `workloads.py` explains the names and states. `cpu` is in cores."""
+
+    name: Text
+    runtime: Text
+    state: Text
+    cpu: Annotated[float, Meta(ge=0, le=1e6)] | None = None
+    memory_bytes: Count | None = None
+    # Whether it has restarted, and the agent has not watched it for long enough to rule out a loop.
+    undecided: bool = False
+
+
+class RuntimeProblem(Message, frozen=True, kw_only=True):
+    """A runtime whose workloads are unknown. `user` is "" for root's Docker or Podman. `cause` is a `RuntimeCause`."""
+
+    runtime: Text
+    user: Text = ""
+    cause: Text
+
+
+class Workloads(Message, frozen=True, kw_only=True):
+    """The node's containers and user services. As in `Units`, most reports have only the `revision` of the list."""
+
+    broken: tuple[Workload, ...] = ()
+    problems: tuple[RuntimeProblem, ...] = ()
+    revision: Count = 0
+    listed: tuple[Workload, ...] | None = None
+
+
 class Units(Message, frozen=True, kw_only=True):
     """The state of the node's systemd units, or the `error` that keeps the agent from reading it.
 
@@ -965,6 +994,8 @@ class Report(Payload, frozen=True, kw_only=True):
     samples: Annotated[tuple[LoadSample, ...], Meta(max_length=MAX_LOAD_SAMPLES)] = ()
     # None on a node without systemd, and if the agent's release is older than 0.6.
     units: Units | None = None
+    # None on a node without containers and user services, and if the agent's release is older than 0.8.
+    workloads: Workloads | None = None
     # The node's wall clock as a Unix timestamp. Its only use is to find a clock that is wrong.
     clock: Count | None = None
     # Whether the node can look up public names. None if that is unknown, or if it never could.

@@ -7,8 +7,9 @@ from typing import Final
 
 # Units that exist for one login, connection, command, container or health check, and the kernel's own mounts.
 _SHORT_LIVED: Final = re.compile(
-    r"(user|user-runtime-dir|(\w+-)?getty|autovt|sshd?|systemd-coredump|vagus-(netmap|repair))@|console-getty\."
-    r"|run-[a-z][0-9a-f]+[-.]|[0-9a-f]{64}|.*\.scope$|(run|sys|proc|dev|snap|var-lib-(docker|kubelet|containers))-.*mount$"
+    r"(user|user-runtime-dir|(\w+-)?getty|autovt|sshd?|systemd-coredump|vagus-(netmap|repair|workloads))@"
+    r"|console-getty\.|run-[a-z][0-9a-f]+[-.]|[0-9a-f]{64}|.*\.scope$"
+    r"|(run|sys|proc|dev|snap|var-lib-(docker|kubelet|containers))-.*mount$"
 )
 
 

@@ -6,6 +6,8 @@ from collections.abc import Mapping
 from enum import StrEnum
 from typing import Final, NamedTuple
 
+from vagus_protocol.workloads import WATCH_COMMAND
+
 # Earlier releases did not show these steps, so a fleet that comes from one of them may have missed any.
 FIRST_RELEASE_WITH_STEPS: Final = "0.7"
 
@@ -21,6 +23,7 @@ class UpgradeStepCode(StrEnum):
     PROTECT_NAMES = "protect-names"
     ENFORCE_ACCESS = "enforce-access"
     PROTECT_CONTAINERS = "protect-containers"
+    WATCH_CONTAINERS = "watch-containers"
     FEW_PEERS = "few-peers"
     ALLOW_RESTARTS = "allow-restarts"
 
@@ -43,6 +46,9 @@ REMEDIES: Final[Mapping[UpgradeStepCode, StepRemedy]] = {
     ),
     UpgradeStepCode.PROTECT_CONTAINERS: StepRemedy(
         "sudo systemctl restart vagus-agent", "set `vagus_snat_containers: true` and run `site.yml`"
+    ),
+    UpgradeStepCode.WATCH_CONTAINERS: StepRemedy(
+        WATCH_COMMAND, "set `vagus_watch_containers: true` and run `site.yml`"
     ),
     UpgradeStepCode.FEW_PEERS: StepRemedy("sudo vagusctl nodes peers few"),
     UpgradeStepCode.ALLOW_RESTARTS: StepRemedy(

@@ -13,7 +13,7 @@ from vagus_controller.config import HealthRule
 from vagus_controller.core.detect.machine.text import coverage
 from vagus_controller.models.records import Severity
 from vagus_controller.models.views import HealthFaultView
-from vagus_protocol.messages import ActiveServices
+from vagus_protocol.messages import ActiveServices, Workload
 
 
 def publish(site: SiteHarness, **changes: object) -> None:
@@ -82,3 +82,26 @@ def test_service_that_is_required_by_an_alias_is_shown_as_running(
     site.open(page, f"/nodes/{OSAKA}")
     expect(page.get_by_text("1 other running service")).to_be_visible()
     expect(page.locator('#health li[data-key="sshd.service"] svg.ok')).to_be_visible()
+
+
+def test_containers_are_listed_and_can_be_required(
+    page: Page, site: SiteHarness, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    agent, workloads = (
+        samples.agent,
+        (
+            Workload(name="container:viewer", runtime="docker", state="restarting"),
+            Workload(name="container:pihole", runtime="docker", state="running", cpu=0.25, memory_bytes=90 << 20),
+            Workload(name="container:pi/<b>", runtime="podman", state="stopped"),
+            Workload(name="user:pi/music.service", runtime="systemd", state="running"),
+        ),
+    )
+    monkeypatch.setattr(samples, "agent", lambda *arguments: replace(agent(*arguments), workloads=workloads))
+    site.open(page, f"/nodes/{OSAKA}")
+    expect(page.locator("#containers li")).to_contain_text(["keeps restarting", "running · 0.25 cores · 9", "pi/<b>"])
+    expect(page.locator("#running")).to_contain_text("user:pi/music.service")
+    page.get_by_role("button", name="Require: container:pihole").click()
+    expect(page.locator("#toasts")).to_contain_text("must now be running")
+    assert [(rule.name, rule.action) for rule in site.settings.config.health] == [("container:pihole", "require")]
+    publish(site, stale=True)
+    expect(page.locator("#containers")).to_contain_text("unknown")

@@ -166,5 +166,7 @@ def test_schedules_have_every_code_that_needs_more_than_one_reading() -> None:
     left_out |= {"slow-etcd-disk", "expired-certificate", "expiring-certificate"}
     # test_engine_broken_tailscale.py and test_engine_kubernetes_services.py do the same for these.
     left_out |= {"broken-tailscale", "magicdns-failure", "unready-service"}
+    # They have no containers. test_engine_containers.py tests how those faults last and end.
+    left_out |= {"failed-workload", "unresponsive-runtime"}
     needed = {sample.code for sample in SAMPLES if not sample.readings} - left_out
     assert needed <= {kind.code for kind in schedule.KINDS.values()} <= checks.BY_CODE.keys()

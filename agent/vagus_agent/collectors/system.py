@@ -111,13 +111,18 @@ class SystemProbe:
         sys: str = "/sys",
         interfaces: Iterable[str] = (),
         fstab: str = "/etc/fstab",
+        container_of: Callable[[str], str] = lambda _: "",
     ) -> None:
-        """`interfaces` lists the interfaces whose traffic is reported in addition to the physical ones."""
+        """`interfaces` lists the interfaces whose traffic is reported in addition to the physical ones.
+
+        `container_of(pid)` returns the name of the container in which a process runs, or "".
+        """
         # The result of the last call of `collect`.
         self.latest: System | None = None
         self._report = report
         self._paths = frozenset(interfaces)
         self._proc = proc
+        self._container_of = container_of
         self._sys = sys
         self._hang_guard = HangGuard()
         self._sensors = Sensors(sys, self._read_text)
@@ -153,7 +158,7 @@ class SystemProbe:
         self._samples = 0
         # The times at which to sample before the next report, in descending order, so that the next one can be popped.
         self._sample_times: list[float] = []
-        self._top_processes = TopProcesses(proc, self._sample_process)
+        self._top_processes = TopProcesses(proc, self._sample_process, self._group_of)
 
     def schedule_samples(self, due: float, interval: float) -> None:
         """Plan when to count the active tasks before the next report.
@@ -464,6 +469,11 @@ class SystemProbe:
             return None
         name = stat[stat.find("(") + 1 : stat.rfind(")")]
         return ProcessSample(name, ticks.started, ticks.cpu / _TICKS_PER_S, ticks.rss_bytes)
+
+    def _group_of(self, pid: str, name: str) -> str:
+        """A configured process keeps its own name, because the controller knows its usual load under that name."""
+        container = "" if int(pid) in self._pids else self._container_of(pid)
+        return f"container {container}" if container else name
 
     def _find_pids(self) -> None:
         if not self._names:

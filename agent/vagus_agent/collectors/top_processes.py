@@ -39,14 +39,23 @@ class _ScanEntry(NamedTuple):
 class TopProcesses:
     """Scans all processes in batches.
 
-    `top` holds the busiest processes of the latest scan. Processes with the same name are added together.
+    `top` holds the busiest processes of the latest scan. Processes of the same group are added together.
     """
 
-    def __init__(self, proc: str, sample: Callable[[str], ProcessSample | None]) -> None:
-        """`proc` is the path of /proc. `sample(pid)` returns the current counters of one process, or None."""
+    def __init__(
+        self,
+        proc: str,
+        sample: Callable[[str], ProcessSample | None],
+        group_of: Callable[[str, str], str] = lambda _, name: name,
+    ) -> None:
+        """`proc` is the path of /proc. `sample(pid)` returns the current counters of one process, or None.
+
+        `group_of(pid, name)` returns the name under which a process is counted.
+        """
         self.top: tuple[Process, ...] = ()
         self._proc = proc
         self._sample = sample
+        self._group_of = group_of
         self._pending: list[str] = []
         self._previous_scan: dict[str, _ScanEntry] = {}
         self._current_scan: dict[str, _ScanEntry] = {}
@@ -76,10 +85,10 @@ class TopProcesses:
     def _finish_scan(self) -> None:
         """Compute the results of the finished scan and start the next one."""
         sums: dict[str, Process] = {}
-        for scanned in self._current_scan.values():
+        for pid, scanned in self._current_scan.items():
             if scanned.cores is None:
                 continue
-            name = scanned.sample.name
+            name = self._group_of(pid, scanned.sample.name) if scanned.cores else scanned.sample.name
             group = sums.get(name)
             sums[name] = Process(
                 name=name,

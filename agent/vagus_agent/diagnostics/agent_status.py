@@ -58,6 +58,7 @@ def _machine_state(sources: ReportSources) -> MachineState:
     return MachineState(
         system=sources.system.latest,
         units=sources.units.latest,
+        workloads=sources.workloads.latest,
         unwritten=sources.saver.write_problem(monotonic()),
         failing_checks=tuple(check for check in sources.checks.latest() if not check.ok),
         kubernetes_error=kubernetes.error if kubernetes is not None else "",

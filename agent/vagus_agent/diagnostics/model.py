@@ -73,6 +73,7 @@ class MachineState:
     cluster_certificates: tuple[messages.Certificate, ...] = ()
     # On an etcd member, each disk that keeps stalling, with its longest stall in seconds.
     stalling_disks: tuple[tuple[str, float], ...] = ()
+    workloads: messages.Workloads | None = None
 
 
 @dataclass(frozen=True, kw_only=True)

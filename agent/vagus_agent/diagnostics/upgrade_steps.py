@@ -23,6 +23,7 @@ import msgspec
 from vagus_agent.diagnostics import saved_firewall
 from vagus_agent.overlay.ranges import in_tailscale_range
 from vagus_agent.schedule import periods, ticks
+from vagus_protocol import workloads
 from vagus_protocol.json_text import from_json
 from vagus_protocol.upgrade_steps import FIRST_RELEASE_WITH_STEPS, REMEDIES, UpgradeStepCode
 from vagus_protocol.upgrades import is_older
@@ -34,8 +35,11 @@ _MAX_FIREWALL_BYTES: Final = 2 << 20
 _NOTES: Final = {
     UpgradeStepCode.PROTECT_NAMES: "MagicDNS names stop working here while Tailscale is down. To protect them",
     UpgradeStepCode.ENFORCE_ACCESS: "the backup does not apply the tailnet's access rules here. To apply them",
+    UpgradeStepCode.WATCH_CONTAINERS: "vagus does not watch the containers here. To watch them",
     UpgradeStepCode.ALLOW_RESTARTS: "vagus can restart a stuck tailscaled, which is optional. To allow that here",
 }
+# The release that introduced a step, if that was after `FIRST_RELEASE_WITH_STEPS`.
+_SINCE: Final = {UpgradeStepCode.WATCH_CONTAINERS: workloads.FIRST_RELEASE}
 _NODES_COME_NEXT: Final = "the nodes come next. To see what is left to do, run `sudo vagusctl upgrade --steps`"
 
 
@@ -76,6 +80,12 @@ def _restarts_are_undecided(etc: Path) -> bool:
     return bool(settings) and "repair" not in settings["tailscale"] and not has_answered
 
 
+def _containers_are_undecided(etc: Path) -> bool:
+    has_runtime = any((etc.parent / file.lstrip("/")).exists() for file in workloads.RUNTIME_PROGRAMS)
+    has_answered = any((etc / "vagus" / name).exists() for name in ("watch-containers", "containers-answered"))
+    return has_runtime and not has_answered and (etc / "systemd/system/vagus-agent.service").exists()
+
+
 def _firewall_has_saved_tables(etc: Path) -> bool:
     return bool(saved_firewall.check(etc / saved_firewall.FILE.name, max_bytes=_MAX_FIREWALL_BYTES))
 
@@ -84,6 +94,7 @@ _CHECKS: Final[Mapping[UpgradeStepCode, Callable[[Path], bool]]] = {
     UpgradeStepCode.REPAIR_FIREWALL: _firewall_has_saved_tables,
     UpgradeStepCode.PROTECT_NAMES: _names_are_off,
     UpgradeStepCode.ENFORCE_ACCESS: _access_is_off,
+    UpgradeStepCode.WATCH_CONTAINERS: _containers_are_undecided,
     UpgradeStepCode.ALLOW_RESTARTS: _restarts_are_undecided,
 }
 
@@ -100,7 +111,8 @@ def notes(old_version: str, etc: Path = _ETC) -> list[str]:
     except (OSError, msgspec.MsgspecError):
         by_ansible = False
     lines = []
-    for code in find(_NOTES, etc) if is_older(old_version, FIRST_RELEASE_WITH_STEPS) else ():
+    new = [code for code in _NOTES if is_older(old_version, _SINCE.get(code, FIRST_RELEASE_WITH_STEPS))]
+    for code in find(new, etc):
         remedy = REMEDIES[code]
         how = remedy.ansible if by_ansible and remedy.ansible else f"run `{remedy.command}`"
         lines.append(f"{_NOTES[code]}, {how}")
@@ -117,7 +129,11 @@ class PendingSteps:
 
     async def run(self) -> None:
         """Look for steps once, because every upgrade restarts the agent. Then check only those that were found."""
-        wanted: Collection[UpgradeStepCode] = (UpgradeStepCode.REPAIR_FIREWALL, UpgradeStepCode.ALLOW_RESTARTS)
+        wanted: Collection[UpgradeStepCode] = (
+            UpgradeStepCode.REPAIR_FIREWALL,
+            UpgradeStepCode.WATCH_CONTAINERS,
+            UpgradeStepCode.ALLOW_RESTARTS,
+        )
         timer = ticks.Wakeup()
         while True:
             with suppress(OSError):

@@ -37,6 +37,17 @@ DISK_CHECK_S: Final = 14.0
 # Ask systemd about its units, and repeat the list of active services although it has not changed.
 UNITS_S: Final = 30.0
 SERVICE_LIST_S: Final = 600.0
+# Ask a runtime although none of its workloads has started or ended. This finds a failing health check and a hang.
+# Podman has no daemon, so its answers cost more.
+DOCKER_S: Final = 180.0
+PODMAN_S: Final = 300.0
+USER_SERVICES_S: Final = 600.0
+# The same, while the runtime or one of its workloads has a problem.
+UNSETTLED_RUNTIME_S: Final = 60.0
+# The same, for a runtime that has never had a workload. Its first one may die before the agent sees its process.
+UNUSED_RUNTIME_S: Final = 1800.0
+# Measure the containers' CPU and memory. Each measurement sends their list again.
+CONTAINER_USAGE_S: Final = 120.0
 # Check whether the steps that an upgrade has left are done. Without such steps, nothing is checked.
 UPGRADE_STEPS_S: Final = 30.0
 # List the endpoints of the Kubernetes Services, at the next poll of the Nodes.

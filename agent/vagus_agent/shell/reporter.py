@@ -38,6 +38,7 @@ from vagus_agent.uplink.claim_guard import ClaimGuard
 from vagus_agent.uplink.events import EventPublisher, HealthEvents
 from vagus_agent.uplink.membership import Membership
 from vagus_agent.wireguard.service import WireGuardService
+from vagus_agent.workloads.probe import WorkloadProbe
 from vagus_protocol import __version__
 from vagus_protocol.codec import encode
 from vagus_protocol.messages import Etcd, EventKind, Report, System, Unwritten
@@ -53,6 +54,7 @@ class ReportSources:
     kubernetes: KubernetesProbe
     checks: ServiceChecks
     units: UnitProbe
+    workloads: WorkloadProbe
     dns: DnsProbe
     certificates: CertificateMonitor
     link_reporter: LinkReporter
@@ -196,6 +198,7 @@ class Reporter:
             copies=sources.copies.report(),
             access=sources.access.report,
             units=sources.units.for_report(self._core.controllers.changes, now),
+            workloads=sources.workloads.for_report(self._core.controllers.changes, now),
             clock=max(round(read_clocks()[0]), 0),
             dns=sources.dns.works,
             repair=sources.repair.update(now),
@@ -206,9 +209,9 @@ class Reporter:
         """Publish a report, and return its size in bytes. The size determines the interval until the next report."""
         sources = self._sources
         payload = report.encode_report(message)
-        # The lists of Kubernetes Nodes and of active services are rarely sent. Leave them out of the returned size,
-        # so that they do not delay the next report.
-        services = message.units and message.units.active
+        # The lists of Kubernetes Nodes, active services and workloads are rarely sent. Leave them out of the returned
+        # size, so that they do not delay the next report.
+        lists = (message.units and message.units.active, message.workloads and message.workloads.listed)
         nodes = sources.kubernetes.pop_update(now)
         calm = self._core.batcher.is_calm(now)
         compress = (
@@ -222,7 +225,7 @@ class Reporter:
                 with_dictionary=self._core.controllers.allows_dictionary(),
                 calm=calm,
             )
-        return len(payload) - (len(msgspec.json.encode(services)) if services else 0)
+        return len(payload) - sum(len(msgspec.json.encode(each)) for each in lists if each)
 
     def _look_for_leader(self) -> None:
         """Try a broker earlier in the list if no leading controller is connected to the current one."""

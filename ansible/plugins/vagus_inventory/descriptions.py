@@ -7,7 +7,7 @@ from importlib.resources import files
 from pathlib import Path
 from typing import Any
 
-from vagus_install import repair
+from vagus_install import repair, workloads
 from vagus_install.machine import BrokerSpec, ControllerSpec, NodeSpec
 from vagus_install.plans import NAMES, TAILSCALE_UNITS
 
@@ -20,8 +20,15 @@ def build_task(
     if state == "present":
         # Release 0.1 lacks some of the example files that the installer needs. Start with the files of the local
         # vagus_agent package, and let the release's own files override them.
-        # The units for Tailscale need a release that ships them.
-        newer = (*TAILSCALE_UNITS, f"{NAMES}.service", repair.SOCKET, repair.SERVICE)
+        # The units for Tailscale and containers need a release that ships them.
+        newer = (
+            *TAILSCALE_UNITS,
+            f"{NAMES}.service",
+            repair.SOCKET,
+            repair.SERVICE,
+            workloads.SOCKET,
+            workloads.SERVICE,
+        )
         local = (file for file in (files("vagus_agent") / "examples").iterdir() if file.name not in newer)
         examples = (*local, *Path(plan["release_dir"], "systemd").iterdir())
         payload["shipped"] = {file.name: file.read_text() for file in examples}
@@ -45,6 +52,7 @@ def build_spec(plan: Mapping[str, Any], role: str, *, reloads: bool = False) -> 
             reloads=reloads,
             advertised=[*role_plan["addresses"], *role_plan["prefixes"]] if manages_tailscale else [],
             repairs_tailscale=plan["vars"]["vagus_repair_tailscale"],
+            watches_containers=plan["vars"].get("vagus_watch_containers"),
         )
     if role == "controller":
         join = role_plan.get("join", {})

@@ -79,7 +79,8 @@ class LiveOperator:
         )
 
     def agent(self, node: str) -> AgentView:
-        return agent_view(self._engine.fleet, node, self._engine.machines.active_services(node))
+        machines = self._engine.machines
+        return agent_view(self._engine.fleet, node, machines.active_services(node), machines.workloads(node))
 
     def explain(self, pair: str) -> tuple[CheckView, ...]:
         return explain_pair(self._engine, pair, monotonic())

@@ -22,10 +22,13 @@ _Name = Annotated[
     typer.Argument(
         metavar="NAME",
         help="One fault, such as low-disk-space:/, or a whole subject: a unit, a mount point, a device, check:NAME, "
-        "or a word such as cpu, dns or power.",
+        "container:NAME, or a word such as cpu, dns or power.",
     ),
 ]
-_Service = Annotated[str, typer.Argument(metavar="SERVICE", help="A systemd service, such as k3s.service.")]
+_Service = Annotated[
+    str,
+    typer.Argument(metavar="SERVICE", help="A service such as k3s.service, container:NAME, or user:USER/NAME.service."),
+]
 
 
 class HealthRuleRow(Struct):

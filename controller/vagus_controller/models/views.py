@@ -29,7 +29,7 @@ from vagus_controller.models.records import (
 )
 from vagus_controller.models.row_facts import EventFacts
 from vagus_controller.models.survival import KubernetesView, SurvivalView
-from vagus_protocol.messages import ActiveServices, Etcd, Link, Mute, Report, Verification
+from vagus_protocol.messages import ActiveServices, Etcd, Link, Mute, Report, Verification, Workload
 
 Pair = tuple[str, str]
 
@@ -208,6 +208,8 @@ class AgentView(View, frozen=True, kw_only=True):
     steering: Steering | None
     # The active systemd services, or None if they are unknown.
     services: ActiveServices | None = None
+    # The containers and user services, or None if they are unknown.
+    workloads: tuple[Workload, ...] | None = None
 
 
 class LinkEnd(View, frozen=True, kw_only=True):

@@ -78,8 +78,11 @@ _MAX_PREFIX_LENGTH = 200
 # must stay small, because the controller includes them in every message that assigns paths to a node.
 _MAX_REPORT_ENTRIES, _MAX_REPORT_ENTRY_LENGTH = 32, 200
 _SERVICE_NAME = re.compile(r"[\w:@][\w:.@\\-]*\.service", re.ASCII)
+_WORKLOAD_NAME = re.compile(r"container:([\w.@$-]+/)?\w[\w.-]*|user:[\w.@$-]+/[\w:.@\\-]+\.service", re.ASCII)
 _NAMED_SUBJECTS = sorted({check.fixed_subject for check in CHECKS} - {""})
-_HEALTH_SUBJECT = re.compile(r"/.*|(check|k8s|zfs):.+|\S*(\*|\.(service|socket|timer|path|swap|automount|target))")
+_HEALTH_SUBJECT = re.compile(
+    r"/.*|(check|container|k8s|runtime|zfs):.+|\S*(\*|\.(service|socket|timer|path|swap|automount|target))"
+)
 _THRESHOLD_RANGES = {each.key: (each.lowest, each.highest) for each in LIMITS}
 # etcd refuses to start unless its election timeout is at least this number of heartbeat intervals.
 _MIN_HEARTBEATS = 5
@@ -349,9 +352,11 @@ def _check_health_rule(rule: HealthRule, report_error: ErrorSink) -> None:
     subjects = {check.fixed_subject for check in CHECKS if check.code == VARIANTS.get(variant)}
     if len(subject) > 256 or not rule.name.isprintable():
         report_error("name", "must have at most 256 characters, and no control characters")
-    elif rule.action == "require" and not _SERVICE_NAME.fullmatch(rule.name):
+    elif rule.action == "require" and not (_SERVICE_NAME.fullmatch(rule.name) or _WORKLOAD_NAME.fullmatch(rule.name)):
         report_error(
-            "name", f"must be the full name of one service, such as k3s.service, not {format_value(rule.name)}"
+            "name",
+            f"must be the full name of one service, such as k3s.service, not {format_value(rule.name)}. "
+            "Write a container as container:NAME, and a user service as user:USER/NAME.service",
         )
     elif variant and "" not in subjects and subject not in subjects:
         report_error("name", f"must be {variant}:{min(subjects)} for this fault, not {format_value(rule.name)}")
@@ -359,7 +364,7 @@ def _check_health_rule(rule: HealthRule, report_error: ErrorSink) -> None:
         report_error(
             "name",
             "must be a unit such as backup.service, a mount point such as /mnt/usb, check:NAME, zfs:POOL, "
-            "k8s:NAMESPACE/SERVICE, or one of "
+            "container:NAME, k8s:NAMESPACE/SERVICE, or one of "
             f"{', '.join(_NAMED_SUBJECTS)}, not {format_value(rule.name)}. To ignore one fault, copy its name from "
             "`sudo vagusctl why NODE`, such as low-disk-space:/",
         )

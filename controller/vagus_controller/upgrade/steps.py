@@ -63,6 +63,8 @@ def _node_steps(fleet: StepFleet, node: StepNode) -> Iterator[UpgradeStepCode]:
         return
     if node.report is not None and UpgradeStepCode.REPAIR_FIREWALL in node.report.steps:
         yield UpgradeStepCode.REPAIR_FIREWALL
+    if node.report is not None and UpgradeStepCode.WATCH_CONTAINERS in node.report.steps:
+        yield UpgradeStepCode.WATCH_CONTAINERS
     # Setup has offered the other choices to a fleet that started later.
     if not is_older(fleet.first_version, FIRST_RELEASE_WITH_STEPS):
         return

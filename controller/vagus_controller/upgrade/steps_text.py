@@ -22,6 +22,7 @@ _TEXTS: Final = {
     UpgradeStepCode.ENFORCE_ACCESS: "Apply the tailnet's access rules to the backup on {nodes}. Run this {there}:",
     UpgradeStepCode.PROTECT_CONTAINERS: "Let the containers' connections survive a failover on {nodes}. Set "
     "`snat_containers = true` under `[cluster]` in `/etc/vagus/agent.toml`, and run this {there}:",
+    UpgradeStepCode.WATCH_CONTAINERS: "Let vagus watch the containers on {nodes}. Run this {there}:",
     UpgradeStepCode.FEW_PEERS: "Let {nodes} probe only a few peers instead of the whole fleet. Run this on the "
     "controller:",
     UpgradeStepCode.ALLOW_RESTARTS: "Optional: let vagus restart a stuck tailscaled on {nodes}. Run this {there}:",

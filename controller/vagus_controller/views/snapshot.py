@@ -49,7 +49,7 @@ from vagus_controller.views.dormant_faults import dormant_by_node
 from vagus_controller.views.faults import find_faults, headline, is_silent
 from vagus_controller.views.pair_summary import summarize
 from vagus_controller.views.severity import faults_by_node, rate_failover, rate_node, rate_pair, rate_quorum
-from vagus_protocol.messages import ActiveServices
+from vagus_protocol.messages import ActiveServices, Workload
 
 
 class EngineSnapshot:
@@ -289,12 +289,15 @@ def _relaying(engine: Engine, name: str, now: float) -> tuple[RelayView, ...]:
     return tuple(views)
 
 
-def agent_view(fleet: Fleet, name: str, services: ActiveServices | None = None) -> AgentView:
+def agent_view(
+    fleet: Fleet, name: str, services: ActiveServices | None = None, workloads: tuple[Workload, ...] | None = None
+) -> AgentView:
     """Return the settings that a node's agent announced. Raises KeyError for an unknown node."""
     state = fleet.nodes[name]
     presence, observed = state.presence, state.observed
     return AgentView(
         services=services,
+        workloads=workloads,
         node=name,
         boot_id=state.boot_id or (presence.boot_id if presence is not None else ""),
         version=presence.version if presence is not None else "",

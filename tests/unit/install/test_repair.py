@@ -7,45 +7,24 @@ import os
 import pty
 import sys
 import tomllib
-from functools import cache
 
 import pytest
 
-from unit.ansible.inventory_samples import valid_fleet
-from unit.install.system_harness import SITE_PACKAGES, FakeSystem
+from unit.install.new_node import host_plan, new_node, set_up
+from unit.install.system_harness import SITE_PACKAGES
 from vagus_agent.settings.loader import load
-from vagus_install import cluster, commands, consent, monitoring, playbook, record, remove, repair, survey, toml_text
+from vagus_install import consent, monitoring, playbook, record, remove, repair, survey, toml_text
 from vagus_install.apply import InstallRun
 from vagus_install.machine import AGENT_TOML, UNITS, InstallError
 from vagus_install.system import LocalSystem
-from vagus_inventory import descriptions, plan, secrets
+from vagus_inventory import descriptions
 
 FILES = {repair.REPAIR_FILE, f"{UNITS}/{repair.SOCKET}", f"{UNITS}/{repair.SERVICE}"}
 
 
-@cache
-def host_plan(**variables):
-    fleet = valid_fleet({"tokyo": {"vagus_tailscale": True, **variables}})
-    names = [item.name for item in fleet.nodes]
-    stored, _ = secrets.generate_missing(
-        {}, users=["controller", *names], tunnels=names, hosts=["a"], random=os.urandom
-    )
-    return plan.host_plan(fleet, fleet.hosts["tokyo"], stored, "")
-
-
 @pytest.fixture
 def machine(tmp_path, monkeypatch):
-    """Return a machine that has a node's settings and keys, and on which setup has not run yet."""
-    system, planned = FakeSystem(tmp_path / "machine"), host_plan()["node"]
-    monkeypatch.setattr(cluster, "has_plain_etcd", lambda: False)
-    monkeypatch.setattr(commands, "LocalSystem", lambda: system)
-    system.put(AGENT_TOML, planned["toml"])
-    system.put("/etc/vagus/agent/keys.toml", planned["keys"])
-    return system
-
-
-def set_up(*, yes=False, check=False, **options):
-    commands.set_up_node(lambda _: None, check=check, yes=yes, **options)
+    return new_node(tmp_path, monkeypatch)
 
 
 def is_on(machine):

@@ -678,6 +678,15 @@ def test_repair_units_go_with_a_rollback_and_return_only_if_allowed(machine, sys
     assert calls == ["enable vagus-repair.socket", "disable vagus-repair.socket"] * allowed
 
 
+def test_container_helper_goes_with_a_rollback_and_returns_with_the_upgrade(machine, systemd, capsys):
+    for name in ("vagus-workloads.socket", "vagus-workloads@.service"):
+        (machine.root / "releases/2.0/lib/python3.11/site-packages/vagus_agent/examples" / name).write_text("of 2.0")
+    machine.settings.with_name("watch-containers").touch()
+    for options, units in ((["--rollback"], 0), (["--activate", "2.0"], 2), (["--rollback"], 0)):
+        run_json(capsys, *options)
+        assert len(list(machine.unit.parent.glob("vagus-workloads*"))) == units
+
+
 def test_restart_option_updates_systemd_units_unless_the_user_edited_them(
     machine: UpgradedNode, systemd: FakeSystemctl, capsys: pytest.CaptureFixture[str]
 ) -> None:

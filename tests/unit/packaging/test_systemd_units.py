@@ -85,7 +85,16 @@ def test_unit_passes_systemd_verify_without_warnings(unit: str, tmp_path: Path) 
 
 
 @pytest.mark.parametrize(
-    "name", ["vagus-access", "vagus-netmap@", "vagus-repair@", "vagus-fallback", "vagus-nftables", "vagus-names"]
+    "name",
+    [
+        "vagus-access",
+        "vagus-netmap@",
+        "vagus-repair@",
+        "vagus-workloads@",
+        "vagus-fallback",
+        "vagus-nftables",
+        "vagus-names",
+    ],
 )
 def test_helper_units_are_valid_and_their_security_scores_match_the_docs(name: str, tmp_path: Path) -> None:
     for program in ("vagus-agent", "python"):

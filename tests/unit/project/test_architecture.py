@@ -102,8 +102,8 @@ AGENT, CONTROLLER = "vagus_agent", "vagus_controller"
 
 # The parts of each package, from the lowest layer to the highest. A part may import only the parts before it.
 LAYERS = {
-    AGENT: "config schedule settings kernel collectors overlay names links wireguard routing netfilter access ports "
-    "copies cluster unprotected repair failover uplink core shell diagnostics upgrade daemon __main__",
+    AGENT: "config schedule settings kernel collectors workloads overlay names links wireguard routing netfilter "
+    "access ports copies cluster unprotected repair failover uplink core shell diagnostics upgrade daemon __main__",
     CONTROLLER: "models config core views storage history clock notify mqtt accounts upgrade settings joining "
     "recovery api ctl maintenance daemon __main__",
     f"{CONTROLLER}.core": "clock skipping fleet detect outbox failover moves repair leader assessment incidents "
@@ -226,8 +226,10 @@ BANS: list[tuple[str, tuple[str, ...], str, tuple[str, ...]]] = [
         AGENT,
         ("subprocess",),
         "an overloaded node must be able to fail over without starting a process",
-        within(AGENT, "kernel.host wireguard.interface diagnostics.machine.reading upgrade repair.root.unit"),
+        within(AGENT, "kernel.host wireguard.interface diagnostics.machine.reading upgrade repair.root.unit")
+        + within(AGENT, "workloads.helper"),
     ),
+    (AGENT, within(AGENT, "workloads.helper"), "the running agent never talks to Docker or Podman", ()),
     (
         AGENT,
         within(AGENT, "repair.root repair.program"),
@@ -359,7 +361,7 @@ PURE_MODULES = (
     *within(f"{AGENT}.failover", "selector fencing trial reflex"),
     *within(f"{AGENT}.uplink", "backlog batching channel claims controllers report roster"),
     *within(f"{AGENT}.diagnostics", "finding model checks schedule silence volume"),
-    *within(f"{AGENT}.diagnostics.machine", "faults blind_spots causes"),
+    *within(f"{AGENT}.diagnostics.machine", "faults blind_spots causes workloads"),
     *within(CONTROLLER, "models config core views mqtt.home_assistant_messages upgrade.health_gate"),
     *within(CONTROLLER, "upgrade.scope upgrade.trial upgrade.batches upgrade.backlog"),
     *within(f"{CONTROLLER}.accounts", "model throttle sessions"),

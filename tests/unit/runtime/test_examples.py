@@ -17,7 +17,7 @@ EXAMPLES = {
         *("wg-endpoints", "wg-endpoints@.service", "vagus-tunnel.service", "vagus-upgrade.service"),
         *("vagus-discover.service", "vagus-discover.timer", "vagus-nftables.service", "vagus-names.service"),
         *("vagus-netmap.socket", "vagus-netmap@.service", "vagus-access.service", "vagus-fallback.service"),
-        *("vagus-repair.socket", "vagus-repair@.service"),
+        *("vagus-repair.socket", "vagus-repair@.service", "vagus-workloads.socket", "vagus-workloads@.service"),
     },
     controller: {
         *("controller.toml", "vagus-controller.service", "vagus-broker.service", "mosquitto.conf", "mosquitto.acl"),

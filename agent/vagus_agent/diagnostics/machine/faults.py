@@ -9,6 +9,7 @@ from typing import Final
 
 from vagus_agent.config import Config
 from vagus_agent.diagnostics.finding import FAULT, STOPS_PROGRAMS, Finding
+from vagus_agent.diagnostics.machine import workloads
 from vagus_agent.diagnostics.model import MachineFacts, MachineState
 from vagus_protocol import health
 from vagus_protocol.messages import DamagedMount, Disk, System, UnreadCause
@@ -39,6 +40,8 @@ def find(config: Config, facts: MachineFacts) -> Iterator[Finding]:
     yield from _dns_and_clock(facts)
     yield from _services(state, agent)
     yield from _cluster(agent)
+    if agent.workloads is not None:
+        yield from workloads.find(agent.workloads)
     yield from _agent_faults(agent)
 
 

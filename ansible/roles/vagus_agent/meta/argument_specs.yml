@@ -76,6 +76,11 @@ argument_specs:
         description: >-
           Let vagus restart a tailscaled that hangs or has lost its peers, and install the root units that do so. Nodes
           without Tailscale ignore it.
+      vagus_watch_containers:
+        type: bool
+        description: >-
+          Install the read-only root helper that lists containers and user services for the agent. If unset, a new node
+          has no helper, and an installed node keeps its choice.
       vagus_copies:
         type: bool
         default: true

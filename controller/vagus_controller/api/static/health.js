@@ -22,7 +22,7 @@ const BUTTONS = {
  * @param {string} kind a key of `BUTTONS` @param {string} node @param {string} name the rule's name
  * @param {{subject?: string, title?: string}} fault the fault that the button stands beside, if any
  */
-function ruleButton(kind, node, name, { subject = name, title } = {}) {
+export function ruleButton(kind, node, name, { subject = name, title } = {}) {
   const [label] = BUTTONS[kind];
   return h('button.small', { type: 'button', 'data-rule': kind, 'data-node': node, 'data-name': name, 'data-title': title, 'data-command': true, 'aria-label': `${label}: ${subject}` }, label);
 }
@@ -45,10 +45,13 @@ const diskSeverity = (node, mount) => worst(['ok', ...[...node.health, ...node.i
 /** Resolve a service's alias, such as sshd.service. @param {Api.AgentView | null} agent @param {string} name */
 const realName = (agent, name) => Object.entries(agent?.services?.aliases ?? {}).find(([alias]) => alias === name)?.[1] ?? name;
 
+/** @param {Api.AgentView | null} agent */
+const runningWorkloads = (agent) => (agent?.workloads ?? []).filter(({ state }) => state === 'running').map(({ name }) => name);
+
 /** @param {Api.NodeView} node @param {Api.AgentView | null} agent */
 export function healthBody(node, agent) {
   if (node.stale || !node.report) return [h('p.empty', {}, 'The node is not reporting, so the state of its disks and services is unknown.')];
-  const active = [...(agent?.services?.running ?? []), ...(agent?.services?.exited ?? [])];
+  const active = [...(agent?.services?.running ?? []), ...(agent?.services?.exited ?? []), ...runningWorkloads(agent)];
   const isActive = (/** @type {string} */ name) => active.includes(realName(agent, name));
   const disks = node.report.system?.disks ?? [];
   const units = describeUnits(node, node.report.units);
@@ -75,7 +78,7 @@ function describeUnits({ health, ignored_faults: ignored }, units) {
 
 /** @param {Api.NodeView} node @param {Api.AgentView | null} agent */
 export function runningServices(node, agent) {
-  const running = node.stale ? [] : (agent?.services?.running ?? []);
+  const running = node.stale ? [] : [...(agent?.services?.running ?? []), ...runningWorkloads(agent).filter((name) => name.startsWith('user:'))];
   const required = node.required.map((name) => realName(agent, name));
   const names = running.filter((name) => !required.includes(name));
   const title = plural(names.length, names.length < running.length ? 'other running service' : 'running service');

@@ -24,6 +24,7 @@ import { drawSoon, listen, named, store } from './store.js';
 import { whatIsNext } from './summary.js';
 import { Timeline } from './timeline.js';
 import { relayBody } from './transports.js';
+import { containersBody } from './workloads.js';
 
 const TIMELINE_ENTRIES = 10;
 
@@ -81,7 +82,7 @@ function draw(fleet) {
     return;
   }
   const pairs = myPairs(fleet);
-  const now = [node.version, node.epoch, node.generation, node.drift.length, node.report?.session, node.report?.units?.revision, node.report?.units?.error, Boolean(node.report?.units?.active), node.liveness.state].join(' ');
+  const now = [node.version, node.epoch, node.generation, node.drift.length, node.report?.session, node.report?.units?.revision, node.report?.units?.error, Boolean(node.report?.units?.active), node.report?.workloads?.revision, Boolean(node.report?.workloads?.listed), node.liveness.state].join(' ');
   if (now !== askedFor) {
     askedFor = now;
     ask();
@@ -108,6 +109,9 @@ function draw(fleet) {
   place('running').hidden = !running.rows.length;
   say('running-title', running.title);
   replaceChildren(place('running-list'), ...running.rows);
+  const containers = containersBody(node, agent);
+  place('containers-card').hidden = !containers.length;
+  replaceChildren(place('containers'), ...containers);
   place('services-card').hidden = !node.report?.services?.length;
   replaceChildren(place('services'), ...servicesBody(node));
   say('overlay-title', node.report?.etcd ? 'etcd and Tailscale' : 'Tailscale');

@@ -95,6 +95,11 @@ SHOWN = [
     ),
     ("expired-certificate", agent(cluster_certificates=(messages.Certificate(where="127.0.0.1:6443", expires_s=-1),))),
     ("kubernetes-api-failure", agent(kubernetes_error="connection refused")),
+    *(
+        (each.code, agent(**each.fields))
+        for each in SAMPLES
+        if not callable(each.fields) and "workloads" in each.fields
+    ),
     ("blind-spot", agent(units=Units(error="no bus"))),
     ("blind-spot", agent(units=Units(omitted=("*",)))),
 ]

@@ -18,6 +18,9 @@ NOT_READY: Final = "kubelet"
 ETCD_MEMBER: Final = "etcd-member"
 # Some measurements need up to this many seconds after a restart of the agent or the controller.
 WARM_UP_S: Final = 300.0
+# A reboot resets the restart counters. The slowest loop has a restart every 30 minutes, so within this many
+# seconds the agent sees the next one, and lists the service as undecided.
+LOOP_AFTER_BOOT_S: Final = 2100.0
 
 
 class Timing(NamedTuple):

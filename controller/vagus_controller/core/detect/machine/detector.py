@@ -35,7 +35,7 @@ from vagus_controller.core.fleet.node import NodeState, RepairNote
 from vagus_controller.core.fleet.oom import SERVICE
 from vagus_controller.models.records import Severity, rank
 from vagus_protocol.json_text import from_json
-from vagus_protocol.messages import ActiveServices, Report, System
+from vagus_protocol.messages import ActiveServices, Report, System, Workload
 
 _NOTHING_KNOWN: Final = Surroundings()
 _POSITION: Final = {check: index for index, check in enumerate(CHECKS)}
@@ -123,6 +123,9 @@ class MachineDetector:
 
     def active_services(self, node: str) -> ActiveServices | None:
         return self._machines[node].trends.units.active if node in self._machines else None
+
+    def workloads(self, node: str) -> tuple[Workload, ...] | None:
+        return self._machines[node].trends.workloads.listed if node in self._machines else None
 
     def temperature_limit(self, node: str, system: System) -> float:
         return hardware.temperature_limit(self._thresholds.for_node(node), system)

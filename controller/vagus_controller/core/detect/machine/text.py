@@ -15,6 +15,7 @@ from vagus_controller.core.detect.machine.label_text import SUBJECT_LABELS
 from vagus_controller.core.detect.machine.variants import MILDER_STAGES, parse_rule, rule_name
 from vagus_controller.core.fleet.node import RepairNote
 from vagus_controller.models.phrases import printable, sentence
+from vagus_protocol import workloads
 
 _HIDDEN: Final = "vagus cannot check this at the moment"
 
@@ -50,7 +51,7 @@ def _fill(template: str, node: str, subject: str) -> str:
     name = f"the check {subject.removeprefix(CHECK_PREFIX)}" if subject.startswith(CHECK_PREFIX) else subject
     if subject.startswith(SERVICE_PREFIX):
         name = f"the Kubernetes Service {subject.removeprefix(SERVICE_PREFIX)}"
-    return template.format(node=node, subject=printable(name) or "(unknown)")
+    return template.format(node=node, subject=printable(workloads.label(name)) or "(unknown)")
 
 
 def remedy(check: Check[Any], node: str, facts: object, repair: RepairNote | None = None) -> str:

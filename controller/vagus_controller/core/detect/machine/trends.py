@@ -10,6 +10,7 @@ from vagus_controller.core.detect.machine.cpu import CpuWatch, SavedCpu
 from vagus_controller.core.detect.machine.etcd_disk import EtcdDiskWatch
 from vagus_controller.core.detect.machine.forecast import DiskForecast, SavedForecast
 from vagus_controller.core.detect.machine.units import UnitWatch
+from vagus_controller.core.detect.machine.workloads import WorkloadWatch
 from vagus_controller.core.fleet.oom import OomHistory
 from vagus_protocol.messages import Report
 
@@ -33,6 +34,7 @@ class Trends:
 
     def __init__(self) -> None:
         self.units = UnitWatch()
+        self.workloads = WorkloadWatch()
         self.cpu = CpuWatch()
         self.etcd_disk: EtcdDiskWatch | None = None
         self.oom = OomHistory()
@@ -52,6 +54,7 @@ class Trends:
         self.reported_at, self._session = now, report.session
         self._valid_until = now + max(_CURRENT_S, 2 * report.interval_s)
         self.units.observe(report)
+        self.workloads.observe(report)
         self.oom.observe(report, now)
         has_count = report.system is not None and report.system.oom_kills is not None
         self.kills_counted_s = min(self.kills_counted_s + self.step_s, self.watched_s) if has_count else 0.0

@@ -17,6 +17,11 @@ from vagus_controller.core.detect.machine.checks.mounts import BtrfsErrors, Cras
 from vagus_controller.core.detect.machine.checks.redundancy import InactiveRaid
 from vagus_controller.core.detect.machine.checks.services import RestartingUnit, StoppedUnit
 from vagus_controller.core.detect.machine.checks.space import FullDisk, LowInodes, LowSpace
+from vagus_controller.core.detect.machine.checks.workloads import (
+    RestartingWorkload,
+    StoppedWorkload,
+    UnhealthyContainer,
+)
 from vagus_protocol.messages import DegradedPool, DegradedRaid
 from vagus_protocol.tailscale_gaps import TailscaleGap, justify_restart
 
@@ -41,6 +46,11 @@ _SPECIAL: Final[dict[str, dict[str, Callable[[Any], bool]]]] = {
     },
     "io-stall": {"thrashing": _has(Thrashing)},
     "failed-service": {"restarting-service": _has(RestartingUnit), "stopped-service": _has(StoppedUnit)},
+    "failed-workload": {
+        "restarting-workload": _has(RestartingWorkload),
+        "unhealthy-container": _has(UnhealthyContainer),
+        "stopped-workload": _has(StoppedWorkload),
+    },
     "kubernetes-pressure": {
         "disk-pressure": lambda node: node.conditions == ("DiskPressure",),
         "memory-pressure": lambda node: node.conditions == ("MemoryPressure",),

@@ -24,6 +24,7 @@ from vagus_controller.core.detect.machine.checks import (
     space,
     system,
     tailscale,
+    workloads,
 )
 
 # A node's faults of the same severity are listed in this order, so causes come before their effects.
@@ -39,6 +40,7 @@ CHECKS: Final[tuple[Check[Any], ...]] = (
     *cluster.CHECKS,
     *system.CHECKS,
     *release.CHECKS,
+    *workloads.CHECKS,
     *blind_spots.CHECKS,
     *kubernetes_services.CHECKS,
 )

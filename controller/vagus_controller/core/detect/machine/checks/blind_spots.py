@@ -21,7 +21,7 @@ _MAX_DISKS_0_6: Final = 24
 _TMPFS_SINCE_0_7: Final = ("/tmp", "/run", "/dev/shm")
 
 _CODE: Final = "blind-spot"
-_SEES_AGAIN: Final = "vagus can watch {subject} on {node} again"
+SEES_AGAIN: Final = "vagus can watch {subject} on {node} again"
 
 
 class OmittedMounts(NamedTuple):
@@ -120,7 +120,7 @@ CHECKS: Final[tuple[Check[Any], ...]] = (
         facts=Unread,
         is_hidden=lambda seen, mount: may_be_unlisted(seen, mount) or any(each.what == mount for each in seen.unread),
         title="vagus cannot watch {subject} on {node}",
-        recovery=_SEES_AGAIN,
+        recovery=SEES_AGAIN,
         can_be_harmless=True,
         has_reminders=False,
         detail=lambda entry: explain_blind_spot(entry)[0],
@@ -134,7 +134,7 @@ CHECKS: Final[tuple[Check[Any], ...]] = (
         fixed_subject="mounts",
         is_hidden=lambda seen, _: is_before_0_7(seen),
         title="vagus cannot watch all file systems on {node}",
-        recovery=_SEES_AGAIN,
+        recovery=SEES_AGAIN,
         can_be_harmless=True,
         has_reminders=False,
         detail=lambda omitted: f"a report has no room for the {count(omitted.number, 'emptiest one')}",
@@ -147,7 +147,7 @@ CHECKS: Final[tuple[Check[Any], ...]] = (
         fixed_subject="systemd",
         is_hidden=lambda seen, _: seen.report.units is None,
         title="vagus cannot watch the services on {node}",
-        recovery=_SEES_AGAIN,
+        recovery=SEES_AGAIN,
         can_be_harmless=True,
         has_reminders=False,
         detail=lambda systemd: f"systemd does not answer ({systemd.error})",
@@ -161,7 +161,7 @@ CHECKS: Final[tuple[Check[Any], ...]] = (
         facts=OmittedUnits,
         is_hidden=lambda seen, _: seen.report.units is None or bool(seen.report.units.error),
         title="vagus cannot list all failed units on {node}",
-        recovery=_SEES_AGAIN,
+        recovery=SEES_AGAIN,
         can_be_harmless=True,
         has_reminders=False,
         impact="so many have failed that a new failure may go unnoticed",
@@ -176,7 +176,7 @@ CHECKS: Final[tuple[Check[Any], ...]] = (
         fixed_subject="certificates",
         timing=Timing(hold_s=900.0),
         title="vagus cannot watch the certificates of k3s on {node}",
-        recovery=_SEES_AGAIN,
+        recovery=SEES_AGAIN,
         can_be_harmless=True,
         has_reminders=False,
         impact="they would expire without a warning",

@@ -51,7 +51,7 @@ def _can_stop(mount: str, subject: str) -> bool:
     return _SYSTEM_DISK.fullmatch(mount) is not None or runs_kubernetes(subject)
 
 
-_STOPPED_SERVICES: Final = dict.fromkeys(("failed-service", "failing-check"), _can_stop)
+_STOPPED_SERVICES: Final = dict.fromkeys(("failed-service", "failed-workload", "failing-check"), _can_stop)
 # The consequences of a disk that accepts no writes.
 REFUSED_WRITES: Final = {
     **_STOPPED_SERVICES,

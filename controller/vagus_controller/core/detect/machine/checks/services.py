@@ -7,20 +7,27 @@ from collections.abc import Iterator
 from shlex import quote
 from typing import Any, Final, NamedTuple
 
-from vagus_controller.core.detect.machine.check import AT_ONCE, NOT_READY, WARM_UP_S, Check, Timing, never
+from vagus_controller.core.detect.machine.check import (
+    AT_ONCE,
+    LOOP_AFTER_BOOT_S,
+    NOT_READY,
+    WARM_UP_S,
+    Check,
+    Timing,
+    never,
+)
+from vagus_controller.core.detect.machine.checks import workloads
 from vagus_controller.core.detect.machine.checks.blind_spots import is_before_0_7, may_be_omitted
 from vagus_controller.core.detect.machine.observation import Observation
 from vagus_protocol.messages import Units
 from vagus_protocol.units import is_watched
+from vagus_protocol.workloads import is_workload
 
 CHECK_PREFIX: Final = "check:"
 _KUBERNETES_UNITS: Final = re.compile(
     r"(k3s(-agent|-node)?|rke2-(server|agent)|k0s(controller|worker)|snap\.microk8s\.daemon-.*"
     r"|kubelet|kube-apiserver|containerd|crio|etcd)\.service"
 )
-# A reboot resets systemd's restart counters. The slowest loop has a restart every 30 minutes, so within this many
-# seconds the agent sees the next one, and lists the service as undecided.
-_LOOP_AFTER_BOOT_S: Final = 2100.0
 # An agent before 0.7 lists no undecided services, and needs this many seconds to find the slowest loop again.
 _LOOP_WITH_OLD_AGENT_S: Final = 5700.0
 _NO_UNITS: Final = Units()
@@ -75,7 +82,7 @@ def _restarting(seen: Observation) -> list[str]:
 
 
 def _may_still_loop(seen: Observation, name: str) -> bool:
-    has_just_booted = seen.system is not None and 0 < seen.system.uptime_s < _LOOP_AFTER_BOOT_S
+    has_just_booted = seen.system is not None and 0 < seen.system.uptime_s < LOOP_AFTER_BOOT_S
     warm_up_s = _LOOP_WITH_OLD_AGENT_S if is_before_0_7(seen) else WARM_UP_S
     return may_be_omitted(seen, name) or seen.trends.watched_s < warm_up_s or has_just_booted
 
@@ -89,7 +96,7 @@ def _stopped(seen: Observation) -> Iterator[tuple[str, StoppedUnit]]:
         return
     for name in filter(is_watched, seen.rules.required):
         real_name = active.aliases.get(name, name)
-        if real_name in active.running or real_name in active.exited:
+        if is_workload(name) or real_name in active.running or real_name in active.exited:
             continue
         # A broken service is reported under its real name, unless that name is ignored.
         is_broken = real_name in _failed(seen) or real_name in _restarting(seen)
@@ -105,11 +112,14 @@ def _may_be_stopped(seen: Observation, name: str) -> bool:
 
 def _unknown(seen: Observation) -> Iterator[tuple[str, UnknownUnit]]:
     for name in seen.rules.required:
-        if seen.trends.units.active is None or not is_watched(name):
+        is_unit_unknown = seen.trends.units.active is None or not is_watched(name)
+        if workloads.is_unknown(seen, name) if is_workload(name) else is_unit_unknown:
             yield name, UnknownUnit(name)
 
 
 def _explain_unknown(unit: UnknownUnit) -> str:
+    if is_workload(unit.name):
+        return "upgrade the agent if it is older than 0.8, and run `sudo vagus-agent doctor`"
     if is_watched(unit.name):
         return "upgrade the agent if it is older than 0.6, and check `sudo systemctl status dbus --no-pager`"
     return (

@@ -22,6 +22,7 @@ from vagus_protocol.messages import (
     Kubernetes,
     Pressure,
     RefusedClaim,
+    RuntimeProblem,
     Service,
     Stalls,
     System,
@@ -31,6 +32,8 @@ from vagus_protocol.messages import (
     Unread,
     UnreadyService,
     Unwritten,
+    Workload,
+    Workloads,
     WornDisk,
 )
 
@@ -103,6 +106,16 @@ def _leave_out(harness: HealthHarness) -> None:
 
 def _certificate(expires_s: float) -> dict[str, Any]:
     return {"cluster_certificates": (Certificate(where="127.0.0.1:6443", expires_s=expires_s),)}
+
+
+def _workload(code: str, facts: str, name: str, state: str) -> Sample:
+    found = (Workload(name=name, runtime="systemd" if name.startswith("user:") else "docker", state=state),)
+    return Sample(code, facts, name, {"workloads": Workloads(broken=found, listed=found)})
+
+
+def _runtime(code: str, runtime: str, cause: str) -> Sample:
+    workloads = Workloads(problems=(RuntimeProblem(runtime=runtime, cause=cause),), listed=())
+    return Sample(code, "RuntimeProblem", f"runtime:{runtime}", {"workloads": workloads})
 
 
 _VOLUME = "/var/lib/kubelet/pods/1/volumes/kubernetes.io~csi/db/mount"
@@ -205,6 +218,13 @@ SAMPLES = (
     Sample("busy-cpu", "BusyCpu", "cpu", {"cpu_user": 0.97}),
     Sample("stolen-cpu", "StolenCpu", "cpu", {"cpu_steal": 0.9}),
     Sample("wrong-clock", "WrongClock", "clock", {"clock_ahead_s": -90}),
+    _workload("failed-workload", "RestartingWorkload", "container:viewer", "restarting"),
+    _workload("failed-workload", "DeadWorkload", "container:pi/zigbee", "dead"),
+    _workload("failed-workload", "UnhealthyContainer", "container:wiki", "unhealthy"),
+    Sample("failed-workload", "StoppedWorkload", "user:pi/music.service", prepare=_require("user:pi/music.service")),
+    _runtime("unresponsive-runtime", "docker", "hangs"),
+    _runtime("blind-spot", "podman", "no-helper"),
+    _workload("blind-spot", "RepeatingService", "user:pi/browser.service", "repeating"),
     Sample("blind-spot", "Unread", "/home/pi/data", _unread("/home/pi/data", "EACCES")),
     Sample("blind-spot", "OmittedMounts", "mounts", {"omitted_mounts": 3}),
     Sample("blind-spot", "NoSystemd", "systemd", {"units": Units(error="no bus")}),
@@ -240,6 +260,8 @@ def _combine(first: Any, second: Any) -> Any:
         return replace(first, **{name: value for name, value in asdict(second).items() if value != healthy[name]})
     if isinstance(first, dict):
         return first | second
+    if isinstance(first, Workloads):
+        return Workloads(**{name: value + getattr(second, name) for name, value in asdict(first).items()})
     if isinstance(first, Units | Throttling):
         defaults = asdict(type(second)())
         changes = {name: value for name, value in asdict(second).items() if value != defaults[name]}

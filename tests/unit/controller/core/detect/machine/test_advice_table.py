@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from advice_table import FIRST_ROUND, NOT_CAUSED, OWN_KERNEL, SECOND_ROUND, row_name
+from advice_table import FIRST_ROUND, NOT_CAUSED, OWN_KERNEL, RUNTIME_FAULTS, SECOND_ROUND, WORKLOADS, row_name
 from vagus_controller.core.detect.machine.checks import CHECKS
 
-FAULTS = (*FIRST_ROUND, *SECOND_ROUND, *OWN_KERNEL)
+FAULTS = (*FIRST_ROUND, *SECOND_ROUND, *OWN_KERNEL, *WORKLOADS, *RUNTIME_FAULTS)
 
 
 def test_every_entry_names_a_check_and_is_either_pasted_or_excluded_with_a_reason() -> None:

@@ -7,7 +7,7 @@ from functools import cache
 
 import pytest
 
-from advice_table import FIRST_ROUND, NOT_CAUSED, OWN_KERNEL, SECOND_ROUND, row_name
+from advice_table import FIRST_ROUND, NOT_CAUSED, OWN_KERNEL, RUNTIME_FAULTS, SECOND_ROUND, WORKLOADS, row_name
 from unit.controller.core.detect.machine.samples import SAMPLES, Sample, all_of
 from unit.controller.core.health_harness import HealthHarness, on_a
 from vagus_controller.api.metrics import render_metrics
@@ -38,12 +38,16 @@ EXCLUSIVE = (
     {"blind-spot-UnreadCertificates", "unknown-service-state-UnknownUnit"},
     {"expired-certificate-ClusterCertificate", "expiring-certificate-ClusterCertificate"},
     {"dns-failure-DnsFailure", "magicdns-failure-NoMagicDns"},
+    {"failed-workload-StoppedWorkload", "blind-spot-OldAgent"},
     {"io-stall-Thrashing", "io-stall-SlowDisk"},
     # Together, these two are thrashing.
     {"low-memory-LowMemory", "io-stall-SlowDisk"},
     {"thermal-throttling-Throttled", "high-temperature-HighReading"},
 )
-IN_ADVICE_TABLE = {*NOT_CAUSED, *(fault.row for fault in (*FIRST_ROUND, *SECOND_ROUND, *OWN_KERNEL))}
+IN_ADVICE_TABLE = {
+    *NOT_CAUSED,
+    *(fault.row for fault in (*FIRST_ROUND, *SECOND_ROUND, *OWN_KERNEL, *WORKLOADS, *RUNTIME_FAULTS)),
+}
 every_sample = pytest.mark.parametrize("sample", SAMPLES, ids=str)
 
 

@@ -77,7 +77,16 @@ def test_every_row_can_be_ignored_on_its_own_and_stays_visible() -> None:
         "read-only-disk": {"ReadOnlyDisk", "ReadOnlyVolume"},
         "disk-errors": {"DiskErrors", "BtrfsErrors"},
         "degraded-raid": {"DegradedRaid", "DegradedPool"},
-        "blind-spot": {"Unread", "OmittedMounts", "NoSystemd", "OldAgent", "UnwatchedServices", "UnreadCertificates"},
+        "blind-spot": {
+            "Unread",
+            "OmittedMounts",
+            "NoSystemd",
+            "OldAgent",
+            "RuntimeProblem",
+            "RepeatingService",
+            "UnwatchedServices",
+            "UnreadCertificates",
+        },
     }
 
 

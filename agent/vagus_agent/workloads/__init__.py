@@ -1,0 +1,5 @@
+"""Watches Docker and Podman containers and the users' systemd services, which together are called *workloads*.
+
+The agent notices changes without privileges (`processes.py`, `user_cgroups.py`). It then asks a separate root program
+for the states (`helper.py`, `query.py`), and finds restart loops (`history.py`). `probe.py` connects these parts.
+"""

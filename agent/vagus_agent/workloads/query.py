@@ -1,0 +1,54 @@
+"""Asks the root helper for the workloads of one runtime."""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import closing
+from typing import Annotated, Final, NamedTuple
+
+from msgspec import Meta, MsgspecError, Struct
+
+from vagus_protocol.json_text import from_json
+from vagus_protocol.workloads import RuntimeCause, WorkloadState
+
+SOCKET: Final = "/run/vagus-workloads.sock"
+# Seconds for a whole answer. The helper has a shorter limit for each of its requests.
+_TIMEOUT_S: Final = 80.0
+_MAX_BYTES: Final = 256 << 10
+
+
+class RuntimeKey(NamedTuple):
+    name: str
+    uid: int
+
+
+class WorkloadReading(Struct, frozen=True):
+    """`id` is a container's ID. `is_job` is true if a service has finished without an error, and will run again."""
+
+    name: Annotated[str, Meta(max_length=256)]
+    state: WorkloadState
+    restarts: int = 0
+    id: str = ""
+    is_job: bool = False
+
+
+class RuntimeAnswer(Struct, frozen=True):
+    """`cause` is a `RuntimeCause` if the list is missing or incomplete."""
+
+    workloads: tuple[WorkloadReading, ...] = ()
+    cause: Annotated[str, Meta(max_length=32)] = ""
+
+
+async def ask(runtime: RuntimeKey, socket: str) -> RuntimeAnswer:
+    try:
+        async with asyncio.timeout(_TIMEOUT_S):
+            reader, writer = await asyncio.open_unix_connection(socket, limit=_MAX_BYTES)
+            with closing(writer):
+                writer.write(f"{runtime.name} {runtime.uid}\n".encode())
+                return from_json(await reader.readline(), RuntimeAnswer)
+    except TimeoutError:
+        return RuntimeAnswer(cause=RuntimeCause.HANGS)
+    except (FileNotFoundError, ConnectionRefusedError):
+        return RuntimeAnswer(cause=RuntimeCause.NO_HELPER)
+    except (OSError, ValueError, MsgspecError):
+        return RuntimeAnswer(cause=RuntimeCause.ERROR)

@@ -1,0 +1,198 @@
+"""The checks of containers and user services, and of the runtimes that run them."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from typing import Any, Final, NamedTuple, TypeVar
+
+from vagus_controller.core.detect.machine.check import AT_ONCE, LOOP_AFTER_BOOT_S, WARM_UP_S, Check
+from vagus_controller.core.detect.machine.checks.blind_spots import SEES_AGAIN
+from vagus_controller.core.detect.machine.observation import Observation
+from vagus_protocol import workloads
+from vagus_protocol.messages import RuntimeProblem, Workload
+from vagus_protocol.upgrades import is_older
+from vagus_protocol.workloads import RuntimeCause, WorkloadState
+
+F = TypeVar("F")
+
+# An agent that has just started needs up to this many seconds to find its runtimes.
+_FIRST_POLL_S: Final = 60.0
+_CODE: Final = "failed-workload"
+# The owner may also have stopped or removed the workload, so this does not say that it runs.
+_RECOVERY: Final = "the fault of {subject} on {node} has ended"
+
+
+class RestartingWorkload(NamedTuple):
+    workload: Workload
+
+
+class DeadWorkload(NamedTuple):
+    workload: Workload
+
+
+class UnhealthyContainer(NamedTuple):
+    workload: Workload
+
+
+class StoppedWorkload(NamedTuple):
+    workload: Workload
+
+
+class RepeatingService(NamedTuple):
+    workload: Workload
+
+
+def _in_state(state: WorkloadState, facts: Callable[[Workload], F]) -> Callable[[Observation], list[tuple[str, F]]]:
+    def find(seen: Observation) -> list[tuple[str, F]]:
+        report = seen.report.workloads
+        return [(each.name, facts(each)) for each in report.broken if each.state == state] if report else []
+
+    return find
+
+
+def _problems(seen: Observation) -> tuple[RuntimeProblem, ...]:
+    return seen.report.workloads.problems if seen.report.workloads is not None else ()
+
+
+def _listed(seen: Observation, name: str) -> Workload | None:
+    return next((each for each in seen.trends.workloads.listed or () if each.name == name), None)
+
+
+def _has_not_looked(seen: Observation) -> bool:
+    if seen.report.workloads is not None:
+        return False
+    version = seen.around.agent_version
+    return seen.trends.watched_s < _FIRST_POLL_S or (bool(version) and is_older(version, workloads.FIRST_RELEASE))
+
+
+def _causes(seen: Observation, name: str) -> set[str]:
+    """Return the reasons why a workload may be missing from the list."""
+    return {problem.cause for problem in _problems(seen) if workloads.may_run_in(problem, name)}
+
+
+def is_unknown(seen: Observation, name: str) -> bool:
+    """Return whether vagus cannot tell if a workload runs."""
+    if _has_not_looked(seen) or seen.trends.workloads.listed is None:
+        return True
+    return _listed(seen, name) is None and bool(_causes(seen, name) - {RuntimeCause.STOPPED})
+
+
+def _may_be_broken(seen: Observation, name: str) -> bool:
+    if (workload := _listed(seen, name)) is None:
+        return is_unknown(seen, name) or bool(_causes(seen, name))
+    return workload.state in (WorkloadState.STARTING, WorkloadState.WAITING, WorkloadState.REPEATING)
+
+
+def _may_still_loop(seen: Observation, name: str) -> bool:
+    workload = _listed(seen, name)
+    if workload is not None and workload.state == WorkloadState.STOPPED:
+        return False
+    has_just_booted = seen.system is not None and 0 < seen.system.uptime_s < LOOP_AFTER_BOOT_S
+    is_undecided = workload is not None and (workload.undecided or has_just_booted)
+    return is_undecided or seen.trends.watched_s < WARM_UP_S or _may_be_broken(seen, name)
+
+
+def _stopped(seen: Observation) -> Iterator[tuple[str, StoppedWorkload]]:
+    for name in filter(workloads.is_workload, seen.rules.required):
+        workload = _listed(seen, name) or Workload(name=name, runtime="", state=WorkloadState.STOPPED.value)
+        is_down = workload.state in (WorkloadState.STOPPED, WorkloadState.WAITING, WorkloadState.REPEATING)
+        if is_down and not is_unknown(seen, name):
+            yield name, StoppedWorkload(workload)
+
+
+def _hanging(seen: Observation) -> list[tuple[str, RuntimeProblem]]:
+    return [(workloads.runtime_name(each), each) for each in _problems(seen) if each.cause == RuntimeCause.HANGS]
+
+
+def _unwatched(seen: Observation) -> list[tuple[str, RuntimeProblem]]:
+    return [(workloads.runtime_name(each), each) for each in _problems(seen) if workloads.is_blind_spot(each)]
+
+
+def _has_not_answered(seen: Observation, runtime: str) -> bool:
+    return _has_not_looked(seen) or runtime in map(workloads.runtime_name, _problems(seen))
+
+
+_UNKNOWN_STATES: Final = {"unknown-service-state": lambda _, name: workloads.is_workload(name)}
+
+CHECKS: Final[tuple[Check[Any], ...]] = (
+    Check(
+        code="unresponsive-runtime",
+        find=_hanging,
+        facts=RuntimeProblem,
+        is_hidden=_has_not_answered,
+        title="{subject} is not responding on {node}",
+        recovery="{subject} on {node} responds again",
+        impact="it may not restart what crashes, and vagus cannot watch what it runs",
+        remedy=workloads.hang_remedy,
+        explains=_UNKNOWN_STATES,
+    ),
+    Check(
+        code=_CODE,
+        find=_in_state(WorkloadState.RESTARTING, RestartingWorkload),
+        facts=RestartingWorkload,
+        is_hidden=_may_still_loop,
+        timing=AT_ONCE,
+        title="{subject} keeps restarting on {node}",
+        recovery=_RECOVERY,
+        remedy=lambda facts: workloads.log_remedy(facts.workload),
+        can_be_harmless=True,
+    ),
+    Check(
+        code=_CODE,
+        find=_in_state(WorkloadState.DEAD, DeadWorkload),
+        facts=DeadWorkload,
+        is_hidden=_may_be_broken,
+        title="{subject} has died on {node}",
+        recovery=_RECOVERY,
+        impact="it stays down despite its restart policy",
+        remedy=lambda facts: workloads.revive_remedy(facts.workload),
+        can_be_harmless=True,
+    ),
+    Check(
+        code=_CODE,
+        find=_in_state(WorkloadState.UNHEALTHY, UnhealthyContainer),
+        facts=UnhealthyContainer,
+        is_hidden=_may_be_broken,
+        title="{subject} is unhealthy on {node}",
+        recovery=_RECOVERY,
+        remedy=lambda facts: workloads.health_remedy(facts.workload),
+        can_be_harmless=True,
+    ),
+    Check(
+        code=_CODE,
+        find=_stopped,
+        facts=StoppedWorkload,
+        is_hidden=is_unknown,
+        is_unwatched=lambda seen, name: name not in seen.rules.required,
+        title="{subject} is not running on {node}",
+        recovery=_RECOVERY,
+        remedy=lambda facts: workloads.start_remedy(facts.workload),
+    ),
+    Check(
+        code="blind-spot",
+        find=_unwatched,
+        facts=RuntimeProblem,
+        is_hidden=_has_not_answered,
+        title="vagus cannot watch {subject} on {node}",
+        recovery=SEES_AGAIN,
+        can_be_harmless=True,
+        has_reminders=False,
+        detail=lambda problem: workloads.explain_blind_spot(problem)[0],
+        impact="a crash there would go unnoticed",
+        remedy=lambda problem: workloads.explain_blind_spot(problem)[1],
+        explains=_UNKNOWN_STATES,
+    ),
+    Check(
+        code="blind-spot",
+        find=_in_state(WorkloadState.REPEATING, RepeatingService),
+        facts=RepeatingService,
+        is_hidden=lambda seen, name: seen.trends.watched_s < WARM_UP_S or is_unknown(seen, name),
+        timing=AT_ONCE,
+        title="{subject} may be crashing on {node}",
+        recovery=SEES_AGAIN,
+        can_be_harmless=True,
+        has_reminders=False,
+        impact="it has started many times, and vagus needs its read-only helper to tell a crash from a timer",
+        remedy=lambda _: f"run `{workloads.WATCH_COMMAND}`",
+    ),
+)

@@ -1,0 +1,145 @@
+"""Names containers and user services, and has the advice that both the controller and the doctor give about them.
+
+A *workload* is a container or a user service. Its *runtime* is Docker, Podman, or a user's systemd. Their names are
+part of stored rules: "container:NAME", "container:USER/NAME", "user:USER/NAME.service" and "runtime:[USER/]RUNTIME".
+"""
+
+from __future__ import annotations
+
+from enum import StrEnum
+from shlex import quote
+from typing import Final
+
+from vagus_protocol.messages import RuntimeProblem, Workload
+
+DOCKER, PODMAN, SYSTEMD = "docker", "podman", "systemd"
+FIRST_RELEASE: Final = "0.8"
+WATCH_COMMAND: Final = "sudo vagus-agent setup --watch-containers"
+# The files that show that a container runtime is installed.
+RUNTIME_PROGRAMS: Final = {
+    **dict.fromkeys(("/usr/bin/dockerd", "/usr/sbin/dockerd", "/usr/local/bin/dockerd", "/snap/bin/docker"), DOCKER),
+    **dict.fromkeys(("/usr/bin/podman", "/usr/local/bin/podman"), PODMAN),
+}
+_LOG_LINES: Final = 50
+
+
+class WorkloadState(StrEnum):
+    """Sent as text, because later releases may add more values."""
+
+    RUNNING = "running"
+    # It runs, but has not passed its health check yet.
+    STARTING = "starting"
+    # It has exited, and its runtime is about to start it again.
+    WAITING = "waiting"
+    # Its owner has stopped or paused it, or it has finished.
+    STOPPED = "stopped"
+    UNHEALTHY = "unhealthy"
+    RESTARTING = "restarting"
+    # Its runtime cannot start it, or has given up.
+    DEAD = "dead"
+    # A user service starts again and again. Without the helper, a crash looks the same as a timer.
+    REPEATING = "repeating"
+
+
+class RuntimeCause(StrEnum):
+    """Why a runtime's workloads are unknown. Sent as text."""
+
+    PENDING = "pending"
+    STOPPED = "stopped"
+    HANGS = "hangs"
+    NO_HELPER = "no-helper"
+    NO_SOCKET = "no-socket"
+    TOO_MANY = "too-many"
+    ERROR = "error"
+
+
+def workload_name(runtime: str, user: str, name: str) -> str:
+    return _join("user" if runtime == SYSTEMD else "container", user, name)
+
+
+def runtime_name(problem: RuntimeProblem) -> str:
+    return _join("runtime", problem.user, problem.runtime)
+
+
+def _join(kind: str, user: str, name: str) -> str:
+    return f"{kind}:{user}/{name}" if user else f"{kind}:{name}"
+
+
+def _split(subject: str) -> tuple[str, str, str]:
+    kind, _, rest = subject.partition(":")
+    user, _, name = rest.rpartition("/")
+    return kind, user, name
+
+
+def is_workload(subject: str) -> bool:
+    kind, user, name = _split(subject)
+    return bool(name) and (kind == "container" or (kind == "user" and bool(user)))
+
+
+def may_run_in(problem: RuntimeProblem, subject: str) -> bool:
+    return subject == workload_name(problem.runtime, problem.user, _split(subject)[2])
+
+
+def is_blind_spot(problem: RuntimeProblem) -> bool:
+    return problem.cause not in (RuntimeCause.PENDING, RuntimeCause.STOPPED, RuntimeCause.HANGS)
+
+
+def label(subject: str) -> str:
+    """Return a workload's or a runtime's name as it reads in a sentence. Return any other subject unchanged."""
+    kind, user, name = _split(subject)
+    owner = f" of {user}" if user else ""
+    if kind == "runtime" and name:
+        return ("the user service manager" if name == SYSTEMD else f"the container runtime {name.title()}") + owner
+    return f"{'user service' if kind == 'user' else kind} {name}{owner}" if is_workload(subject) else subject
+
+
+def _systemctl(user: str) -> str:
+    return f"sudo systemctl --user -M {quote(user + '@')}" if user else "sudo systemctl"
+
+
+def _run(workload: Workload, arguments: str) -> str:
+    _, user, name = _split(workload.name)
+    program = f"sudo {f'-iu {quote(user)} ' if user else ''}{PODMAN if workload.runtime == PODMAN else DOCKER}"
+    return f"run `{program} {arguments} {quote(name)}`"
+
+
+def log_remedy(workload: Workload) -> str:
+    if workload.runtime != SYSTEMD:
+        return f"{_run(workload, f'logs --tail {_LOG_LINES}')} to see why"
+    unit = quote(_split(workload.name)[2])
+    return f"run `sudo journalctl -n {_LOG_LINES} --no-pager _SYSTEMD_USER_UNIT={unit} + USER_UNIT={unit}` to see why"
+
+
+def health_remedy(workload: Workload) -> str:
+    return _run(workload, "inspect -f '{{json .State.Health}}'") + " to see what its health check says"
+
+
+def start_remedy(workload: Workload) -> str:
+    kind, user, name = _split(workload.name)
+    if kind == "user":
+        return f"run `{_systemctl(user)} start {quote(name)}`"
+    return _run(workload, "start") if workload.runtime else "start Docker or Podman, or create the container again"
+
+
+def revive_remedy(workload: Workload) -> str:
+    return f"{log_remedy(workload)}, and then {start_remedy(workload)}"
+
+
+def hang_remedy(problem: RuntimeProblem) -> str:
+    if problem.runtime == SYSTEMD:
+        return "check the load and the disks, and reboot if it stays stuck"
+    return f"run `{_systemctl(problem.user)} restart {quote(problem.runtime)}`, which may restart its containers"
+
+
+def explain_blind_spot(problem: RuntimeProblem) -> tuple[str, str]:
+    """Return why the agent cannot watch a runtime, and the remedy."""
+    match problem.cause:
+        case RuntimeCause.NO_HELPER:
+            return "the read-only helper is turned off", f"run `{WATCH_COMMAND}`"
+        case RuntimeCause.NO_SOCKET if problem.runtime == PODMAN:
+            return "its API socket is turned off", f"run `{_systemctl(problem.user)} enable --now podman.socket`"
+        case RuntimeCause.NO_SOCKET:
+            return "it does not listen on its default socket", "add that socket to the `hosts` of dockerd"
+        case RuntimeCause.TOO_MANY:
+            return "a report has no room for everything that it runs", "remove what you do not need"
+    return "the query fails", "run `sudo journalctl -n 20 --no-pager -t vagus-workloads -t vagus-agent` to see why"
