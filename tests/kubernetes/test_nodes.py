@@ -11,6 +11,7 @@ from typing import Any
 import pytest
 
 from kubernetes.apiserver import ApiServer
+from kubernetes.programs import programs
 from vagus_lab.fleet import THREE_HOSTS, HistorySince, restart_agents, running_fleet, until, until_healthy
 from vagus_lab.harness import Lab
 
@@ -48,6 +49,16 @@ def test_k3s_and_kubeadm_credentials_can_list_nodes(server: ApiServer, subject: 
     assert [node["name"] for node in nodes] == ["k-pi1", "k-pi2", "k-vps"]
     own = {"addresses": [server.host.service], "pod_networks": [f"10.42.{server.host.number}.0/24"]}
     assert nodes[2] == {"name": "k-vps", "ready": True, "control_plane": True, **own}
+
+
+def test_kubeadm_credentials_list_services_after_the_commands_of_the_manual(server: ApiServer) -> None:
+    scheduler = server.kubeconfig("scheduler", "/CN=system:kube-scheduler")
+    assert "list EndpointSlices" in read_nodes(server, scheduler)["services_error"]
+    login = f"--kubeconfig={server.kubeconfig('operator', '/O=system:masters/CN=operator')}"
+    for line in (Path(__file__).parents[2] / "docs/reference/cluster.md").read_text().splitlines():
+        if line.startswith("kubectl create clusterrole"):
+            server.host.run([str(programs() / "kubectl"), login, "--cache-dir=/run/kubectl", *line.split()[1:]])
+    until(lambda: read_nodes(server, scheduler).get("unready") == [], lambda: read_nodes(server, scheduler))
 
 
 def test_agent_lists_nodes_with_a_service_account_token_and_reports_a_wrong_token(server: ApiServer) -> None:
