@@ -7,6 +7,7 @@ asyncio event loop, because passing messages between threads would delay a failo
 
 from __future__ import annotations
 
+import hmac
 import socket
 import ssl
 from abc import ABC, abstractmethod
@@ -72,12 +73,17 @@ class MqttConnection(mqtt.Client, ABC):
         is an `OSError`.
         """
         label = f"broker {broker.host}:{broker.port}"
+        password = _read_password(settings.password_file) if settings.username else ""
         if settings.username:
-            self.username_pw_set(settings.username, _read_password(settings.password_file) or None)
+            self.username_pw_set(settings.username, password or None)
         if broker.tls:
             self._certified_host = broker.certified_host
             self.tls_set_context(_tls_context(settings))
         try:
+            secret = password.encode() or (
+                Path(settings.key_file).read_bytes() if broker.tls and settings.key_file else b""
+            )
+            self._client_id = _bind_to_login(self._client_id, settings.username, secret)
             self.connect(broker.host, broker.port, keepalive=self._keepalive_s)
             deadline = monotonic() + self.connect_timeout
             while self._connack is None and self.socket() is not None and monotonic() < deadline:
@@ -123,6 +129,17 @@ class MqttConnection(mqtt.Client, ABC):
         data = super()._sock_recv(bufsize)
         self.watchdog.on_received(monotonic())
         return data
+
+
+def _bind_to_login(client_id: bytes, username: str, secret: bytes) -> bytes:
+    """Return a client ID that only the holder of this login can compute.
+
+    A broker ends a session when any user connects with the same ID. Mosquitto's `use_username_as_clientid` would
+    prevent that too, but the doctor shares the agent's login, and a standby controller shares the leader's.
+    """
+    if not secret:
+        return client_id
+    return client_id + b"-" + hmac.digest(secret, username.encode() + b"/" + client_id, "sha256")[:6].hex().encode()
 
 
 def _no_connack_error(label: str, settings: MqttSettings, *, closed_by_broker: bool) -> BrokerUnreachable:
