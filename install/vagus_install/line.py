@@ -8,12 +8,14 @@ same command again.
 from __future__ import annotations
 
 import hashlib
+import http.client
 import importlib.machinery
 import importlib.util
 import io
 import json
 import os
 import pathlib
+import random
 import ssl
 import sys
 import tarfile
@@ -65,6 +67,19 @@ INTERFACE = "wg-vagus"
 # Every node gets the etcd client, so that an etcd installed later can be monitored.
 PARTS = ("agent", "etcd")
 WAIT_TIMEOUT_S = 120
+# A download waits up to `_QUEUE_S` seconds for its turn. If it breaks, it is tried again after each of these pauses.
+_QUEUE_S = 2 * 3600
+_RETRY_PAUSES_S = (2, 5, 15, 30)
+
+
+class _ControllerBusy(InstallError):
+    def __init__(self, message: str, wait_s: int) -> None:
+        super().__init__(message)
+        self.wait_s = wait_s
+
+
+class _ConnectionBroke(InstallError):
+    pass
 
 
 def main(parameters: Mapping[str, Any]) -> int:
@@ -361,6 +376,28 @@ def wait_until_proven() -> dict[str, Any]:
 
 
 def request(path: str, body: bytes | None = None) -> bytes:
+    """Return the controller's answer. A download waits while the controller is busy, and is retried if it breaks."""
+    pauses = list(_RETRY_PAUSES_S) if path.startswith("release/") else []
+    queued_s = 0
+    while True:
+        try:
+            return _request_once(path, body)
+        except _ControllerBusy as busy:
+            if queued_s >= _QUEUE_S:
+                raise
+            if not queued_s:
+                echo("Waiting for the downloads of other machines to finish.")
+            pause_s = max(busy.wait_s, 1)
+            queued_s += pause_s
+        except _ConnectionBroke:
+            if not pauses:
+                raise
+            pause_s = pauses.pop(0)
+        # Machines that booted together must not come back together.
+        time.sleep(pause_s * random.uniform(0.5, 1.5))
+
+
+def _request_once(path: str, body: bytes | None) -> bytes:
     context = ssl.create_default_context(cadata=PARAMETERS["ca"])
     # Python 3.13 would reject a CA from a plain `openssl req -x509`.
     context.verify_flags &= ~ssl.VERIFY_X509_STRICT
@@ -369,16 +406,22 @@ def request(path: str, body: bytes | None = None) -> bytes:
         # The certificate names only the public address. It must still come from the fleet's own CA.
         url, context.check_hostname = url._replace(netloc=f"127.0.0.1:{url.port}"), False
     try:
-        with urllib.request.urlopen(url.geturl(), body, timeout=60, context=context) as response:
-            content: bytes = response.read()
-            return content
-    except urllib.error.HTTPError as error:
-        raise InstallError(error.read().decode(errors="replace").strip() or str(error)) from None
+        try:
+            with urllib.request.urlopen(url.geturl(), body, timeout=60, context=context) as response:
+                content: bytes = response.read()
+                return content
+        except urllib.error.HTTPError as error:
+            message = error.read().decode(errors="replace").strip() or str(error)
+            wait_s = error.headers.get("Retry-After", "")
+            raise (_ControllerBusy(message, int(wait_s)) if wait_s.isdecimal() else InstallError(message)) from None
+    except http.client.HTTPException:
+        raise _ConnectionBroke(
+            "the connection to the controller broke: run the same line again before it expires"
+        ) from None
     except OSError as error:
         reason = getattr(error, "reason", error)
-        raise InstallError(
-            f"the controller is not responding ({reason}): run the same line again before it expires"
-        ) from None
+        kind = InstallError if isinstance(reason, ssl.SSLCertVerificationError) else _ConnectionBroke
+        raise kind(f"the controller is not responding ({reason}): run the same line again before it expires") from None
 
 
 def echo(text: str) -> None:

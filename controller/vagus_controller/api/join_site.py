@@ -39,6 +39,10 @@ log = logging.getLogger("vagus.joining")
 
 _MAX_BODY_BYTES: Final = 16 * 1024
 _MAX_CONNECTIONS: Final = 100
+# A full server drops downloads only if they hold over half of its connections, so new machines stay well below that.
+# One address cannot take all places. The other machines come back after `_RETRY_AFTER_S` seconds.
+_MAX_DOWNLOADS, MAX_DOWNLOADS_PER_ADDRESS = 40, 32
+_RETRY_AFTER_S: Final = 15
 _CERTIFICATE_POLL_S: Final = 5.0
 _LOOPBACK: Final = ("127.", "::1")
 # Number of bytes read and sent at a time. A download holds only a few blocks in memory, however slow its client is.
@@ -52,6 +56,8 @@ class JoinSite:
         self._joiner = joiner
         self._shared = shared
         self._upgrades = upgrades or Upgrades()
+        # The client's address for each running download.
+        self._downloads: list[str] = []
 
     async def __call__(self, scope: Any, receive: Callable[..., Any], send: Callable[..., Any]) -> None:
         if scope["type"] != "http":
@@ -69,7 +75,25 @@ class JoinSite:
             await send({"type": "http.response.body", "body": content})
         else:
             with content:
-                await _stream_file(content, receive, send)
+                # An upgrading agent cannot wait for its turn, and a rollout limits those downloads itself.
+                await self._download(content, scope, receive, send, can_wait=secret != UPGRADE_PATH)
+
+    async def _download(
+        self, file: IO[bytes], scope: Any, receive: Callable[..., Any], send: Callable[..., Any], *, can_wait: bool
+    ) -> None:
+        client = scope["client"][0]
+        is_full = len(self._downloads) >= _MAX_DOWNLOADS or self._downloads.count(client) >= MAX_DOWNLOADS_PER_ADDRESS
+        if is_full and can_wait:
+            reason = b"the controller is busy with the downloads of other machines: run the same line again later"
+            await _start_response(send, 503, len(reason), (b"retry-after", b"%d" % _RETRY_AFTER_S))
+            await send({"type": "http.response.body", "body": reason})
+            return
+        mark_authenticated(scope)
+        self._downloads.append(client)
+        try:
+            await _stream_file(file, receive, send)
+        finally:
+            self._downloads.remove(client)
 
     async def _handle(self, scope: Any, secret: str, subpath: str, body: bytes) -> tuple[int, bytes | IO[bytes]]:
         if problem := encoding_error(scope, body):
@@ -83,7 +107,6 @@ class JoinSite:
             return 200, self._joiner.script(secret).encode()
         if method == "GET" and subpath.startswith("release/"):
             file: Path = self._joiner.release_file(secret, subpath.removeprefix("release/"))
-            mark_authenticated(scope)
             return 200, await asyncio.to_thread(_open, file)
         if method == "GET" and subpath == "state":
             return 200, msgspec.json.encode(self._joiner.progress(secret)._asdict())
@@ -104,7 +127,6 @@ class JoinSite:
             return self._upgrades.answer(node, status, await asyncio.to_thread(self._upgrades.offer), monotonic())
         token, _, name = rest.partition("/")
         self._upgrades.check_token(node, token)
-        mark_authenticated(scope)
         return await asyncio.to_thread(lambda: _open(self._upgrades.file(name)))
 
 
@@ -118,7 +140,6 @@ async def _handle_shared(
             return 200, shared.script(secret, client).encode()
         case "GET", "release":
             file = shared.release_file(secret, name, client)
-            mark_authenticated(scope)
             return 200, await asyncio.to_thread(_open, file)
         case "GET", "state":
             return 200, msgspec.json.encode(shared.progress(secret, name, client)._asdict())
@@ -137,8 +158,8 @@ def _open(file: Path) -> IO[bytes]:
     return file.open("rb", buffering=0)
 
 
-async def _start_response(send: Callable[..., Any], status: int, length: int) -> None:
-    headers = [(b"content-type", b"application/octet-stream"), (b"content-length", str(length).encode())]
+async def _start_response(send: Callable[..., Any], status: int, length: int, *more: tuple[bytes, bytes]) -> None:
+    headers = [(b"content-type", b"application/octet-stream"), (b"content-length", str(length).encode()), *more]
     await send({"type": "http.response.start", "status": status, "headers": headers})
 
 

@@ -18,11 +18,12 @@ import tarfile
 import threading
 import tomllib
 import tracemalloc
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import ExitStack, suppress
 from http.client import HTTPResponse, IncompleteRead
 from ipaddress import ip_network
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -30,7 +31,8 @@ from msgspec.structs import replace
 
 from contract.idle_clients import idle_clients, is_closed
 from unit.controller.core.engine_harness import KEY, ControllerHarness
-from vagus_controller.api.join_site import serve_joining
+from vagus_controller.api import join_site
+from vagus_controller.api.join_site import MAX_DOWNLOADS_PER_ADDRESS, serve_joining
 from vagus_controller.config import Config, HttpConfig, JoinConfig, MqttConfig
 from vagus_controller.joining import provision
 from vagus_controller.joining.joiner import FleetHooks, Joiner
@@ -41,6 +43,8 @@ from vagus_controller.joining.replica import RegistryReplica
 from vagus_controller.models.records import Refused
 from vagus_controller.upgrade.orders import Upgrades
 from vagus_install import authority
+from vagus_install import line as join_script
+from vagus_install.machine import InstallError
 from vagus_lab.polling import DEFAULT_TIMEOUT_S, until
 from vagus_lab.ports import free_port, is_listening
 from vagus_protocol.messages import Card, Member
@@ -177,7 +181,7 @@ def wheel_path(join_server: JoinServer, route: str) -> str:
 
 @pytest.mark.parametrize("route", ["line", "upgrade"])
 def test_slow_downloads_do_not_hold_the_file_in_memory(join_server: JoinServer, route: str) -> None:
-    clients, content = 54, os.urandom(7 << 20)
+    clients, content = MAX_DOWNLOADS_PER_ADDRESS, os.urandom(7 << 20)
     wheel, path = Path(join_server.join.release, "wheels/a.whl"), wheel_path(join_server, route)
     wheel.write_bytes(content)
 
@@ -198,6 +202,41 @@ def test_slow_downloads_do_not_hold_the_file_in_memory(join_server: JoinServer, 
             assert responses[-1].read(1 << 16) == content[start : start + (1 << 16)]
         assert tracemalloc.get_traced_memory()[1] < clients << 20
     until(lambda: open_copies() == 0, "abandoned downloads close their files")
+
+
+def download_as_new_machine(
+    join_server: JoinServer, path: str, monkeypatch: pytest.MonkeyPatch, pause: Callable[[float], object]
+) -> bytes:
+    url = f"https://127.0.0.1:{join_server.join.port}/{path.split('/')[1]}"
+    monkeypatch.setattr(
+        join_script, "PARAMETERS", {"url": url, "ca": Path(join_server.config.mqtt.ca_file).read_text()}
+    )
+    monkeypatch.setattr(join_script, "time", SimpleNamespace(sleep=pause))
+    return join_script.request("release/wheels/a.whl")
+
+
+def test_new_machine_waits_until_the_running_download_has_finished(
+    join_server: JoinServer, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    size, path, received = 1 << 24, wheel_path(join_server, "line"), []
+    os.truncate(Path(join_server.join.release, "wheels/a.whl"), size)
+    monkeypatch.setattr(join_site, "MAX_DOWNLOADS_PER_ADDRESS", 1)
+    with slow_download(join_server, path) as running:
+        content = download_as_new_machine(
+            join_server, path, monkeypatch, lambda _: received.append(len(running.read()))
+        )
+    assert len(content) == sum(received) == size
+
+
+def test_broken_download_is_retried_and_then_ends_with_advice(
+    join_server: JoinServer, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    # The server learns the size of a file that is open only for writing, and then fails to read it.
+    monkeypatch.setattr(join_site, "_open", lambda file: file.open("ab", buffering=0))
+    pauses: list[float] = []
+    with pytest.raises(InstallError, match="run the same line again"):
+        download_as_new_machine(join_server, wheel_path(join_server, "line"), monkeypatch, pauses.append)
+    assert len(pauses) == 4
 
 
 def test_download_is_aborted_if_the_file_shrinks_while_it_is_being_sent(join_server: JoinServer) -> None:
