@@ -131,6 +131,8 @@ class Presence(Payload, frozen=True, kw_only=True):
     refused: Annotated[tuple[RefusedClaim, ...], Meta(max_length=MAX_REFUSED_CLAIMS)] = ()
     # Whether the agent leaves the routes alone (`steering.enabled = false`). It then offers one path to each peer.
     monitor_only: bool = False
+    # A monitored node's `report.interval_s`, so that a controller that has just started knows how long to wait.
+    report_interval_s: Seconds | None = None
 
     @property
     def is_last_will(self) -> bool:
@@ -226,6 +228,9 @@ class Link(Message, frozen=True, kw_only=True):
     # For how long the peer's machine has been answering pings on this path, while its agent answers on no path. None if
     # the agent answers, or if the pings get no answer either.
     pinged_s: Seconds | None = None
+    # For a failing link of a monitored pair: whether the pair has had application traffic since shortly before the
+    # failure. None for any other link, and from agents before release 0.8.
+    has_traffic: bool | None = None
 
     @property
     def hidden(self) -> bool:

@@ -151,10 +151,10 @@ def test_only_monitored_nodes_get_minutes_to_return(tmp_path: Path) -> None:
     for name in ("pi-001", NODE, "pi-007", *site):
         fleet.agents[name].has_power = False
     for name in ("pi-007", *site):
-        fleet.after(280, fleet.resume, name)
+        fleet.after(160 if name in site else 280, fleet.resume, name)
     fleet.agents["pi-016"].has_overlay = False
 
-    for seconds, expected in ((86, ["pi-001"]), (150, []), (60, ["pi-016"]), (60, [NODE])):
+    for seconds, expected in ((86, ["pi-001"]), (90, []), (60, ["pi-016"]), (120, [NODE])):
         fleet.delivered.clear()
         fleet.run(seconds)
         assert [sent.cause.target for _, sent in fleet.delivered if sent.what == "began"] == expected

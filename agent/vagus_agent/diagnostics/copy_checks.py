@@ -10,6 +10,7 @@ from vagus_agent.config import Config
 from vagus_agent.diagnostics import volume
 from vagus_agent.diagnostics.model import ANSWERING_STATES, AgentStatus
 from vagus_agent.links.obstacle import Obstacle
+from vagus_agent.links.pace import can_fail_over
 from vagus_protocol.messages import Copies, CopyState, CopySupport
 from vagus_protocol.phrases import join_names
 
@@ -68,8 +69,9 @@ def find_notes(config: Config, agent: AgentStatus, copies: Copies) -> Iterator[O
         ignored = ", so always_ports and always_etcd have no effect" if asks_for_always(config) else ""
         yield _obstacle("copies-off", f"packet copies are turned off by copies.enabled{ignored}. {_FALLBACK}")
         return
+    monitored = {peer.name for peer in config.peers if config.roster is not None and not can_fail_over(config, peer)}
     for state, (reason, remedy) in _reasons(config).items():
-        if peers := [peer.peer for peer in copies.peers if peer.state == state]:
+        if peers := [peer.peer for peer in copies.peers if peer.state == state and peer.peer not in monitored]:
             text = f"packets to {join_names(peers)} are not copied, because {reason}. {_FALLBACK}"
             yield _obstacle(f"copies-{state}", text, remedy)
     yield from _check_etcd_timers(config, agent, copies)

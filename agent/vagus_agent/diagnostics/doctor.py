@@ -291,7 +291,7 @@ def _check_standby(config: Config, peer: Peer, agent: AgentStatus) -> Finding:
         )
     if config.roster is not None and len(links) < 2 <= len(config.paths):
         # The owner has chosen to only monitor the peer. The controller reports a node that was left out of the backup.
-        return Finding("note", f"peer {peer.name}", f"traffic to {peer.name} has no backup, and is only monitored")
+        return Finding("note", f"peer {peer.name}", f"{peer.name} is only monitored")
     if len(links) < 2:
         return problem(f"there is only one path to {peer.name}", "add a second network to [[paths]] on both nodes")
     text = f"{peer.name} has no proven second path: {summary}"

@@ -44,6 +44,7 @@ class IntervalTuner:
             link.survey = None
         if watched is not None and link.peer in self._monitored:
             link.in_use = False
+            link.has_traffic = busy or (link.has_traffic and link.is_failing(now))
             link.survey = link.survey or LossSurvey(self.settings, interval)
             link.survey.settings, link.survey.gap_s = self.settings, interval
             interval = calm = plain = self._monitored_interval(link, busy or link.peer in watched, now)

@@ -121,6 +121,8 @@ class LinkMonitor:
         self.carries = False
         # False only if this node is known to have no traffic with the peer on any path.
         self.in_use = True
+        # Whether a monitored pair has traffic. It stays true while the link fails, because applications soon give up.
+        self.has_traffic = False
         # When the kernel last reported that traffic over this link gets no answer.
         self.doubted_at = -inf
         # How many probes in a row were answered, and how many were missed.
@@ -283,6 +285,9 @@ class LinkMonitor:
     def may_retry(self, now: float) -> bool:
         """Return whether a missed routine probe can be repeated before a burst, without delaying a failover."""
         return self.schedule.calm_interval > SETTLE_S and self.state in ALIVE and not self.guards_traffic(now)
+
+    def is_failing(self, now: float) -> bool:
+        return self.state in (SUSPECT, DOWN) or self.large_lost_s(now) is not None
 
     def guards_traffic(self, now: float) -> bool:
         """Return whether traffic may be waiting for the result of this link's probes."""

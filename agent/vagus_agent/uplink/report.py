@@ -88,6 +88,7 @@ def online_presence(
         card=card,
         broker_peer=next((broker.peer for broker in config.mqtt.brokers if broker.peer), ""),
         monitor_only=not config.steering.enabled,
+        report_interval_s=None if config.steering.enabled else config.report.interval_s,
     )
 
 
@@ -145,6 +146,7 @@ def describe_link(
         blocked_ports=link.blocked_ports,
         unlisted=link.listing.is_missing,
         pinged_s=link.pings.answered_s,
+        has_traffic=link.has_traffic if link.is_monitored and link.is_failing(now) else None,
     )
 
 

@@ -56,8 +56,9 @@ from vagus_controller.core.detect.verdict import Verdict
 from vagus_controller.core.failover import guards_text, pauses_text, policy_text
 from vagus_controller.core.failover.pauses import Pauses
 from vagus_controller.core.failover.policy import Decision, FailoverPolicy, Intent, Pair, PolicyState, Situation
-from vagus_controller.core.fleet import restricted
+from vagus_controller.core.fleet import monitoring, restricted
 from vagus_controller.core.fleet.cards import public_ports
+from vagus_controller.core.fleet.event_limits import CLUSTER_RATE, MONITORED_RATE, EventLimits
 from vagus_controller.core.fleet.fleet import Fleet
 from vagus_controller.core.fleet.local_health import LocalHealth
 from vagus_controller.core.fleet.pair import ordered, parse_pair, subject
@@ -177,7 +178,7 @@ class Engine:
         self._assignments = Assignments(config.fleet, config.name, fleet_key, session)
         self._assignments.set_report(config.report)
         self._thresholds = Thresholds(config.thresholds, self.fleet.site_of)
-        self.liveness = LivenessDetector(config)
+        self.liveness = LivenessDetector(config, self._is_in_window)
         self.links = LinkDetector(config, self._thresholds)
         self.failover = FailoverPolicy(config.failover, self.links)
         self.quorum = QuorumDetector(config)
@@ -250,6 +251,7 @@ class Engine:
         # The last link state that was written to the history, by (node, peer, path). Each state is stored with the
         # session ID of the agent that reported the state.
         self._recorded_link_states: dict[tuple[str, str, str], tuple[str, LinkState]] = {}
+        self._event_limits = EventLimits()
         self._wall_offset: float | None = None
         # For this many more ticks, the leader publishes its status to show newly connected clients that it is alive.
         self._announcements_left = 0
@@ -443,6 +445,10 @@ class Engine:
         )
 
     def _on_event(self, node: str, payload: bytes, now: float) -> None:
+        is_allowed = self._is_within_event_limit(node, now)
+        if not is_allowed and monitoring.is_peripheral(self.fleet, node):
+            # No move depends on the event, and the node's next report has the state of its links.
+            return
         event = decode(payload, Event)
         if isinstance(event, Rejected) or event.node != node:
             self._reject(node, "event", event)
@@ -457,13 +463,22 @@ class Engine:
                     self.failover.agent_moves.on_link_down(pair, link.path, now)
             self._decide(now, [pair])
         self.outbox.notices(notices)
-        if node in self.fleet.nodes and self._should_record(event):
+        if is_allowed and node in self.fleet.nodes and self._should_record(event):
             about = subject(node, event.peer, event.path)
             row = node, event.kind.value, about, engine_text.agent_event(event), _event_severity(event)
             if event.details is None:
                 self.outbox.event(*row)
             else:
                 self.outbox.event_with_facts(*row, EventFacts(details=event.details, age_s=event.age_s))
+
+    def _is_within_event_limit(self, node: str, now: float) -> bool:
+        rate = MONITORED_RATE if monitoring.is_peripheral(self.fleet, node) else CLUSTER_RATE
+        if node not in self.fleet.nodes or self._event_limits.take(node, rate, now):
+            return True
+        if self._event_limits.should_warn(node, now):
+            text = engine_text.too_many_events(node, rate.per_s)
+            self.outbox.event("controller", "dropped", node, text, Severity.WARNING)
+        return False
 
     def _should_record(self, event: Event) -> bool:
         """Return whether to record the event in the history.

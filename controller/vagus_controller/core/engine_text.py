@@ -63,6 +63,13 @@ def same_name(other: ControllerPresence) -> str:
     )
 
 
+def too_many_events(node: str, per_s: float) -> str:
+    return (
+        f"{node} sends too many events, so only {per_s * 60:g} a minute are recorded. On {node}, "
+        "`sudo journalctl -u vagus-agent` shows the cause"
+    )
+
+
 def rejected(sender: str, kind: str, message: object) -> str:
     reason = message.reason if isinstance(message, Rejected) else "its sender does not match its topic"
     return f"{kind} from {sender} was rejected: {reason}"

@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from vagus_controller.core.engine import Engine
+from vagus_controller.core.fleet import monitoring
 from vagus_controller.core.fleet.fleet import Fleet, Pair
 from vagus_controller.models.views import CopiesView, CopyEnd
 from vagus_controller.views import copies_text as text
@@ -35,6 +36,8 @@ def copies_view(engine: Engine, pair: Pair, now: float, wall: float) -> CopiesVi
     worse, better = sorted(ends, key=lambda end: STATES.index(end.state))
     if worse.state == CopyState.READY:
         sentence = text.PROTECTED
+    elif monitoring.covers_pair(engine.fleet, pair):
+        sentence = text.MONITORED
     elif worse.state == CopyState.NOT_ALLOWED:
         sentence = text.unprotected(_why_not_allowed(engine, pair, wall))
     else:

@@ -7,6 +7,7 @@ from typing import Final
 from vagus_controller.models.views import CopyEnd
 from vagus_protocol.messages import CopyState, CopySupport
 
+MONITORED: Final = "vagus only monitors this pair, and copies none of its packets."
 PROTECTED: Final = "Packet copies are on: if the path in use fails, packets also take another path."
 RECOMMEND_MODE: Final = 'they work only with `failover.mode = "auto"`'
 PAUSED: Final = "they need automatic failover, which is paused"

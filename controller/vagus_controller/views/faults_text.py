@@ -60,6 +60,9 @@ class TrafficSummary(NamedTuple):
     lost: Sequence[UnprotectedAt] = ()
     unproven: bool = False
     flows: bool = False
+    # The monitored pairs, which the numbers above leave out, and those of them that are cut off.
+    monitored: int = 0
+    monitored_lost: int = 0
 
 
 class EtcdSummary(NamedTuple):
@@ -231,6 +234,10 @@ def link(
         f"{'traffic' if pairs == 1 else count(number, 'pair')} moved to {phrases.path_name(new_path)}"
         for new_path, number in traffic.moved.items()
     ]
+    lost = traffic.monitored_lost
+    cut = f"{count(lost, 'monitored pair')} {_inflect(lost, 'is', 'are')} cut off" if lost else ""
+    if cut and not traffic.stuck:
+        return FaultText(cause, check, ", but ".join(filter(None, (", ".join(moved), cut))), "Partly cut off")
     if traffic.stuck:
         subject = "traffic" if pairs == 1 else count(traffic.stuck, "pair")
         cut_off = f"{_inflect(traffic.stuck, 'is', 'are')} cut off" if state == Condition.DOWN else ""
@@ -246,6 +253,7 @@ def link(
             advice,
             ", but ".join(filter(None, (", ".join(moved), stuck))),
             "Partly cut off" if moved else "Cut off",
+            detail=cut,
         )
     if traffic.moving:
         return FaultText(
@@ -257,7 +265,8 @@ def link(
         return _with_lost(
             FaultText(cause, advice, ", ".join(moved), f"On {phrases.path_label(next(iter(traffic.moved)))}"), traffic
         )
-    if state not in _LINK:
+    pairs -= traffic.monitored
+    if state not in _LINK or not pairs:
         return FaultText(cause, check, label=f"Check {phrases.path_label(path)}")
     exposed = "this pair has" if pairs == 1 else f"{pairs} pairs have"
     outcome = f"{'traffic still flows, but ' * traffic.flows}{exposed} no path to fail over to"

@@ -85,7 +85,7 @@ class LinkFaults:
             self._lost.add(pair)
             return
         for path, verdict in unusable.items():
-            is_unanswered = len(unusable) == len(paths)
+            is_unanswered = len(unusable) == len(paths) and problems[path].traffic is not PairTraffic.IDLE
             state = Condition.UP if is_unanswered else Condition.DOWN if verdict.state in DEAD else verdict.state
             self._troubles[path, state].append(pair)
         if not unusable and (doubtful := [path for path, verdict in verdicts.items() if verdict.severity in ALERTING]):
@@ -184,7 +184,9 @@ class LinkFaults:
         elif not path and not self._grouping.is_complete(group):
             wording = text.mostly_cut_off(group.scope, group.targets, wording)
         fault = self._fault("link", self._problems_of(group, path or None), wording, group)
-        lost = any(each.traffic in (PairTraffic.LOST, PairTraffic.PARTLY_LOST) for each in fault.problems)
+        lost = any(
+            each.isolated or each.traffic in (PairTraffic.LOST, PairTraffic.PARTLY_LOST) for each in fault.problems
+        )
         by_node = {}
         if group.scope == "node" and len(group.targets) > 1:
             for node in engine.fleet.nodes.keys() & group.targets:
@@ -231,6 +233,8 @@ class LinkFaults:
     def _traffic(self, pairs: list[Pair], path: str) -> text.TrafficSummary:
         """Count how many of `pairs` have left the failing `path`, are moving, or are stuck on it."""
         engine = self._engine
+        monitored = {pair for pair in pairs if monitoring.covers_pair(engine.fleet, pair)}
+        pairs = [pair for pair in pairs if pair not in monitored]
         intents = {pair: engine.failover.intent(engine.fleet, pair) for pair in pairs}
         problems = {pair: problem for pair in pairs if (problem := self._problems[pair].get(path)) is not None}
         # The assessment is from the last tick, and a move may have begun since then.
@@ -258,6 +262,8 @@ class LinkFaults:
             moved=Counter(intent.path for intent in moved.values()),
             moving=len(unmoved) - stuck,
             stuck=stuck,
+            monitored=len(monitored),
+            monitored_lost=len(monitored & self._lost),
             blocker=advice_text.blocked(holds[0]) if holds else "",
             failback=failback,
             flows=all(problem.traffic is PairTraffic.FLOWS for problem in problems.values()),

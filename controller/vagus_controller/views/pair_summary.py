@@ -45,8 +45,11 @@ def summarize(engine: Engine, situation: Situation, pair: Pair, paths: Paths, no
     if is_down and silent and not any(candidate.proven for candidate in others):
         ends = (end for candidate in paths.values() for end in candidate.link.ends if end is not None)
         if any(end.link.current and end.link.pinged_s is not None for end in ends):
-            return text.without_agent(silent[0])
+            return text.without_agent(silent[0], is_monitored=monitoring.covers_pair(engine.fleet, pair))
         return text.unreachable(pair, silent[0])
+    if current.link.unusable and monitoring.covers_pair(engine.fleet, pair):
+        is_idle = monitoring.has_traffic(engine.fleet, pair) is False
+        return text.monitored_down(current.link, _advice(engine.fleet, current.link), is_idle=is_idle)
     if current.link.unusable:
         return text.cut_off(current.link, others, _advice(engine.fleet, current.link), held=intent.origin == "operator")
     if intent.path != next(iter(paths)):
@@ -59,7 +62,9 @@ def _on_primary(fleet: Fleet, current: Candidate, others: list[Candidate]) -> Su
         return text.unconfirmed(current.link, _node_to_check(fleet, current.link))
     standby = next(filter(_is_working, others), None)
     if current.link.severity in (Severity.WARNING, Severity.CRITICAL):
-        return text.degraded(current.link, standby, _advice(fleet, current.link) if standby is None else "")
+        return text.degraded(
+            current.link, standby, _advice(fleet, current.link) if standby is None else "", has_others=bool(others)
+        )
     if monitoring.covers_pair(fleet, current.link.pair):
         return text.monitored(current.link)
     if standby is None:

@@ -122,10 +122,11 @@ def unreachable(pair: Pair, node: str) -> SummaryView:
     )
 
 
-def without_agent(node: str) -> SummaryView:
+def without_agent(node: str, *, is_monitored: bool) -> SummaryView:
+    effect = "vagus cannot check more" if is_monitored else "It cannot fail over"
     return SummaryView(
         state="unprotected",
-        text=f"{node} answers pings, so traffic flows. It cannot fail over, because its agent does not answer.",
+        text=f"{node} answers pings, so traffic flows. {effect}, because its agent does not answer.",
         advice=f"On {node}, run `sudo systemctl restart vagus-agent`, unless you stopped it on purpose.",
         brief=f"{node} has no agent",
     )
@@ -168,6 +169,13 @@ def monitored(current: LinkStatus) -> SummaryView:
     return SummaryView(state="ok", text=f"Traffic {_between(current.pair)} flows. vagus only monitors this pair.")
 
 
+def monitored_down(current: LinkStatus, advice: str, *, is_idle: bool) -> SummaryView:
+    idle = f"Probes {_between(current.pair)} fail, because {headline(current)}. vagus has seen no other traffic there."
+    return SummaryView(
+        state="cut-off", text=idle if is_idle else _situation(current), advice=advice, brief=headline(current)
+    )
+
+
 def unprotected(current: LinkStatus, others: Sequence[Candidate], advice: str) -> SummaryView:
     return SummaryView(
         state="unprotected",
@@ -177,9 +185,10 @@ def unprotected(current: LinkStatus, others: Sequence[Candidate], advice: str) -
     )
 
 
-def degraded(current: LinkStatus, standby: Candidate | None, advice: str) -> SummaryView:
+def degraded(current: LinkStatus, standby: Candidate | None, advice: str, *, has_others: bool) -> SummaryView:
     other = "no other path is proven" if standby is None else f"{path_name(standby.link.path)} is ready"
-    text = f"Traffic {_between(current.pair)} still flows, but {headline(current)}. {sentence(other)}"
+    text = f"Traffic {_between(current.pair)} still flows, but {headline(current)}."
+    text += f" {sentence(other)}" if has_others else ""
     return SummaryView(state="degraded", text=text, advice=advice, brief=headline(current))
 
 

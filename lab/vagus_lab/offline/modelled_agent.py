@@ -8,10 +8,13 @@ itself, but follows the controller's assignments.
 
 from __future__ import annotations
 
+import math
 import random
 from base64 import b64encode
 from hashlib import sha256
 from typing import Final, Protocol
+
+from msgspec.structs import replace
 
 from vagus_agent.config import Config
 from vagus_agent.uplink import report, roster
@@ -52,11 +55,15 @@ class ModelledAgent:
     """Set `has_power` to False for a dead machine, `is_running` for a crashed agent, `has_overlay` for Tailscale.
 
     Without `has_line`, no path works. `failed_units`, `disk_used` and `temperature_c` give the machine its faults.
+    `talks_to` names the monitored peers with application traffic, and `report_s` can make the reports rarer.
     """
 
     def __init__(self, world: AgentWorld, config: Config, key: bytes) -> None:
         self.has_power = self.is_running = self.has_overlay = self.has_line = True
         self.failed_units: tuple[str, ...] = ()
+        self.talks_to: set[str] = set()
+        self.report_s = _REPORT_S
+        self._reported_at = -math.inf
         self.disk_used, self.temperature_c = 0.31, 48.0
         self.config = self._file_config = config
         self.name = config.node
@@ -97,6 +104,7 @@ class ModelledAgent:
     def resume(self, retained_roster: bytes) -> None:
         self.has_power = self.is_running = True
         self._links.clear()
+        self._reported_at = -math.inf
         self.on_roster(retained_roster)
         self._announce()
 
@@ -153,6 +161,7 @@ class ModelledAgent:
         )
         card = seal_card(m.Card(v=1, fleet=config.fleet, member=member), self._key)
         machine = self._id.hexdigest()[:16]
+        config = replace(config, report=replace(config.report, interval_s=self.report_s))
         presence = report.online_presence(config, self.session, self.boot_id, self.version, machine, card)
         self._publish("presence", encode(presence), retain=True)
 
@@ -162,6 +171,11 @@ class ModelledAgent:
             return
         now = self._world.now
         self._probe_links()
+        if self.report_s > _REPORT_S:
+            if now - self._reported_at >= self.report_s:
+                self._reported_at, timing = now, ReportTiming(self.report_s, 0.0, ())
+                self._publish("report", report.encode_report(self._next_report(self._system(), timing)))
+            return
         states = [(key, link.state, link.is_hidden, link.pinged_since) for key, link in self._links.items()]
         self._batcher.observe(self._calm_load, (), None, states, now)
         system = self._system()
@@ -239,8 +253,12 @@ class ModelledAgent:
             current=path == self._paths.get(peer, self.config.paths[0].name),
             every_s=_PROBE_INTERVAL_S,
             unlisted=link.is_hidden,
+            has_traffic=peer in self.talks_to if link.state is m.LinkState.DOWN and self._monitors(peer) else None,
             pinged_s=None if link.pinged_since is None else round(now - link.pinged_since, 3),
         )
+
+    def _monitors(self, peer: str) -> bool:
+        return not (self.config.steering.enabled and self._world.agents[peer].config.steering.enabled)
 
     def _system(self) -> m.System:
         def between(low: float, high: float, digits: int = 3) -> float:

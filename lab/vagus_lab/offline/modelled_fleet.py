@@ -105,6 +105,12 @@ class ModelledFleet:
                 self._deliver(topic, payload)
         self.engine.on_settled(self.now)
 
+    def restart_broker(self) -> None:
+        """End the controller's session, and start a new one at once."""
+        self.engine.on_session(False, "connection lost", self.now)
+        self.engine.on_session(True, "broker", self.now)
+        self.engine.on_settled(self.now)
+
     def join(self, name: str, site: str, *, monitor_only: bool = True) -> ModelledAgent:
         join, number = self.config.join, len(self._entries)
         assert join is not None

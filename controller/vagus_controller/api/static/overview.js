@@ -81,12 +81,13 @@ function network({ nodes, pairs: all, monitor_only: monitorOnly }) {
   const pairs = gone.size ? all.filter((pair) => !pair.nodes.some((node) => gone.has(node))) : all;
   if (all.length && !pairs.length) return ['network', 'Network', 'unknown', 'Unknown', 'No pair has two running agents.'];
   if (!pairs.length) return ['network', 'Network', 'unknown', 'No pair yet', 'A pair needs two nodes.'];
+  const monitored = new Set(nodes.filter((node) => node.monitored).map(({ name }) => name));
   const [lost, ill, away, bare, single] = [
     (pair) => pair.cut_off,
-    (pair) => rank(pair.severity) > rank('info') && !pair.paths.some(dead) && !moved(pair),
+    (pair) => rank(pair.severity) > rank('info') && (pair.paths.length < 2 ? !pair.cut_off : !pair.paths.some(dead)) && !moved(pair),
     moved,
     (pair) => pair.paths.length > 1 && !pair.cut_off && !covered(pair) && !moved(pair),
-    (pair) => pair.paths.length < 2,
+    (pair) => pair.paths.length < 2 && !pair.nodes.some((name) => monitored.has(name)),
   ].map((is) => pairs.filter(is).length);
   const parts = [];
   const absent = all.length - pairs.length;
@@ -96,7 +97,7 @@ function network({ nodes, pairs: all, monitor_only: monitorOnly }) {
   if (bare) parts.push(`${plural(bare, 'pair has', 'pairs have')} no working backup.`);
   if (single && !monitorOnly) parts.push(`${plural(single, 'pair has', 'pairs have')} no backup path.`);
   if (absent) parts.push(`${lost ? 'Another ' : ''}${plural(absent, 'pair has', 'pairs have')} ${unreachable ? 'an unreachable node' : 'a stopped agent'}.`);
-  const words = parts.length ? parts.join(' ') : lost ? `${lost === 1 ? 'Its' : 'Their'} traffic is on a path that is down.` : monitorOnly ? 'Each one answers probes.' : 'Each one has a working backup.';
+  const words = parts.length ? parts.join(' ') : lost ? `${lost === 1 ? 'Its' : 'Their'} traffic is on a path that is down.` : monitorOnly || monitored.size ? 'Each one answers probes.' : 'Each one has a working backup.';
   // A stopped agent answers no probes, but its routes may still carry traffic.
   const absentSeverity = !absent ? 'ok' : unreachable ? 'critical' : 'unknown';
   const severity = worst([absentSeverity, ...pairs.map((pair) => pair.network_severity)]);

@@ -32,6 +32,8 @@ class PairTraffic(Enum):
     PARTLY_LOST = auto()
     LOST = auto()
     UNKNOWN = auto()
+    # The link of a monitored node has failed, but it carried only probes.
+    IDLE = auto()
 
 
 class FleetProblem(Struct, frozen=True, gc=False, kw_only=True):
@@ -52,6 +54,12 @@ class FleetProblem(Struct, frozen=True, gc=False, kw_only=True):
     traffic: PairTraffic | None = None
     in_use: bool = False
     cut_by_move: tuple[UnprotectedAt, ...] = ()
+    # For a dead link: its monitored ends that are cut off from the other nodes, and those of them that are to blame for
+    # that (see `isolation.py`).
+    unreached: tuple[str, ...] = ()
+    isolated: tuple[str, ...] = ()
+    # True for a link of a monitored node that is not known to lose traffic, and so is only evidence about its ends.
+    is_evidence: bool = False
 
     @classmethod
     def of(cls, verdict: Verdict) -> FleetProblem:
@@ -66,7 +74,7 @@ class FleetProblem(Struct, frozen=True, gc=False, kw_only=True):
     @property
     def rating(self) -> tuple[object, ...]:
         """The conclusions about the problem, without the verdict's ever-changing measurements."""
-        return self.severity, self.since, self.implied, self.traffic, self.in_use, self.cut_by_move
+        return self.severity, self.since, self.implied, self.traffic, self.in_use, self.cut_by_move, self.unreached
 
 
 class Assessment(Struct, frozen=True):

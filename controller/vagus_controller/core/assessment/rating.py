@@ -2,6 +2,7 @@
 
 Most problems keep their detector's severity. A link or a pair is critical exactly if traffic is lost, whatever the
 cause. The exception is a link to a node that is unreachable or still restarting, for which the node's problem speaks.
+A monitored pair that carries only probes loses no traffic, and is critical only as evidence that a node is isolated.
 """
 
 from __future__ import annotations
@@ -12,6 +13,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from vagus_controller.core.assessment.isolation import Isolation
 from vagus_controller.core.assessment.problem import (
     SELF_REPORTED,
     Assessment,
@@ -23,11 +25,12 @@ from vagus_controller.core.assessment.problem import (
     parse_link,
 )
 from vagus_controller.core.assessment.traffic import PairImpact, PairImpacts
-from vagus_controller.core.detect.link.status import UNUSABLE, Condition
+from vagus_controller.core.detect.link.status import DEAD, UNUSABLE, Condition
 from vagus_controller.core.detect.liveness.detector import is_restarting, unwitnessed_since
 from vagus_controller.core.detect.liveness.facts import LivenessState
 from vagus_controller.core.detect.verdict import LinkFacts, Verdict
 from vagus_controller.core.failover.policy import FailoverPolicy
+from vagus_controller.core.fleet import monitoring
 from vagus_controller.core.fleet.fleet import Fleet, Pair
 from vagus_controller.models.records import Severity, rank
 
@@ -48,6 +51,7 @@ class Assessor:
         self._failover = failover
         self._verdicts: dict[Key, Verdict] = {}
         self._impacts = PairImpacts(fleet, failover)
+        self._isolation = Isolation(fleet, failover.links)
         self._topology = fleet.topology
 
     def update(self, verdicts: Iterable[Verdict], now: float) -> None:
@@ -60,7 +64,9 @@ class Assessor:
             self._topology = self._fleet.topology
             self._verdicts = {key: each for key, each in self._verdicts.items() if not is_removed(self._fleet, key)}
             self._impacts.prune()
-        self.current = assess(self._verdicts, self._fleet, self._failover, self._impacts, self.current, now)
+        self.current = assess(
+            self._verdicts, self._fleet, self._failover, self._impacts, self._isolation, self.current, now
+        )
 
 
 def is_removed(fleet: Fleet, key: Key) -> bool:
@@ -76,6 +82,7 @@ def assess(
     fleet: Fleet,
     failover: FailoverPolicy,
     traffic: PairImpacts,
+    isolation: Isolation,
     previous: Assessment,
     now: float,
 ) -> Assessment:
@@ -99,41 +106,57 @@ def assess(
     ]
     # A link that is still coming up opens no incident, but it keeps the headline from saying "All is well".
     starting = [each for each in verdicts.values() if isinstance(each.facts, LinkFacts) and each.facts.starting]
-    problems = _dated(_rate([*bad, *unprobed, *starting], absent, impacts), previous, now)
+    isolation.update(impacts, {node for node, each in liveness.items() if each.state in _FAILS_PROBES}, now)
+    problems = _dated(_rate([*bad, *unprobed, *starting], absent, impacts, isolation), previous, now)
     _link_causes(problems, fleet)
     for key, problem in problems.items():
-        if liveness and problem.traffic is not None:
+        if liveness and problem.traffic is not None and not problem.isolated:
             problems[key] = _with_node_cause(problem, problems, fleet, now)
+    doubtful = (key for key in verdicts if key[0] == "liveness" and not monitoring.is_peripheral(fleet, key[1]))
     traffic_flows = (
-        all(impact.traffic is PairTraffic.FLOWS and not impact.cut_by_move for impact in impacts.values())
-        and not any(problem.is_outage for key, problem in problems.items() if key[0] in ("liveness", "pods"))
-        and not any(key[0] == "liveness" and key not in problems for key in verdicts)
+        all(_loses_nothing(fleet, pair, impact) for pair, impact in impacts.items())
+        and not any(problem.is_outage for key, problem in problems.items() if key[0] == "pods")
+        and all(key in problems and not problems[key].is_outage for key in doubtful)
     )
     return Assessment(problems, traffic_flows, frozenset(_cut_off_pairs(problems)))
+
+
+def _loses_nothing(fleet: Fleet, pair: Pair, impact: PairImpact) -> bool:
+    if impact.traffic is PairTraffic.UNKNOWN and impact.is_witness_pair:
+        return not monitoring.has_traffic(fleet, pair)
+    return impact.traffic in (PairTraffic.FLOWS, PairTraffic.IDLE) and not impact.cut_by_move
 
 
 def _cut_off_pairs(problems: Mapping[Key, FleetProblem]) -> Iterator[Pair]:
     for (_, subject), problem in problems.items():
         if problem.in_use and problem.verdict.state in UNUSABLE:
             is_node_down = problem.cause is not None and problems[problem.cause].is_outage
-            if problem.traffic in _LOSING or (problem.traffic is PairTraffic.UNKNOWN and is_node_down):
+            is_unmeasured = problem.traffic in (PairTraffic.UNKNOWN, PairTraffic.IDLE)
+            if problem.traffic in _LOSING or problem.isolated or (is_unmeasured and is_node_down):
                 yield parse_link(subject)[0]
 
 
-def _rate(verdicts: list[Verdict], absent: set[str], impacts: Mapping[Pair, PairImpact]) -> Iterator[FleetProblem]:
+def _rate(
+    verdicts: list[Verdict], absent: set[str], impacts: Mapping[Pair, PairImpact], isolation: Isolation
+) -> Iterator[FleetProblem]:
     for verdict in verdicts:
         if verdict.kind in ("link", "stuck"):
             impact = impacts.get(parse_link(verdict.subject)[0], PairImpact(PairTraffic.UNKNOWN, frozenset(), ()))
-            yield _rate_link(verdict, impact)
+            yield _rate_link(verdict, impact, isolation)
         elif verdict.kind not in SELF_REPORTED or verdict.subject not in absent:
             yield FleetProblem.of(verdict)
 
 
-def _rate_link(verdict: Verdict, impact: PairImpact) -> FleetProblem:
+def _rate_link(verdict: Verdict, impact: PairImpact, isolation: Isolation) -> FleetProblem:
     in_use = parse_link(verdict.subject)[1] in impact.paths_in_use
     left_primary = isinstance(verdict.facts, LinkFacts) and bool(verdict.facts.lost_in_a_move) and not in_use
     cut = impact.cut_by_move if left_primary or verdict.state == "forwarding-cut" else ()
-    is_outage = bool(cut) or (impact.traffic in _LOSING and (verdict.state in UNUSABLE or verdict.state == "stuck"))
+    is_dead = verdict.state in DEAD and impact.traffic in (PairTraffic.LOST, PairTraffic.IDLE)
+    unreached = tuple(node for node in nodes_of(verdict.key) if node in isolation.unreached) if is_dead else ()
+    isolated = tuple(node for node in unreached if node in isolation.isolated)
+    is_outage = bool(cut or isolated) or (
+        impact.traffic in _LOSING and (verdict.state in UNUSABLE or verdict.state == "stuck")
+    )
     return FleetProblem(
         verdict=verdict,
         severity=Severity.CRITICAL if is_outage else min(verdict.severity, Severity.WARNING, key=rank),
@@ -142,6 +165,9 @@ def _rate_link(verdict: Verdict, impact: PairImpact) -> FleetProblem:
         traffic=impact.traffic,
         in_use=in_use,
         cut_by_move=cut,
+        unreached=unreached,
+        isolated=isolated,
+        is_evidence=impact.is_witness_pair and impact.traffic not in _LOSING,
     )
 
 
@@ -194,6 +220,13 @@ def _link_causes(problems: dict[Key, FleetProblem], fleet: Fleet) -> None:
             problems[outage.key] = replace(outage, since=min(starts))
         if (kubelet := problems.get(("kubelet", node))) is not None:
             problems[kubelet.key] = replace(kubelet, cause=last.key)
+    for link in [each.verdict for each in problems.values() if each.traffic is PairTraffic.IDLE]:
+        for node in nodes_of(link.key):
+            outage = problems.get(("liveness", node))
+            if outage is not None and outage.is_outage and outage.verdict.state == LivenessState.DOWN:
+                earliest = max(fleet.nodes[node].report_at or 0.0, outage.verdict.since - _NOTICED_WITHIN_S)
+                if earliest <= link.since < outage.since:
+                    problems[outage.key] = replace(outage, since=link.since)
     # If a node's witnesses failed with it, no link dates the outage. Its first missing report does.
     for key, problem in problems.items():
         is_down = key[0] == "liveness" and problem.is_outage and problem.verdict.state == LivenessState.DOWN

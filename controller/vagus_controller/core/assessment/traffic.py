@@ -15,6 +15,7 @@ from vagus_controller.core.detect.liveness.detector import expects_ping_replies
 from vagus_controller.core.detect.liveness.facts import LivenessState
 from vagus_controller.core.detect.verdict import Verdict
 from vagus_controller.core.failover.policy import FailoverPolicy
+from vagus_controller.core.fleet import monitoring
 from vagus_controller.core.fleet.fleet import Fleet, Pair
 from vagus_controller.core.fleet.unprotected import UnprotectedAt, lost_in_a_move
 from vagus_controller.core.skipping import Results
@@ -30,6 +31,7 @@ class PairImpact(NamedTuple):
     traffic: PairTraffic
     paths_in_use: frozenset[str]
     cut_by_move: tuple[UnprotectedAt, ...]
+    is_witness_pair: bool = False
 
 
 class PairImpacts:
@@ -51,7 +53,11 @@ class PairImpacts:
         if impact is None:
             in_use = paths_in_use(fleet, failover, pair, now)
             traffic = _by_pings(verdicts, fleet, pair, in_use, now) or _by_probes(links, in_use, may_move, now)
-            impact = PairImpact(traffic, in_use, cut_by_move(fleet, pair, in_use))
+            is_failing = traffic in (PairTraffic.LOST, PairTraffic.PARTLY_LOST)
+            is_witness_pair = monitoring.is_witness_pair(fleet, pair)
+            if is_failing and is_witness_pair and monitoring.has_traffic(fleet, pair) is False:
+                traffic = PairTraffic.IDLE
+            impact = PairImpact(traffic, in_use, cut_by_move(fleet, pair, in_use), is_witness_pair)
             until = min(fleet.fresh_until(pair, now), fleet.links_current_until(pair, now))
             self._results.keep(pair, inputs, now if traffic is PairTraffic.MOVING else until, impact)
         return impact

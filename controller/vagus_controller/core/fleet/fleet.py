@@ -245,6 +245,7 @@ class Fleet:
             state.started_at = now
         if presence.online or previous is None:
             state.presence = presence
+            state.expect_interval(presence.report_interval_s or DEFAULT_INTERVAL_S)
             state.known_peers = _still_listed(state)
             refusals = (ClaimRefusal(each, state.name, each.code == ClaimCode.ADDRESS) for each in presence.refused)
             self.set_refusals(state.name, tuple(refusals))

@@ -18,6 +18,22 @@ def covers_pair(fleet: Fleet, pair: Pair) -> bool:
     return covers_node(fleet, pair[0]) or covers_node(fleet, pair[1])
 
 
+def is_peripheral(fleet: Fleet, name: str) -> bool:
+    """Return whether the node is outside the *cluster*, which consists of the nodes that fail over or run etcd."""
+    return covers_node(fleet, name) and not (name in fleet.nodes and fleet.nodes[name].runs_etcd)
+
+
+def is_witness_pair(fleet: Fleet, pair: Pair) -> bool:
+    return is_peripheral(fleet, pair[0]) or is_peripheral(fleet, pair[1])
+
+
+def has_traffic(fleet: Fleet, pair: Pair) -> bool | None:
+    """Return whether a failing monitored pair carries more than probes, or None if neither agent has said."""
+    ends = (fleet.link(*end, path) for end in (pair, pair[::-1]) for path in fleet.paths_of(pair))
+    answers = [end.link.has_traffic for end in ends if end is not None and end.link.has_traffic is not None]
+    return any(answers) if answers else None
+
+
 def covers_every_pair(fleet: Fleet) -> bool:
     """Return whether no pair can fail over, because all nodes, or all but one, only monitor."""
     presences = (state.presence for state in fleet.nodes.values())

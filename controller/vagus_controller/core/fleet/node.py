@@ -16,7 +16,7 @@ DEFAULT_INTERVAL_S: Final = 2.0
 # The report interval that a node announces is clamped to this range. With an interval of 0, the node would always count
 # as silent. With a huge interval, the node would never count as silent.
 _MIN_INTERVAL_S: Final = 0.2
-_MAX_INTERVAL_S: Final = 300.0
+_MAX_INTERVAL_S: Final = 3600.0
 # The value of `seq` before an agent process has sent its first report. The value is not -1, because `Fleet.on_report`
 # takes a shortcut when a report's number is `seq + 1`. The first report has number 0, and must not take that shortcut.
 NO_SEQ: Final = -2
@@ -256,6 +256,11 @@ class NodeState:
         self.event_seq = report.event_seq
         if self._events:
             self._events = {peer: event for peer, event in self._events.items() if event[0] > report.event_seq}
+
+    def expect_interval(self, interval_s: float) -> None:
+        """Use the interval from the node's presence until its first report arrives."""
+        if self.report_at is None:
+            self.interval_s = self.base_interval_s = min(max(interval_s, DEFAULT_INTERVAL_S), _MAX_INTERVAL_S)
 
     def set_reference(self, report: Report) -> None:
         """Remember `report`, so that `only_metrics_changed` can compare later reports with it."""

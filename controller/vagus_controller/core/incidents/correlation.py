@@ -34,6 +34,7 @@ incident in these cases:
   that the cause explains.
 - A node or pair recovers, but a wider cause explains its remaining troubles.
 - The links no longer point to the place that their incident blames (see `blame.py`).
+- A monitored node's link turns out to be evidence about its other end (see `witness_links.py`).
 - A different failure damages etcd's quorum again. The quorum's trouble moves to the incident of that failure.
 - A trouble continues after its cause has ended. The trouble is then assigned again, as if it were new.
 """
@@ -51,7 +52,7 @@ from vagus_controller.core.detect.machine.checks.tailscale import BROKEN_TAILSCA
 from vagus_controller.core.detect.verdict import LoadFacts, QuorumFacts, awaiting_restart
 from vagus_controller.core.failover.policy import FailoverPolicy
 from vagus_controller.core.fleet.fleet import Fleet, Pair
-from vagus_controller.core.incidents import blame, machine_causes, partitions
+from vagus_controller.core.incidents import blame, machine_causes, partitions, witness_links
 from vagus_controller.core.incidents.incident import Incident
 from vagus_controller.core.incidents.report import IncidentEvent
 from vagus_controller.core.incidents.scopes import KIND_ORDER, Because, IncidentCause, Scopes, Trouble, own_cause
@@ -183,6 +184,7 @@ class Correlation:
             elif trouble.key[0] == "machine":
                 self._absorb_effects(trouble, at)
         if not released:
+            self._move_witness_links(now, at)
             self._review_blame(now, at)
         self._detect_partitions({trouble.key for trouble in new_troubles if trouble.key[0] == "link"}, now, at)
         quorum = self.active_trouble(("quorum", self._fleet.config.fleet))
@@ -331,7 +333,7 @@ class Correlation:
         """Return the incident of a larger outage that includes this problem, such as the failure of a site, or None."""
         for scope in trouble.scopes:
             wider = self._by_cause.get(scope)
-            if wider is not None and wider is not exclude and self.scopes.has_failed(scope):
+            if wider is not None and wider is not exclude and self._can_join(trouble, wider):
                 return wider
         matching = (
             incident
@@ -339,6 +341,14 @@ class Correlation:
             if cause.separates(trouble.key) and incident is not exclude
         )
         return next(matching, None)
+
+    def _can_join(self, trouble: Trouble, wider: Incident) -> bool:
+        """Keep the cluster's problems out of an older outage of monitored nodes, where they would be overlooked."""
+        scopes = self.scopes
+        if not (scopes.has_failed(wider.cause) and scopes.admits(wider.cause, trouble)):
+            return False
+        is_foreign = bool(wider.troubles) and not any(map(scopes.concerns_cluster, wider.troubles.values()))
+        return wider.cause.scope == "node" or not (is_foreign and scopes.concerns_cluster(trouble))
 
     # --- dependencies between troubles -------------------------------------------------------------------------------
 
@@ -596,9 +606,11 @@ class Correlation:
         sources: dict[int, Incident] = {}
         for key in keys:
             source = self._incident_by_key.get(key)
+            if not self.scopes.admits(cause, unplaced[key] if source is None else source.troubles[key]):
+                continue
             if source is None:
                 self._move(unplaced.pop(key), target, at)
-            elif source is not target:
+            elif source is not target and not witness_links.stays(source.troubles[key], source, cause):
                 if now - source.troubles[key].detected_at <= _BEFORE_LAST_REPORT_S:
                     self._weakened[id(source)] = source
                 self._move(source.troubles[key], target, at)
@@ -691,7 +703,7 @@ class Correlation:
             consequence, source = self.active_trouble(key), self._incident_by_key.get(key)
             if consequence is None or source is None or source is target or source.cause.kind == "liveness":
                 continue
-            if consequence.detected_at >= earliest:
+            if consequence.detected_at >= earliest and not consequence.rated.isolated:
                 consequence.because = "silent node"
                 self.scopes.mark_explained(consequence)
                 self._move(consequence, target, at)
@@ -701,6 +713,18 @@ class Correlation:
             whole = not is_stopped and cause.scope in ("pair", "node") and node in cause.target.split("--")
             self._weakened[id(source)] = source
             self._merge(source, target, at, whole=whole)
+
+    def _move_witness_links(self, now: float, at: float) -> None:
+        for source in list(self.live.values()):
+            target = None
+            for link, cause in list(
+                witness_links.find_misplaced(source, self.scopes, self._by_cause, self.incident_for, now)
+            ):
+                target = self._get_or_create(cause, now, at)
+                link.because = "silent node" if cause.kind == "liveness" else ""
+                self._move(link, target, at, belonged=True)
+            if target is not None and (not source.troubles or source.cause.kind == target.cause.kind == "link"):
+                self._merge(source, target, at)
 
     def _review_blame(self, now: float, at: float) -> None:
         """Correct the incidents that blame a node, a site or the fleet without enough evidence."""
@@ -768,6 +792,8 @@ class Correlation:
         if not whole and any(
             source.is_cause(trouble) and (is_outage or trouble.ended_at is None) for trouble in source.troubles.values()
         ):
+            return
+        if not whole and witness_links.are_unrelated(source, target, self.scopes):
             return
         for trouble in list(source.troubles.values()):
             if self._incident_by_key.get(trouble.key) is source:

@@ -23,7 +23,7 @@ from vagus_controller.core.incidents import machine_causes, recurrence_text, spi
 from vagus_controller.core.incidents import timeline_text as timeline
 from vagus_controller.core.incidents.occurrences import NO_SERIES, Occurrence, OccurrenceSeries, Repeat
 from vagus_controller.core.incidents.report import IncidentEvent, IncidentFault, IncidentReport, RestartNote
-from vagus_controller.core.incidents.scopes import IncidentCause, Scopes, Trouble, grade, own_cause
+from vagus_controller.core.incidents.scopes import IncidentCause, Scopes, Trouble, grade, own_cause, without_witnesses
 from vagus_controller.models.records import (
     SEVERITY_ORDER,
     IncidentBrief,
@@ -268,7 +268,8 @@ class Incident:
         return self.cause.kind == "load" and all(kind in ("load", "machine") for kind, _ in self.troubles)
 
     def add_trouble(self, trouble: Trouble) -> None:
-        self.joined = self.joined or self.troubles.get(trouble.key) is not trouble
+        is_known = trouble.rated.is_evidence and self.cause.scope == "node" and bool(self.active_troubles())
+        self.joined = self.joined or (self.troubles.get(trouble.key) is not trouble and not is_known)
         self.troubles[trouble.key] = trouble
         self.moved_out.discard(trouble.key)
         if trouble.key[0] in ("link", "stuck"):
@@ -658,12 +659,15 @@ class Incident:
                 can_be_blip=trouble.can_be_blip,
                 began=trouble.started_at,
                 facts=trouble.facts,
+                isolated=trouble.rated.isolated,
+                is_evidence=trouble.rated.is_evidence,
             )
-            for trouble in active
+            for trouble in (without_witnesses(active) if self.cause.kind == "link" else active)
         }
         return IncidentReport(
             **msgspec.structs.asdict(self.view(now)),
             faults=faults,
+            unreached=tuple(sorted({node for trouble in active for node in trouble.rated.unreached})),
             harmless=self.is_harmless,
             spike_causes=self.record.spike_causes,
             tailscale_killed_on=tuple(self._oom_killed),

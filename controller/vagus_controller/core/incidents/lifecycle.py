@@ -59,7 +59,7 @@ from vagus_controller.core.incidents.dormancy import Dormancy
 from vagus_controller.core.incidents.incident import Incident, IncidentState
 from vagus_controller.core.incidents.occurrences import REMEMBER_S
 from vagus_controller.core.incidents.past import PastIncidents
-from vagus_controller.core.incidents.peripheral import is_peripheral
+from vagus_controller.core.incidents.peripheral import is_peripheral, monitored_nodes
 from vagus_controller.core.incidents.recurrence import Recurrences
 from vagus_controller.core.incidents.report import Ending, IncidentEvent, IncidentReport, ResponseCounts
 from vagus_controller.core.incidents.rescues import RescueCounter
@@ -246,7 +246,7 @@ class Incidents:
         if report.ending and report.recovered and not report.recurring and self._has_links_left(incident.cause):
             report = msgspec.structs.replace(report, ending=incident_text.with_exceptions(report.ending))
         peripheral = self.is_large_fleet and is_peripheral(report, self._fleet)
-        return msgspec.structs.replace(report, is_peripheral=peripheral)
+        return msgspec.structs.replace(report, is_peripheral=peripheral, monitored=monitored_nodes(report, self._fleet))
 
     def _has_links_left(self, cause: IncidentCause) -> bool:
         """Return whether a cause that covers every node or every path has links that another fault still keeps down."""

@@ -12,7 +12,7 @@ def is_peripheral(report: IncidentReport, fleet: Fleet) -> bool:
     """Return whether the cause lies with monitored nodes that run no etcd, and has no effect beyond their links."""
 
     def is_monitored(node: str) -> bool:
-        return monitoring.covers_node(fleet, node) and not fleet.nodes[node].runs_etcd
+        return monitoring.is_peripheral(fleet, node)
 
     ongoing = [(fault.kind, fault.subject) for fault in report.faults.values()]
     ends = [nodes_of(key) for key in ongoing or [(trouble.kind, trouble.subject) for trouble in report.troubles]]
@@ -30,3 +30,8 @@ def is_peripheral(report: IncidentReport, fleet: Fleet) -> bool:
         case "sites":
             return all(map(is_monitored, involved))
     return False
+
+
+def monitored_nodes(report: IncidentReport, fleet: Fleet) -> frozenset[str]:
+    nodes = {node for fault in report.faults.values() for node in nodes_of((fault.kind, fault.subject))}
+    return frozenset(node for node in nodes if monitoring.covers_node(fleet, node))

@@ -27,7 +27,7 @@ from vagus_controller.core.incidents.occurrences import (
     OccurrenceSeries,
 )
 from vagus_controller.core.incidents.report import Ending
-from vagus_controller.core.incidents.scopes import IncidentCause, Trouble, own_cause
+from vagus_controller.core.incidents.scopes import IncidentCause, Trouble, own_cause, without_witnesses
 from vagus_controller.models.records import Severity, worst
 
 # A drop-out of fewer seconds than this may be no more than a router that reconnects.
@@ -53,7 +53,7 @@ class Recurrences:
         if active := [trouble for trouble in causes if trouble.ended_at is None]:
             began = min(map(self._began, active))
             if incident.occurrence is None and active[0].verdict is not None:
-                nodes = (node for trouble in active for node in nodes_of(trouble.key) or ("",))
+                nodes = (node for trouble in without_witnesses(active) for node in nodes_of(trouble.key) or ("",))
                 incident.is_planned = any(map(self._in_maintenance, nodes))
             incident.extend_occurrence(began, now)
             self._identify(incident, active)

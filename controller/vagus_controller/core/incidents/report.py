@@ -46,6 +46,8 @@ class IncidentFault(Struct, frozen=True, gc=False):
     rated_at: float
     can_be_blip: bool
     implied_at: float = -math.inf
+    isolated: tuple[str, ...] = ()
+    is_evidence: bool = False
 
 
 class RestartNote(Struct, frozen=True, gc=False):
@@ -108,6 +110,9 @@ class IncidentReport(IncidentView, frozen=True, kw_only=True):
     at_joining: bool = False
     # Whether the incident concerns only monitored nodes of a large fleet (see `peripheral.py`).
     is_peripheral: bool = False
+    # The monitored nodes among those of `faults`, and the monitored nodes that the incident has cut off.
+    monitored: frozenset[str] = frozenset()
+    unreached: tuple[str, ...] = ()
     # The nodes whose links probably failed because the kernel killed their tailscaled for lack of memory.
     tailscale_killed_on: tuple[str, ...] = ()
     restarts: tuple[RestartNote, ...] = ()

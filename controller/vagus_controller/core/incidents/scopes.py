@@ -42,6 +42,7 @@ from vagus_controller.core.detect.link.status import DEAD, UNUSABLE, Condition
 from vagus_controller.core.detect.machine.fault import MachineFault
 from vagus_controller.core.detect.thresholds import NO_LIMITS
 from vagus_controller.core.detect.verdict import Facts, LinkFacts, QuorumFacts, Verdict, lockouts_of, stuck_tailscaled
+from vagus_controller.core.fleet import monitoring
 from vagus_controller.core.fleet.fleet import Fleet, Pair
 from vagus_controller.core.incidents.report import Ending
 from vagus_controller.models.records import CauseView
@@ -248,6 +249,13 @@ class Trouble:
         return self.facts.brief or (self.verdict.reason if self.verdict is not None else "")
 
 
+def without_witnesses(troubles: list[Trouble]) -> list[Trouble]:
+    """Leave out the links of monitored nodes that only confirm what other links show."""
+    if all(each.rated.is_evidence for each in troubles if each.key[0] == "link"):
+        return troubles
+    return [each for each in troubles if not each.rated.is_evidence or each.rated.isolated]
+
+
 def grade(kind: str, state: str) -> str:
     """Return a simplified state. Link states that mean the same to an operator become "down" or "impaired"."""
     if kind != "link" or state in (Condition.UNPROVEN, Condition.RIDING_BACKUP):
@@ -294,6 +302,9 @@ class Scopes:
         self._active: dict[Key, Trouble] = {}
         # A cache for `_measured_size`.
         self._unmeasured: Counter[IncidentCause] | None = None
+        # The same as `_sizes` and `_counts`, for the cluster's links and nodes alone.
+        self._cluster_sizes: Counter[IncidentCause] = Counter()
+        self._cluster_counts: Counter[IncidentCause] | None = None
         self._ages: deque[tuple[float, Trouble]] = deque()
 
     def add(self, trouble: Trouble, now: float, *, explained: bool = False) -> None:
@@ -301,6 +312,7 @@ class Scopes:
         trouble.scopes, trouble.counted = self._scopes(trouble.key, trouble.relays)
         self._active[trouble.key], self._unmeasured = trouble, None
         self._counts.update(trouble.counted)
+        self._cluster_counts = None
         if explained:
             return
         for scope in trouble.scopes:
@@ -311,6 +323,7 @@ class Scopes:
     def remove(self, trouble: Trouble) -> None:
         self.mark_explained(trouble)
         self._active.pop(trouble.key, None)
+        self._cluster_counts = None
         for scope in trouble.counted:
             self._counts[scope] -= 1
             if not self._counts[scope]:
@@ -343,6 +356,34 @@ class Scopes:
         """Return whether nearly all links or nodes in the scope have a problem. A single problem is never enough."""
         return has_failed(self._counts[scope], self._measured_size(scope))
 
+    def concerns_cluster(self, trouble: Trouble) -> bool:
+        return not any(monitoring.is_peripheral(self._fleet, node) for node in nodes_of(trouble.key))
+
+    def contains(self, scope: IncidentCause, node: str) -> bool:
+        """Return whether the scope is the node itself, or its site."""
+        return scope[1:3] in (("node", node), ("site", self._fleet.site_of(node)))
+
+    def admits(self, scope: IncidentCause, trouble: Trouble) -> bool:
+        """Return false if monitored nodes would put the blame for the problem in the wrong place.
+
+        An isolated node's links say nothing about its witnesses. And however many monitored nodes fail, a site or the
+        fleet explains a problem of the cluster only if it has failed for the cluster too.
+        """
+        if trouble.rated.isolated and scope.scope in ("node", "site"):
+            return any(self.contains(scope, node) for node in trouble.rated.isolated)
+        size = self._cluster_sizes[scope]
+        if size in (0, self._sizes[scope]):
+            return True
+        if trouble.rated.isolated:
+            return not self._has_failed_for_cluster(scope)
+        return not self.concerns_cluster(trouble) or self._has_failed_for_cluster(scope)
+
+    def _has_failed_for_cluster(self, scope: IncidentCause) -> bool:
+        if self._cluster_counts is None:
+            own = filter(self.concerns_cluster, self._active.values())
+            self._cluster_counts = Counter(each for other in own for each in other.counted)
+        return self._cluster_counts[scope] >= MIN_SCOPE_SHARE * self._cluster_sizes[scope]
+
     def is_covered_by(self, scope: IncidentCause, own: int) -> bool:
         """Return whether one incident still has enough problems in `scope` (such as a site) to blame the whole scope.
 
@@ -361,6 +402,7 @@ class Scopes:
             (len(fresh), -_SCOPES.index(scope.scope), scope.path != "", scope)
             for scope in trouble.scopes
             if len(fresh := self._fresh.get(scope, ())) > 1 and trouble.key in fresh and self.has_failed(scope)
+            if self.admits(scope, trouble)
         ]
         candidates.sort()
         while candidates and not self._has_evidence(candidates[-1][3]):
@@ -396,6 +438,8 @@ class Scopes:
         """Return whether the link's path is down everywhere, or its other end has failed earlier or more widely."""
         if link.is_diagnosed_on(scope.target):
             return False
+        if not self.admits(scope, link):
+            return True
         pair, path = parse_link(link.key[1])
         fleet = IncidentCause("link", "fleet", "", path)
         is_everywhere = self._counts[fleet] >= self._measured_size(fleet) > self._counts[scope._replace(path=path)]
@@ -483,12 +527,19 @@ class Scopes:
             return
         self._topology = self._fleet.topology
         site_of = {name: state.site for name, state in self._fleet.nodes.items()}
+        pairs = self._fleet.pairs()
+        self._layout = SiteLayout.of({(site_of.get(a, ""), site_of.get(b, "")) for a, b in pairs})
+        self._sizes = self._cluster_sizes = self._count_members(site_of, pairs)
+        if outside := {name for name in site_of if monitoring.is_peripheral(self._fleet, name)}:
+            cluster = {name: site for name, site in site_of.items() if name not in outside}
+            self._cluster_sizes = self._count_members(cluster, list(filter(outside.isdisjoint, pairs)))
+
+    def _count_members(self, site_of: dict[str, str], pairs: list[Pair]) -> Counter[IncidentCause]:
         between: Counter[tuple[str, str, tuple[str, ...]]] = Counter()
-        for pair in self._fleet.pairs():
+        for pair in pairs:
             a, b = (site_of.get(node, "") for node in pair)
             between[(min(a, b), max(a, b), tuple(self._fleet.paths_of(pair)))] += 1
-        self._layout = SiteLayout.of([(a, b) for a, b, _ in between])
-        sizes = self._sizes = Counter()
+        sizes: Counter[IncidentCause] = Counter()
         for site in site_of.values():
             sizes[IncidentCause("load", "fleet")] += 1
             sizes[IncidentCause("liveness", "site", site)] += 1
@@ -497,3 +548,4 @@ class Scopes:
             for place in self._layout.wide_places(a, b) if self._layout.is_evidence(a, b) else ():
                 for path in (*paths, *[""] * len(paths)):
                     sizes[IncidentCause("link", *place, path)] += count
+        return sizes

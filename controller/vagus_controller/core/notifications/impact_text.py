@@ -41,7 +41,11 @@ def effects(view: IncidentReport) -> list[str]:
     faults = [fault for fault in view.faults.values() if fault.measured]
     if not faults:
         return ["vagus cannot check this at the moment, so the problem may continue"]
-    return [*_of_etcd(view), *_of_nodes(faults), *_of_traffic(view, faults)] or [_lesser_effect(view, faults)]
+    serious = [*_of_etcd(view), *_of_nodes(view, faults), *_of_traffic(view, faults)]
+    unreached = [f"the other nodes cannot reach {join_limited(view.unreached)}"] if view.unreached else []
+    if serious or any(fault.isolated for fault in faults):
+        return [*serious, *unreached]
+    return [_lesser_effect(view, faults), *unreached]
 
 
 def etcd_facts(view: IncidentReport) -> QuorumFacts:
@@ -72,7 +76,7 @@ def _of_etcd(view: IncidentReport) -> Iterator[str]:
         yield impact
 
 
-def _of_nodes(faults: list[IncidentFault]) -> Iterator[str]:
+def _of_nodes(view: IncidentReport, faults: list[IncidentFault]) -> Iterator[str]:
     critical = [fault for fault in faults if fault.severity is Severity.CRITICAL]
     if down := subjects(critical, "liveness", "node down"):
         yield f"{join_limited(down)} cannot be reached on any path"
@@ -81,8 +85,11 @@ def _of_nodes(faults: list[IncidentFault]) -> Iterator[str]:
     if pods := subjects(faults, "pods"):
         yield f"pods on {join_limited(pods)} cannot reach the pods of some other nodes"
     booting = [node for node in subjects(faults, "liveness", "node down") if node not in down]
-    if stopped := [*subjects(faults, "liveness", "offline"), *booting]:
-        yield f"the traffic of {join_limited(stopped)} cannot fail over"
+    stopped = [*subjects(faults, "liveness", "offline"), *booting]
+    if unprotected := [node for node in stopped if node not in view.monitored]:
+        yield f"the traffic of {join_limited(unprotected)} cannot fail over"
+    if unchecked := [node for node in stopped if node in view.monitored]:
+        yield f"vagus cannot check the health of {join_limited(unchecked)}"
 
 
 def _of_traffic(view: IncidentReport, faults: list[IncidentFault]) -> Iterator[str]:
@@ -130,6 +137,11 @@ def _of_working_pairs(view: IncidentReport, links: Sequence[IncidentFault]) -> s
     "No traffic is lost" reads as a claim about everything. It needs evidence for the whole fleet, and the agents must
     have checked that all connections can use the new path.
     """
+    if all(not view.monitored.isdisjoint(parse_link(fault.subject)[0]) for fault in links):
+        if idle := _pairs(fault for fault in links if fault.traffic is PairTraffic.IDLE):
+            return f"probes fail for {idle}, but vagus has seen no other traffic there"
+        if any(fault.implied or fault.grade != "impaired" for fault in links):
+            return f"vagus cannot fully check the connection of {_pairs(links)}"
     if any(fault.implied for fault in links):
         return f"the machines of {_pairs(links)} reach each other, but not all of them can fail over"
     if all(each.grade == "impaired" for each in links) or any(

@@ -21,6 +21,7 @@ def losses_of(view: IncidentReport, counts: Callable[[IncidentFault], bool] = la
     - A lost quorum, returned as `QUORUM`.
     - A dead node.
     - A pair whose traffic is lost, returned as "a--b".
+    - A monitored node that is cut off from the other nodes.
     - A controller that has lost contact with the fleet.
     - The etcd problems that `etcd_losses` returns.
     - A load that has risen much further during its spike.
@@ -28,7 +29,7 @@ def losses_of(view: IncidentReport, counts: Callable[[IncidentFault], bool] = la
     if view.state != "open":
         return []
     lost = [
-        fault.subject.partition("/")[0]
+        loss
         for fault in view.faults.values()
         if fault.kind in ("liveness", "controller", "link", "stuck")
         and (
@@ -36,10 +37,17 @@ def losses_of(view: IncidentReport, counts: Callable[[IncidentFault], bool] = la
             or (fault.implied and fault.traffic is PairTraffic.LOST and view.severity is Severity.CRITICAL)
         )
         and counts(fault)
+        for loss in _names(fault)
     ]
     loads = (fault for fault in view.faults.values() if fault.kind == "load")
     lost += [f"load:{each.subject}:{code}" for each in loads for code in each.grade.split("+") if code != each.state]
     return [*([QUORUM] if view.quorum_lost else []), *lost, *etcd_losses(view)]
+
+
+def _names(fault: IncidentFault) -> list[str]:
+    if fault.traffic is PairTraffic.IDLE:
+        return [f"isolated:{node}" for node in fault.isolated]
+    return [fault.subject.partition("/")[0]]
 
 
 def etcd_losses(view: IncidentReport) -> list[str]:

@@ -171,6 +171,12 @@ class ChannelNews:
         relapsing = {
             key: min(each.quiet_s, _MAX_RELAPSE_DELAY_S) for key, each in view.relapses.items() if each.times > 1
         }
+        for key in sent.faults.keys() - view.faults.keys():
+            # A link that has become evidence about its other end is no news here when it recovers.
+            if (other := self._incidents.active_faults.get(key)) and self._incidents.by_id[other].faults[
+                key
+            ].is_evidence:
+                del sent.faults[key]
         ended = sent.faults.keys() - self._incidents.active_faults.keys()
         waits = {key: relapsing.get(key, _RECOVERY_DELAY_S) for key in ended}
         if SEVERITY_ORDER.index(view.severity) < SEVERITY_ORDER.index(sent.severity):
@@ -235,7 +241,9 @@ class ChannelNews:
 def _is_covered(fault: IncidentFault, view: IncidentReport, sent: SentRecord, now: float) -> bool:
     """Return whether a newly failed link needs no update, because a recent notification already reported its outage.
 
-    When a whole network fails, some of its dead links are often detected only after the first notification.
+    When a whole network fails, some of its dead links are often detected only after the first notification. A new
+    witness can confirm the outage of a monitored node at any time.
     """
     recent = not sent.updates and now - sent.at <= SIMULTANEOUS_S and sent.title == view.title
-    return recent and fault.kind == "link" and fault.is_cause and fault.grade == grade("link", view.cause.state)
+    is_known = recent or fault.is_evidence
+    return is_known and fault.kind == "link" and fault.is_cause and fault.grade == grade("link", view.cause.state)

@@ -50,4 +50,4 @@ class KnownObstacles:
 
 
 def _lacks_traffic(fault: IncidentFault) -> bool:
-    return fault.traffic in (PairTraffic.LOST, PairTraffic.PARTLY_LOST, PairTraffic.UNKNOWN)
+    return bool(fault.isolated) or fault.traffic in (PairTraffic.LOST, PairTraffic.PARTLY_LOST, PairTraffic.UNKNOWN)

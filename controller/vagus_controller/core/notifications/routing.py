@@ -55,6 +55,9 @@ def affected_nodes(incident: IncidentReport) -> list[str]:
     """Return the nodes that the incident's root cause involves, or [] if the cause is a whole site or the fleet."""
     scope, target = incident.cause.scope, incident.cause.target
     causes = [(trouble.kind, trouble.subject) for trouble in incident.troubles if trouble.is_cause]
+    if scope in ("sites", "apart"):
+        # Unlike `troubles`, `faults` leaves out the links of mere witnesses.
+        causes = [(fault.kind, fault.subject) for fault in incident.faults.values() if fault.is_cause] or causes
     if scope in ("sites", "apart") or any(kind in NODE_CONDITIONS for kind, _ in causes):
         return sorted({node for key in causes for node in nodes_of(key)})
     return target.split("--") if scope == "pair" else [target] if scope == "node" else []

@@ -201,6 +201,8 @@ class SentLog:
             if (other := self._incidents.active_faults.get(key)) is None:
                 continue
             fault = self._incidents.by_id[other].faults[key]
+            if fault.is_evidence and (view.cause.scope == "node" or not fault.isolated):
+                continue
             is_known_there = self.is_still_active(channel, key, closing=True)
             is_same_outage = (
                 key in reported and not is_known_there and own_cause((fault.kind, fault.subject)).kind == sent.cause

@@ -383,7 +383,8 @@ def _check(view: IncidentReport, faults: list[IncidentFault]) -> str:
         case "stuck" if first.state in ("needs-approval", "forwarding-cut"):
             return ""
         case "link" | "stuck":
-            pairs = (parse_link(subject)[0] for subject in same)
+            isolated = [(node, node) for item in causes for node in item.isolated]
+            pairs = isolated or [parse_link(subject)[0] for subject in same]
             is_wide = view.cause.scope in ("node", "site", "fleet")
             ports = dict(port for facts in link_facts(causes) for port in facts.public_ports if is_wide)
             tailscale = first.state in DEAD and is_tailscale_overlay(view.cause.path)

@@ -16,10 +16,10 @@ from vagus_controller.core.incidents.report import IncidentFault, IncidentReport
 from vagus_controller.models.records import Severity, rank
 
 # The waits in seconds of a channel that sets none. Among many monitored nodes, some always drop out for a few minutes
-# and return by themselves. A node that keeps reporting is not rebooting or rejoining its Wi-Fi, so its links get less.
+# and return by themselves. A reboot or weak Wi-Fi explains only a single silent node, so sites and links get less.
 DEFAULT_WAIT_S: Final = 60.0
 _MONITORED_NODE_WAIT_S: Final = 300.0
-_MONITORED_LINK_WAIT_S: Final = 240.0
+_MONITORED_LINE_WAIT_S: Final = 180.0
 # When a line is back, its tunnels and agents need up to this many seconds to reconnect. They are added to the wait.
 _RECONNECT_S: Final = 15.0
 
@@ -30,7 +30,8 @@ def wait_s(channel: Channel, report: IncidentReport) -> float:
         return channel.wait_s
     if not report.is_peripheral:
         return DEFAULT_WAIT_S
-    return _MONITORED_LINK_WAIT_S if report.cause.kind == "link" else _MONITORED_NODE_WAIT_S
+    is_line = report.cause.kind == "link" or report.cause.scope == "site"
+    return _MONITORED_LINE_WAIT_S if is_line else _MONITORED_NODE_WAIT_S
 
 
 def full_wait_s(wait_s: float) -> float:

@@ -22,6 +22,7 @@ from dataclasses import dataclass, field
 from typing import Final, Literal, NamedTuple
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from vagus_controller.core.assessment.problem import parse_link
 from vagus_controller.core.detect.liveness.facts import LivenessState
@@ -60,6 +61,8 @@ class SharedFault(Struct, frozen=True, gc=False):
     title: str = ""
     # True for a recurring fault between its occurrences.
     recurring: bool = False
+    # The cluster shares no message with monitored nodes, because it would have to wait for them.
+    is_peripheral: bool = False
 
 
 class WaveMember(Struct, frozen=True, gc=False):
@@ -171,7 +174,7 @@ class Waves:
     def update(self, changed: Iterable[IncidentReport]) -> None:
         for view in changed:
             if member := member_of(view):
-                self.members[view.id] = member
+                self.members[view.id] = replace(member, fault=replace(member.fault, is_peripheral=view.is_peripheral))
             elif view.is_between_occurrences or any(fault.is_cause for fault in view.faults.values()):
                 self.members.pop(view.id, None)
 

@@ -12,7 +12,16 @@ import msgspec
 import pytest
 from msgspec.structs import replace
 
-from vagus_agent.config import Config, CopiesConfig, EtcdConfig, MqttConfig, PathConfig, SteeringConfig
+from vagus_agent.config import (
+    Config,
+    CopiesConfig,
+    EtcdConfig,
+    MqttConfig,
+    PathConfig,
+    Peer,
+    RosterConfig,
+    SteeringConfig,
+)
 from vagus_agent.diagnostics import copy_checks, doctor, saved_firewall
 from vagus_agent.diagnostics.model import AgentStatus
 from vagus_agent.kernel import host
@@ -187,3 +196,12 @@ def test_always_etcd_is_not_recommended_if_etcd_is_already_copied() -> None:
     for port, recommended in ((2380, False), (380, True)):
         by_port = dataclasses.replace(agent, copies=replace(agent.copies, always_ports=(port,)))
         assert ("copies-etcd-timers" in findings(WITH_ETCD, by_port)) == recommended
+
+
+@pytest.mark.parametrize("state", [CopyState.PEER_UNSUPPORTED, CopyState.NO_STANDBY, CopyState.NOT_ALLOWED])
+def test_monitored_peer_is_not_expected_to_get_copies(state: CopyState) -> None:
+    peers = (Peer(name="kiosk", addresses=(), paths=("overlay",)), Peer(name="tokyo", addresses=()))
+    config = replace(CONFIG, peers=peers, roster=RosterConfig(networks=()))
+    text = findings(config, status(kiosk=state, tokyo=state))[f"copies-{state}"].text
+    assert "tokyo" in text
+    assert "kiosk" not in text

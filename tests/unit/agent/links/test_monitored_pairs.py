@@ -13,6 +13,7 @@ from vagus_agent.core.pings import next_ping
 from vagus_agent.links import pace
 from vagus_agent.links.link import LinkMonitor
 from vagus_agent.uplink.batching import SETTLE_S, ReportBatcher
+from vagus_agent.uplink.report import describe_link
 from vagus_protocol.messages import LinkState
 
 HOUR_S = 3600
@@ -200,3 +201,18 @@ def test_pair_that_gains_a_backup_is_probed_at_the_full_rate() -> None:
     pair.probers["a"].reconfigure(config("a", ("b",)), pair.now, 0.0)
     pair.probers["a"].set_pace(("b",), {"b": "overlay"}, pair.now)
     assert (pair.link.is_monitored, pair.link.schedule.idle_interval) == (False, 0.25)
+
+
+@pytest.mark.parametrize("busy", [False, True])
+def test_dead_link_reports_whether_it_had_traffic_even_after_the_application_gives_up(busy: bool) -> None:
+    pair = MonitoredPair(busy=busy)
+    assert describe_link(pair.link, pair.now, "overlay", {}).has_traffic is None
+    pair.lose(1.0)
+    pair.run(60)
+    pair.probers["a"].set_pace((), {"b": "overlay"}, pair.now)
+    assert describe_link(pair.link, pair.now, "overlay", {}).has_traffic is busy
+
+    pair.lose(0.0)
+    pair.run(30)
+    pair.probers["a"].set_pace((), {"b": "overlay"}, pair.now)
+    assert not pair.link.has_traffic

@@ -23,13 +23,15 @@ reach the node on any path. It gets longer when the controller is behind with it
 
 The controller doubts its own connection in three cases: it is not connected to the broker, it has only just
 reconnected, or much of the fleet went silent at once. In these cases no node is declared down, because the fault is
-more likely in the controller's own uplink.
+more likely in the controller's own uplink. Monitored nodes that report rarely, or that went silent in a maintenance
+window, say nothing about that connection.
 """
 
 from __future__ import annotations
 
 import math
 from collections.abc import Callable, Mapping
+from statistics import median_low
 from typing import Final
 
 from vagus_controller.config import Config
@@ -49,6 +51,7 @@ from vagus_controller.core.detect.liveness.facts import (
     Rebooted,
 )
 from vagus_controller.core.detect.verdict import UNKNOWN_S, ControllerFacts, Facts, LivenessFacts, Verdict, next_verdict
+from vagus_controller.core.fleet import monitoring
 from vagus_controller.core.fleet.fleet import Fleet
 from vagus_controller.core.fleet.node import DEFAULT_INTERVAL_S, LinkSeen, NodeState
 from vagus_controller.models.records import Severity
@@ -62,6 +65,8 @@ _REACHED_WITHIN_S: Final = 5.0
 _SIMULTANEOUS_INTERVALS: Final = 2.0
 # A running peer finds out within this many seconds that it cannot reach a silent node, even on a rarely probed path.
 _PEER_EVIDENCE_S: Final = 30.0
+# A monitored node that reports at least this often, in seconds, always counts as a sign of contact with the fleet.
+_FREQUENT_S: Final = 30.0
 # Once this many sites cannot reach a silent node, the node is declared down as soon as its report is late.
 _MAX_WITNESSES: Final = 3
 # A changed boot ID usually means a reboot, but it can also mean that two machines use the same node name. With two
@@ -99,6 +104,14 @@ _NO_CONTACT: Final = ("blind", "settling")
 UNANSWERED: Final = (LinkState.DOWN, LinkState.SUSPECT)
 
 
+def _witnesses(fleet: Fleet, node: str, now: float) -> list[NodeState]:
+    """Return the reporting peers that judge the node. The cluster judges its own nodes for as long as it can."""
+    peers = fleet.fresh_watchers(node, now)
+    if monitoring.is_peripheral(fleet, node):
+        return peers
+    return [peer for peer in peers if not monitoring.is_peripheral(fleet, peer.name)] or peers
+
+
 def check_peers(fleet: Fleet, node: str, now: float) -> tuple[bool | None, tuple[PeerObservation, ...]]:
     """Return whether any peer reaches `node`, and what each peer sees.
 
@@ -107,7 +120,7 @@ def check_peers(fleet: Fleet, node: str, now: float) -> tuple[bool | None, tuple
     missed_at = _missed_at(fleet.nodes[node])
     observations = tuple(
         PeerObservation(peer.name, tuple(_path_observation(peer, seen, missed_at, now) for seen in links))
-        for peer in fleet.fresh_watchers(node, now)
+        for peer in _witnesses(fleet, node, now)
         if (links := peer.links_to(node))
     )
     current = [observation for witness in observations for observation in witness.paths if not observation.stale]
@@ -151,7 +164,7 @@ def is_restarting(state: NodeState, now: float) -> bool:
 def is_gone_after_shutdown(fleet: Fleet, state: NodeState, now: float) -> bool:
     """Return whether a node whose agent has shut down has had time to reboot, and answers no pings."""
     # A controller that has just connected does not know when the agent shut down, but the node's peers do.
-    links = (seen.link for peer in fleet.fresh_watchers(state.name, now) for seen in peer.links_to(state.name))
+    links = (seen.link for peer in _witnesses(fleet, state.name, now) for seen in peer.links_to(state.name))
     if is_restarting(state, now) and any(link.since_s < OFFLINE_S for link in links):
         return False
     reached, observations = check_peers(fleet, state.name, now)
@@ -202,7 +215,7 @@ def _silence_timeout(fleet: Fleet, state: NodeState, now: float) -> float:
         # may still be alive, but there is no point in a long wait for its report.
         return min_s
     sites = set()
-    for witness in fleet.fresh_watchers(state.name, now):
+    for witness in _witnesses(fleet, state.name, now):
         links = [
             seen.link.state
             for seen in witness.links_to(state.name)
@@ -224,7 +237,10 @@ class LivenessDetector:
     caller sets `expired` to the expired certificates from `CertificateDetector.expired`.
     """
 
-    def __init__(self, config: Config) -> None:
+    def __init__(self, config: Config, in_window: Callable[[str], bool] = lambda _node: False) -> None:
+        self._in_window = in_window
+        # The monitored nodes that went silent in a maintenance window, with the time of their last message.
+        self._switched_off: dict[str, float] = {}
         self._controller_name = config.name
         self._blind_share = config.liveness.blind_share
         self.verdicts: dict[str, Verdict] = {}
@@ -385,9 +401,7 @@ class LivenessDetector:
             return ControllerContact(
                 Contact.DISCONNECTED, session_s, fleet.session_reason, expired=self.expired.get(None)
             )
-        if session_s < fleet.max_interval_s and session_s < max(
-            (state.interval_s for state in fleet.nodes.values() if _is_online(state)), default=DEFAULT_INTERVAL_S
-        ):
+        if session_s < fleet.max_interval_s and session_s < _usual_interval_s(fleet):
             return ControllerContact(Contact.SETTLING, session_s, fleet.session_reason)
         mass_silence = self._find_mass_silence(fleet, now)
         if mass_silence:
@@ -405,15 +419,20 @@ class LivenessDetector:
         At least one node of the group must have timed out. The other nodes need only be late. If all had to time out,
         the first nodes would be declared down in the seconds before the group was complete.
         """
-        silent = []
-        for state in fleet.overdue(now):
-            if _is_online(state) and now - _waited_since(fleet, state) > fleet.late_after(state):
-                silent.append((_last_seen_at(state), state.name, state.interval_s))
+        late = [
+            state
+            for state in fleet.overdue(now)
+            if _is_online(state) and now - _waited_since(fleet, state) > fleet.late_after(state)
+        ]
+        if len(late) < 2:
+            return None
+        expected = self._expected_nodes(fleet, late)
+        silent = [(_last_seen_at(state), state.name, state.interval_s) for state in late if state.name in expected]
         if len(silent) < 2:
             return None
         silent.sort()
         window = _SIMULTANEOUS_INTERVALS * max(interval for _, _, interval in silent)
-        reporting = sum(_is_online(state) for state in fleet.nodes.values()) - len(silent)
+        reporting = len(expected) - len(silent)
         first = 0
         best: tuple[int, int] | None = None
         for last, (seen_at, _, _) in enumerate(silent):
@@ -433,6 +452,19 @@ class LivenessDetector:
         if self._hears_cluster(fleet, names, {name for _, name, _ in silent[: best[0]]}):
             return None
         return names, reporting + len(silent) - best[0]
+
+    def _expected_nodes(self, fleet: Fleet, late: list[NodeState]) -> set[str]:
+        """Return the nodes whose reports, or whose silence, show whether the controller has contact."""
+        off = set()
+        for state in late:
+            name, seen_at = state.name, _last_seen_at(state)
+            if monitoring.is_peripheral(fleet, name) and (
+                self._switched_off.get(name) == seen_at or self._in_window(name)
+            ):
+                self._switched_off[name] = seen_at
+                off.add(name)
+        limit_s = max(_usual_interval_s(fleet), _FREQUENT_S)
+        return {name for name, state in fleet.nodes.items() if _is_online(state) and state.interval_s <= limit_s} - off
 
     def _hears_cluster(self, fleet: Fleet, silent: list[str], silent_earlier: set[str]) -> bool:
         """Return whether enough of the nodes that fail over still report to show that the controller has contact.
@@ -457,6 +489,14 @@ class LivenessDetector:
         if not is_settled and all(check_peers(fleet, name, now)[0] is False for name in names):
             self._failed_together = silences
         return self._failed_together == silences
+
+
+def _usual_interval_s(fleet: Fleet) -> float:
+    """Return the seconds in which the whole cluster reports, or half of the nodes if there is no cluster."""
+    online = list(filter(_is_online, fleet.nodes.values()))
+    if cluster := [state.interval_s for state in online if not monitoring.is_peripheral(fleet, state.name)]:
+        return max(cluster)
+    return median_low(state.interval_s for state in online) if online else DEFAULT_INTERVAL_S
 
 
 def _has_timed_out(fleet: Fleet, state: NodeState, now: float) -> bool:

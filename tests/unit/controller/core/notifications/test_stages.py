@@ -141,7 +141,7 @@ def test_further_dead_link_is_news_only_if_it_fails_later(later_s, expected):
     [
         (DEAD_NODE, False, UNSET, 75),
         (DEAD_NODE, True, UNSET, 315),
-        (DEAD_LINK, True, UNSET, 255),
+        (DEAD_LINK, True, UNSET, 195),
         (DEAD_NODE, True, 60.0, 75),
         (DEAD_NODE, True, 0.0, 5),
     ],
