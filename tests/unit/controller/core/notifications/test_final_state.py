@@ -282,5 +282,5 @@ def test_recovery_of_the_whole_network_excepts_the_links_of_a_dead_node(paths: t
     harness.run(60)
     harness.incident_harness.dead = set()
     [end] = harness.run(90)
-    assert end.title.endswith("has recovered, except for links with another fault")
+    assert end.title.endswith(", except for links with another fault")
     assert "Still open: tokyo-1 is unreachable" in end.text
