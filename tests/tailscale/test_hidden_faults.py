@@ -11,8 +11,9 @@ NOTIFY = {"notify": {"channel": [{"name": "owner", "url": "json://127.0.0.1:8300
 # For each node: the command, the fault's code, and the words of its notification.
 FAULTS = {
     "a1": ("ip route flush table 52", "broken-tailscale", "routing is broken on a1"),
+    # tailscaled undoes a plain overwrite of resolv.conf by itself.
     "b1": (
-        "[ /etc -ef /run/own-etc ]; cat /etc/resolv.pre-tailscale-backup.conf > /etc/resolv.conf",
+        "[ /etc -ef /run/own-etc ]; mount -o bind,ro /etc/resolv.pre-tailscale-backup.conf /etc/resolv.conf",
         "magicdns-failure",
         "MagicDNS does not work on b1",
     ),
@@ -42,6 +43,7 @@ def test_lost_routes_and_names_are_reported_until_tailscaled_restarts() -> None:
             until(lambda words=words: words in " ".join(alerts(inbox.read_text())), inbox.read_text, 480, every_s=2)
         assert faults() == {(name, code) for name, (_, code, _) in FAULTS.items()}
 
+        lab["b1"].run(["umount", "/etc/resolv.conf"])
         for name in FAULTS:
             lab[name].processes["tailscaled"].stop()
             lab.start_tailscaled(lab[name])
