@@ -33,21 +33,28 @@ class _StallTimer:
     def __init__(self) -> None:
         # The end and the length of each stall. A tuple, because another thread reads it.
         self.stalls: tuple[tuple[float, float], ...] = ()
-        self._readings: deque[_Reading] = deque(maxlen=2)
-        # The two readings between which the current stall began.
-        self._start: tuple[_Reading, _Reading] | None = None
+        self._readings: deque[_Reading] = deque(maxlen=3)
+        # The last three readings from before the current stall filled a whole interval.
+        self._start: tuple[_Reading, ...] | None = None
         self._used_at = -inf
 
     def observe(self, new: _Reading) -> None:
-        if self._readings:
+        if not self._readings:
+            self._readings.extend((new, new))
+        else:
             last = self._readings[-1]
-            before, first = self._start or (self._readings[0], last)
+            earlier, before, first = self._start or self._readings
             is_busy = new.busy_s - last.busy_s >= _BUSY_SHARE * (new.at - last.at) > 0.0
             if is_busy and new.requests - first.requests <= 1 and first.at - self._used_at <= _UNUSED_S:
-                self._start = before, first
+                self._start = earlier, before, first
             else:
+                # The first and the last interval also have ordinary requests.
+                usual_s = (before.busy_s - earlier.busy_s) / max(before.requests - earlier.requests, 1)
+                busy_s = max(
+                    new.busy_s - before.busy_s - usual_s * (new.requests - before.requests), last.at - first.at
+                )
                 # Some drivers call an idle disk busy, and parallel requests multiply the wait.
-                length_s = min(new.busy_s - before.busy_s, new.wait_s - before.wait_s)
+                length_s = min(busy_s, new.wait_s - before.wait_s)
                 if self._start is not None and length_s >= DISK_STALL_S:
                     self.stalls = (*self.stalls[1 - _MAX_STALLS :], (new.at, round(length_s, 1)))
                 self._start = None

@@ -10,6 +10,7 @@ from vagus_agent.collectors.disk_stalls import DiskStalls
 QUICK, IDLE, STUCK = (50, 0, 0), (0, 0, 0), (0, 0, 2000)
 CASES = {
     "several requests wait": ([QUICK, (9, 0, 1000), STUCK, STUCK, (9, 22_000, 500)], 5.5),
+    "slow card": ([(12, 1200, 1200), (6, 600, 1600), STUCK, STUCK, STUCK, (9, 8400, 1400)], 7.5),
     "large copy": ([(90, 60_000, 2000)] * 5, None),
     "burst after a pause": ([QUICK, IDLE, (90, 60_000, 2000)], None),
     "idle disk that is called busy": ([QUICK, STUCK, STUCK, (9, 20, 2000)], None),
