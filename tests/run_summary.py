@@ -45,6 +45,8 @@ class Recorder:
         result = self._results.setdefault(tier, TierResult())
         if report.failed:
             result.failures.append(_describe(report))
+            # A stage can take half an hour, and pytest names its failures only at the end.
+            sys.stderr.write(f"\nFailed: {result.failures[-1]}\n")
         elif report.passed and report.when == "call":
             result.passed += 1
         file = report.nodeid.partition("::")[0]
