@@ -15,11 +15,14 @@ import pytest
 
 from vagus_lab.fleet import THREE_HOSTS, healthy_fleet, running_fleet
 from vagus_lab.harness import Lab
+from vagus_lab.harness.services import IGNORED_SUBJECTS
 
 # Give the lab's fleets more CPU weight than other test tiers. With an equal share, round trips take hundreds of
 # milliseconds, which causes extra probes and moves and slows the tests down. The weight is set in the environment so
 # that a demo started by a test inherits it.
 os.environ.setdefault("VAGUS_LAB_WEIGHT", "12")
+# The installations that run beside this tier can stall the machine's disk for seconds.
+IGNORED_SUBJECTS.append("etcd-disk")
 
 # Test files run in parallel and start in this order, longest first, so that no worker finishes long after the rest.
 LONGEST_FIRST = (

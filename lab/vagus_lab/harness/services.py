@@ -14,6 +14,8 @@ from vagus_lab.harness.hosts import INTERFACE, NETWORKS, LabHost
 from vagus_lab.harness.namespaces import LabError
 from vagus_protocol import signing, topics
 
+# Every host sees this machine's disks and CPU, whose state must not decide a test.
+IGNORED_SUBJECTS = ["/*", "cpu", "io"]
 FLEET = "lab"
 CONTROLLER = "vps-brain"
 MQTT_PORT = 1883
@@ -277,8 +279,7 @@ def controller_settings(host: LabHost, nodes: Iterable[str], broker: LabHost, *,
             "password_file": str(directory / "operator-password"),
         },
         "store": {"url": f"sqlite:///{directory}/vagus.db"},
-        # Every host sees this machine's disks and CPU, whose state must not decide a test.
-        "health": [{"name": "/*"}, {"name": "cpu"}, {"name": "io"}, {"name": "etcd-disk"}],
+        "health": [{"name": subject} for subject in IGNORED_SUBJECTS],
     }
     if tls:
         settings["mqtt"]["ca_file"] = str(broker.directory / "broker" / "ca.pem")
