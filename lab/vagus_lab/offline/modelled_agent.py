@@ -237,6 +237,8 @@ class ModelledAgent:
     def _describe(self, peer: str, path: str) -> m.Link:
         now, link = self._world.now, self._links[peer, path]
         is_up, is_primary = link.state is m.LinkState.UP, path == self.config.paths[0].name
+        # The model also runs with release 0.7, which lacks this field.
+        tells_traffic = link.state is m.LinkState.DOWN and self._monitors(peer) and hasattr(m.Link, "has_traffic")
         return m.Link(
             peer=peer,
             path=path,
@@ -253,8 +255,8 @@ class ModelledAgent:
             current=path == self._paths.get(peer, self.config.paths[0].name),
             every_s=_PROBE_INTERVAL_S,
             unlisted=link.is_hidden,
-            has_traffic=peer in self.talks_to if link.state is m.LinkState.DOWN and self._monitors(peer) else None,
             pinged_s=None if link.pinged_since is None else round(now - link.pinged_since, 3),
+            **({"has_traffic": peer in self.talks_to} if tells_traffic else {}),
         )
 
     def _monitors(self, peer: str) -> bool:
