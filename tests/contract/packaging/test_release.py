@@ -412,7 +412,7 @@ def test_release_contains_systemd_units_and_example_settings(releases: dict[str,
             *("vagus-provision.path", "vagus-provision.service", "vagus-upgrade.service"),
             *("vagus-discover.service", "vagus-discover.timer", "vagus-nftables.service", "vagus-names.service"),
             *("vagus-netmap.socket", "vagus-netmap@.service", "vagus-access.service", "vagus-fallback.service"),
-            *("vagus-repair.socket", "vagus-repair@.service"),
+            *("vagus-repair.socket", "vagus-repair@.service", "vagus-workloads.socket", "vagus-workloads@.service"),
         },
         "examples": {"agent.toml", "controller.toml", "mosquitto.conf", "mosquitto.acl", "wg-endpoints"},
     }

@@ -25,11 +25,11 @@ def join_nodes(api: ApiRecorder, nodes: ScriptedNodes) -> None:
     for name, site in SITES.items():
         nodes.claim(name, api.send("POST", "/joining", name=name, site=site, endpoint=f"{name}.example:51820")["line"])
     nodes.start(api.get("/joining")["nodes"])
-    api.send("POST", "/joining", name="c", again=True, monitored=False)
+    api.send("POST", "/joining", name="c", again=True, monitored=False, allow_upgrades=True)
     api.send("POST", "/joining/b/failover", enabled=True)
     for name in ("invited", "gone"):
         api.send("POST", "/joining", name=name)
-    api.send("POST", "/join-lines", count=5, expires_in_s=_DAY_S, site="home")
+    api.send("POST", "/join-lines", count=5, expires_in_s=_DAY_S, site="home", allow_upgrades=True)
     api.send("DELETE", f"/join-lines/{api.send('POST', '/join-lines', count=1)['id']}")
     until(lambda: len(api.get("/links")) == len(SITES), "all pairs are known")
     api.send("POST", "/peers", every_pair=False)
@@ -133,6 +133,8 @@ def order_upgrades(api: ApiRecorder, nodes: ScriptedNodes) -> None:
     api.send("POST", "/upgrades", node="a", id="1", action="keep")
     api.send("POST", "/upgrades/rollout", rollback=True, force="a test")
     api.send("DELETE", "/upgrades/rollout")
+    api.send("DELETE", "/upgrades/waiting")
+    api.send("POST", "/upgrades/waiting", nodes=["b"], version="99.0")
     api.send("DELETE", "/upgrades/steps/all")
 
 
