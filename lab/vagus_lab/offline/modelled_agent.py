@@ -238,7 +238,7 @@ class ModelledAgent:
         now, link = self._world.now, self._links[peer, path]
         is_up, is_primary = link.state is m.LinkState.UP, path == self.config.paths[0].name
         # The model also runs with release 0.7, which lacks this field.
-        tells_traffic = link.state is m.LinkState.DOWN and self._monitors(peer) and hasattr(m.Link, "has_traffic")
+        reports_traffic = link.state is m.LinkState.DOWN and self._monitors(peer) and hasattr(m.Link, "has_traffic")
         return m.Link(
             peer=peer,
             path=path,
@@ -256,7 +256,7 @@ class ModelledAgent:
             every_s=_PROBE_INTERVAL_S,
             unlisted=link.is_hidden,
             pinged_s=None if link.pinged_since is None else round(now - link.pinged_since, 3),
-            **({"has_traffic": peer in self.talks_to} if tells_traffic else {}),
+            **({"has_traffic": peer in self.talks_to} if reports_traffic else {}),
         )
 
     def _monitors(self, peer: str) -> bool:
