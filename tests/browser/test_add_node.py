@@ -107,6 +107,7 @@ def test_node_page_creates_the_line_that_turns_failover_off(
     page: Page, enrolment: FakeEnrolment, site: SiteHarness
 ) -> None:
     site.open(page, "/nodes/pi-lisbon")
+    page.get_by_text("Manage", exact=True).click()
     page.get_by_role("button", name="Only monitor").click()
     dialog = page.get_by_role("dialog")
     expect(dialog).to_contain_text("sudo vagusctl nodes failover off pi-lisbon")
@@ -119,8 +120,10 @@ def test_remove_button_is_offered_only_for_nodes_added_with_an_install_command(
     page: Page, enrolment: FakeEnrolment, site: SiteHarness
 ) -> None:
     site.open(page, "/nodes/vps-fra")
+    page.get_by_text("Manage", exact=True).click()
     expect(page.get_by_role("button", name="Remove node")).to_be_hidden()
     site.open(page, "/nodes/pi-lisbon")
+    page.get_by_text("Manage", exact=True).click()
     page.get_by_role("button", name="Remove node").click()
     page.get_by_role("dialog").get_by_role("button", name="Remove node").click()
     page.wait_for_url(f"{site.url}/")

@@ -383,6 +383,7 @@ def test_page_of_a_healthy_node_names_the_peer_whose_overlay_is_down(page: Page,
 def test_pausing_failover_for_a_node_requires_a_reason(page: Page, site: SiteHarness, operator: FakeOperator) -> None:
     healthy = samples.healthy()
     site.open(page, f"/nodes/{OSAKA}")
+    page.get_by_text("Manage", exact=True).click()
     page.get_by_role("button", name="Pause").click()
     dialog = page.get_by_role("dialog", name=f"Pause node {OSAKA}")
     expect(dialog).to_contain_text(f"automatic failover is off for node {OSAKA}, even if a path goes down.")
@@ -405,13 +406,14 @@ def test_pausing_failover_for_a_node_requires_a_reason(page: Page, site: SiteHar
     expect(pauses.first).to_contain_text(f"paused for node {OSAKA}. Reason: a new disk.")
     expect(pauses.first).to_contain_text(re.compile("set by ines and ends in (4|3) h"))
     expect(pauses.last).to_contain_text("paused for site osaka. Reason: router swap.")
-    expect(page.get_by_role("button", name="Pause")).to_have_count(0)
+    expect(page.get_by_text("Pause failover")).to_have_count(0)
     pauses.first.get_by_role("button", name="Resume").click()
     page.get_by_role("dialog", name="Resume").get_by_role("button", name="Resume").click()
     expect(page.get_by_role("dialog")).to_be_hidden()
     assert operator.calls[1:] == [("resume", 9)]
     site.publish("fleet", healthy)
     expect(pauses).to_have_count(0)
+    page.get_by_text("Manage", exact=True).click()
     expect(page.get_by_role("button", name="Pause")).to_be_visible()
 
 

@@ -263,6 +263,7 @@ def test_pause_button_blocks_failover_until_resume_is_clicked(lab: Lab, page: Pa
     since = HistorySince(lab)
     pi1_pairs = [entry for entry in pairs(lab) if "pi1" in entry]
     visit(page, f"{url}/nodes/pi1")
+    page.get_by_text("Manage", exact=True).click()
     page.get_by_role("button", name="Pause").click()
     dialog = page.get_by_role("dialog", name="Pause node pi1")
     expect(dialog).to_contain_text("automatic failover is off for node pi1, even if a path goes down.")

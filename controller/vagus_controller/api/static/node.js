@@ -10,6 +10,7 @@ import { covers, isLinkFault, machineOf } from './faults.js';
 import { bytes, closed, duration, known, plural, text, worst } from './format.js';
 import { healthBody, onRuleClick, runningServices } from './health.js';
 import { incidentList } from './incidentlines.js';
+import { actionMenu } from './menu.js';
 import { muteButton, muteList, mutesOf, onMuteClick } from './mutes.js';
 import { notes } from './nodes.js';
 import { NodeCharts } from './nodecharts.js';
@@ -94,7 +95,7 @@ function draw(fleet) {
   }
   place('site').textContent = node.site || 'Node';
   const targets = [{ scope: 'node', target: name }];
-  replaceChildren(place('actions'), muteButton(targets), !covering(fleet.pauses, node).some(({ scope }) => scope === 'node') && pauseButton(node), failoverButton(node), removeButton(name));
+  replaceChildren(place('actions'), muteButton(targets), actionMenu(menuItems(fleet, node)));
   const faults = faultsOf(fleet, pairs);
   const rows = nodeRows(fleet, node, faults.own, faults.related);
   replaceChildren(place('standing'), ...standing(fleet, node, pairs, faults, rows));
@@ -119,6 +120,15 @@ function draw(fleet) {
   say('agent-trouble', trouble);
   replaceChildren(place('agent'), ...agentBody(node, agent));
   drawTime(node, rows);
+}
+
+function menuItems(fleet, node) {
+  const isPaused = covering(fleet.pauses, node).some(({ scope }) => scope === 'node');
+  return [
+    !fleet.monitor_only && !isPaused && pauseButton(node),
+    failoverButton(node),
+    removeButton(name),
+  ];
 }
 
 function say(id, words) {

@@ -70,7 +70,7 @@ function pauseList(fleet, pauses) {
   );
 }
 
-export const pauseButton = (node) => h('button', { type: 'button', 'data-action': 'pause', 'data-node': node.name, 'data-failover': true, 'data-command': true, 'data-key': 'pause' }, 'Pause failover');
+export const pauseButton = (node) => h('button', { type: 'button', 'data-action': 'pause', 'data-node': node.name, 'data-key': 'pause' }, 'Pause failover');
 
 // What a pause of `place` means.
 export const pauseMeans = (place) =>

@@ -4,6 +4,7 @@ import * as api from './api.js';
 import { since } from './ages.js';
 import { h, icon, redraw, replaceChildren } from './dom.js';
 import { closed, known, sentence } from './format.js';
+import './menu.js';
 import './notifier.js';
 import { begin, drawNow, drawSoon, follow, store, stream } from './store.js';
 
@@ -181,16 +182,6 @@ async function drawMe() {
 drawMe();
 
 // --- the menu ----------------------------------------------------------------------------------------------------------
-
-const menu = document.querySelector('details.menu');
-document.addEventListener('click', (event) => {
-  if (!menu.contains(event.target)) menu.open = false;
-});
-menu.addEventListener('keydown', (event) => {
-  if (event.key !== 'Escape' || !menu.open) return;
-  menu.open = false;
-  menu.querySelector('summary').focus();
-});
 
 const themes = [...document.querySelectorAll('#theme input')];
 for (const input of themes) {
