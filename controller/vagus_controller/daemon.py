@@ -47,6 +47,7 @@ from vagus_controller.history.store import HistoryStore
 from vagus_controller.joining.departures import Departures
 from vagus_controller.joining.joiner import Joiner
 from vagus_controller.joining.membership import FleetMembership, fleet_hooks, known_names
+from vagus_controller.joining.profile_store import ProfileStore
 from vagus_controller.joining.replica import RegistryReplica, has_standby, with_standbys
 from vagus_controller.joining.shared_joiner import SharedJoiner
 from vagus_controller.models.records import (
@@ -157,6 +158,7 @@ class Controller:
         self._settings = SettingsStore(
             config.http.accounts, config, self._apply_config, self._outbox.decision, self.clock, self._standby_reason
         )
+        self._profiles = ProfileStore(config.http.accounts, lambda new: self._engine.set_profiles(new), self.clock)
         self._files = FileMonitor(config)
         # These tasks save the maintenance windows and the mutes received from another controller.
         self._follow_task: asyncio.Future[None] | None = None
@@ -237,7 +239,7 @@ class Controller:
         self._membership = FleetMembership(
             self._engine, self._joiner, self._replica, self._restart_soon, self._shared_joiner
         )
-        self._departures = Departures(self._engine, self._joiner, self._settings)
+        self._departures = Departures(self._engine, self._joiner, self._settings, self._profiles)
         self._health = ControllerHealth(
             engine=self._engine,
             event_log=self._outbox,
@@ -246,6 +248,7 @@ class Controller:
             archive=self._archive,
             joiner=self._joiner,
             shared_joiner=self._shared_joiner,
+            profiles=self._profiles,
             settings=self._settings,
             dispatcher=self.notifications.dispatcher,
             heartbeat=self._heartbeat,
@@ -306,7 +309,9 @@ class Controller:
         folder = self.config.http.accounts
         restored = asyncio.ensure_future(threads.run("restore", lambda: restore_marker.is_recent(folder)))
         checked = asyncio.ensure_future(self._check_files(accounts))
-        await asyncio.wait([accounts, settings, restored, checked], timeout=START_TIMEOUT_S)
+        profiles = asyncio.ensure_future(threads.run("profiles", self._profiles.read))
+        profiles.add_done_callback(lambda _done: self._engine.set_profiles(self._profiles.profiles))
+        await asyncio.wait([accounts, settings, profiles, restored, checked], timeout=START_TIMEOUT_S)
         if settings.done():
             self._apply_config(self._settings.config)
         else:
@@ -371,6 +376,7 @@ class Controller:
             self.clock.save()
             self._archive.stop()
             await self.notifications.stop()
+            await asyncio.wait([asyncio.ensure_future(self._profiles.flush())], timeout=START_TIMEOUT_S)
             self._deliveries.save()
             self.state.save_incidents_whole()
             self._store.stop()
@@ -457,6 +463,7 @@ class Controller:
                 self._follow_task = asyncio.ensure_future(self._settings.follow(*leader_windows))
             if (mutes := self._engine.handover.pop_mutes()) is not None:
                 self._mutes_task = asyncio.ensure_future(self._settings.follow_mutes(mutes))
+            self._profiles.tick(self._replica)
             self._membership.tick(started)
             self._departures.tick(started)
             self._deliveries.save_if_changed()

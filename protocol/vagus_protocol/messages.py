@@ -1312,6 +1312,8 @@ class NodeList(Payload, frozen=True, kw_only=True):
     content: str
     # A copy of `join-lines.json`. It is "" if there are no shared join lines, and in releases before 0.7.
     lines: str = ""
+    # A copy of `node-profiles.json`. It is "" if there are no profiles, and in releases before 0.8.
+    profiles: str = ""
 
 
 # --- state for a standby controller ----------------------------------------------------------------------------------

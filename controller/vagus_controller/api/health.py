@@ -13,8 +13,9 @@ from vagus_controller.core.engine import Engine
 from vagus_controller.history.archive import Archive
 from vagus_controller.history.event_log import EventLog
 from vagus_controller.history.store import HistoryStore
-from vagus_controller.joining import registry_file, shared_lines_file
+from vagus_controller.joining import profile_store, registry_file, shared_lines_file
 from vagus_controller.joining.joiner import Joiner
+from vagus_controller.joining.profile_store import ProfileStore
 from vagus_controller.joining.shared_joiner import SharedJoiner
 from vagus_controller.models.records import Severity
 from vagus_controller.mqtt.client import BrokerSession
@@ -37,6 +38,7 @@ class ControllerHealth:
     archive: Archive
     joiner: Joiner
     shared_joiner: SharedJoiner
+    profiles: ProfileStore
     settings: SettingsStore
     dispatcher: Dispatcher
     heartbeat: HeartbeatSender
@@ -89,7 +91,7 @@ class ControllerHealth:
                 self.event_log.warn(self.engine.config.name, note, "store")
 
     def _disk_problems(self) -> list[str]:
-        lists = (each.problem for each in (self.joiner, self.shared_joiner) if each.is_loaded)
+        lists = (each.problem for each in (self.joiner, self.shared_joiner, self.profiles) if each.is_loaded)
         return [problem for problem in (self.store.problem, self.archive.problem, *lists) if problem]
 
     def _file_faults(self) -> list[FileFault]:
@@ -99,6 +101,7 @@ class ControllerHealth:
             ACCOUNTS_FILE: self.access.read_error if self.access is not None else "",
             registry_file.FILE_NAME: "" if self.joiner.is_loaded else self.joiner.problem,
             shared_lines_file.FILE_NAME: "" if self.shared_joiner.is_loaded else self.shared_joiner.problem,
+            profile_store.FILE_NAME: "" if self.profiles.is_loaded else self.profiles.problem,
         }
         unloaded = [FileFault(name, FileFaultKind.UNREADABLE, error) for name, error in errors.items() if error]
         return unloaded + [fault for fault in self.files.faults if not errors.get(fault.name)]

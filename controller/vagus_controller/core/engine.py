@@ -27,7 +27,7 @@ no clock and no randomness, so the same calls always produce the same output.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from typing import Final
 
 import msgspec
@@ -82,6 +82,8 @@ from vagus_controller.core.notifications.manager import IncidentManager, Inciden
 from vagus_controller.core.notifications.policy import NotificationPolicy
 from vagus_controller.core.outbox import Outbox
 from vagus_controller.core.repair.restarts import Restarts
+from vagus_controller.models.labels import use_labels
+from vagus_controller.models.profiles import NodeProfile
 from vagus_controller.models.records import LastDrill, LedgerEntry, RestartView, Severity
 from vagus_controller.models.row_facts import EventFacts
 from vagus_protocol import topics
@@ -281,6 +283,10 @@ class Engine:
         if self._assignments.set_report(config.report) and self._settled and self.leadership.leads:
             for node in self.fleet.nodes:
                 self._publish_desired(node)
+
+    def set_profiles(self, profiles: Mapping[str, NodeProfile]) -> None:
+        use_labels({node: profile.label for node, profile in profiles.items() if profile.label})
+        self.fleet.set_profiles(profiles)
 
     def set_mutes(self, mutes: tuple[Mute, ...]) -> None:
         self.incidents.policy.mutes = self.handover.mutes = mutes

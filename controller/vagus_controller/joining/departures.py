@@ -1,4 +1,4 @@
-"""Removes the rules, pauses and pinned paths of nodes that have left the fleet.
+"""Removes the profiles, rules, pauses and pinned paths of nodes that have left the fleet.
 
 A node can leave through the API, through another controller, through an edit of `nodes` in the settings file, or when
 its join line expires unused. Looking at the result covers them all, even if the controller stopped halfway.
@@ -14,6 +14,7 @@ from typing import Final
 from vagus_controller.core.commands import Commands
 from vagus_controller.core.engine import Engine
 from vagus_controller.joining.joiner import Joiner
+from vagus_controller.joining.profile_store import ProfileStore
 from vagus_controller.settings.store import SettingsStore
 from vagus_controller.storage.state_file import SaveError
 
@@ -24,10 +25,13 @@ _RETRY_S: Final = 300.0
 
 
 class Departures:
-    def __init__(self, engine: Engine, joiner: Joiner, settings: SettingsStore) -> None:
+    def __init__(
+        self, engine: Engine, joiner: Joiner, settings: SettingsStore, profiles: ProfileStore | None = None
+    ) -> None:
         self._engine = engine
         self._joiner = joiner
         self._settings = settings
+        self._profiles = profiles
         self._listed = frozenset(settings.file_config.nodes)
         # The nodes that have had a join line at any time since the controller started.
         self._invited = set(joiner.names)
@@ -36,6 +40,9 @@ class Departures:
     def tick(self, now: float) -> None:
         engine, joined = self._engine, set(self._joiner.names)
         self._invited |= joined
+        if self._profiles is not None:
+            for node in filter(self._has_left, self._profiles.named_nodes - joined - self._listed):
+                self._profiles.forget(node)
         pauses = [pause for pause in engine.pauses.active if pause.scope == "node"]
         by_pair = (engine.failover.intents, engine.drills.last)
         named = self._settings.named_nodes

@@ -88,6 +88,9 @@ class RegistryReplica:
         # This controller's shared join lines, and those received from the others by topic, as JSON.
         self._lines = ""
         self._received_lines: dict[str, str] = {}
+        # The same for the nodes' profiles.
+        self._profiles = ""
+        self._received_profiles: dict[str, str] = {}
         self.subscriptions = ((topics.node_list(config.fleet, "+"), 1),) if has_standby(config) else ()
 
     def reset_session(self) -> None:
@@ -102,6 +105,14 @@ class RegistryReplica:
         received, self._received_lines = self._received_lines, {}
         return list(received.values())
 
+    def set_profiles(self, profiles: str) -> None:
+        if profiles != self._profiles:
+            self._profiles, self._published = profiles, None
+
+    def pop_profiles(self) -> list[str]:
+        received, self._received_profiles = self._received_profiles, {}
+        return list(received.values())
+
     def receive(self, topic: str, payload: bytes) -> str:
         """Keep another controller's node list for the next merge. Return "", or the reason for rejecting the list."""
         if not payload:
@@ -109,6 +120,8 @@ class RegistryReplica:
         node_list = open_node_list(payload, self._key, self._fleet)
         if isinstance(node_list, Rejected):
             return node_list.reason
+        if node_list.profiles:
+            self._received_profiles[topic] = node_list.profiles
         if node_list.lines:
             self._received_lines[topic] = node_list.lines
         try:
@@ -138,7 +151,7 @@ class RegistryReplica:
         self._received.clear()
         if combined != self._published:
             content = msgspec.json.encode(combined).decode()
-            nodes = NodeList(v=1, fleet=self._fleet, content=content, lines=self._lines)
+            nodes = NodeList(v=1, fleet=self._fleet, content=content, lines=self._lines, profiles=self._profiles)
             if self._publish(self._topic, seal_node_list(nodes, self._key)):
                 self._published = combined
         return combined

@@ -21,7 +21,7 @@ from __future__ import annotations
 
 import math
 from collections import deque
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Mapping
 from typing import Final, Literal, NamedTuple
 
 from msgspec.structs import replace
@@ -43,6 +43,7 @@ from vagus_controller.core.fleet.facts import (
 )
 from vagus_controller.core.fleet.node import DEFAULT_INTERVAL_S, NO_SEQ, LinkSeen, NodeState, RepairNote
 from vagus_controller.core.fleet.rtt_baseline import RttBaseline
+from vagus_controller.models.profiles import NO_PROFILE, NodeProfile
 from vagus_controller.models.records import Severity
 from vagus_protocol.messages import ClaimCode, Event, EventKind, Observed, Presence, Report
 from vagus_protocol.path_names import OVERLAY
@@ -93,7 +94,8 @@ class Fleet:
         self._expected = frozenset(config.nodes)
         self._nodes = {name: NodeState(name) for name in sorted(config.nodes)}
         self._sorted = True
-        # Incremented whenever the set of pairs or paths changes.
+        self._profiles: Mapping[str, NodeProfile] = {}
+        # Incremented whenever the set of pairs or paths changes, or the owner moves a node to another site.
         self.topology = 0
         self._pairs: set[Pair] = set()
         self._sorted_pairs: list[Pair] | None = []
@@ -150,11 +152,20 @@ class Fleet:
         self._removed -= {name}
         if self._expected and name not in self._expected:
             self._expected |= {name}
-            self._nodes.setdefault(name, NodeState(name))
+            self._nodes.setdefault(name, NodeState(name, self.profile_of(name)))
             self._sorted = False
             for state in self._nodes.values():
                 self._update_topology(state)
             self._mark_dirty(name)
+
+    def set_profiles(self, profiles: Mapping[str, NodeProfile]) -> None:
+        self._profiles = profiles
+        for name, state in self._nodes.items():
+            if state.profile != (profile := self.profile_of(name)):
+                self.topology += profile.site != state.profile.site
+                state.profile = profile
+                state.revision += 1
+                self._mark_dirty(name)
 
     def on_sleep(self, slept_s: float, now: float) -> None:
         """Record that the controller process was suspended.
@@ -354,6 +365,9 @@ class Fleet:
             if state.report and state.report.tailscale and state.presence and state.presence.paths
         )
 
+    def profile_of(self, node: str) -> NodeProfile:
+        return self._profiles.get(node, NO_PROFILE)
+
     def site_of(self, node: str) -> str:
         """Return the node's site, or "" if it is unknown."""
         state = self.nodes.get(node)
@@ -532,7 +546,7 @@ class Fleet:
                 if self._allow_notice("refused", name, now):
                     notices.append(Notice("refused", name, Arrival.REFUSED, Severity.WARNING))
                 return None
-            state = self._nodes[name] = NodeState(name)
+            state = self._nodes[name] = NodeState(name, self.profile_of(name))
             self._sorted = False
         state.revision += 1
         if state.first_seen is None:

@@ -8,6 +8,7 @@ from typing import Final, NamedTuple
 from vagus_controller.core.fleet.copies import CopyCounters
 from vagus_controller.core.fleet.duplicate_sessions import DuplicateSessions
 from vagus_controller.core.fleet.oom import OomHistory
+from vagus_controller.models.profiles import NO_PROFILE, NodeProfile
 from vagus_protocol.codec import decode
 from vagus_protocol.messages import Link, Observed, PathOffer, Presence, Report
 
@@ -75,6 +76,7 @@ class NodeState:
         "payload",
         "presence",
         "presence_at",
+        "profile",
         "public_ports",
         "rebooted_at",
         "report_at",
@@ -85,8 +87,9 @@ class NodeState:
         "started_at",
     )
 
-    def __init__(self, name: str) -> None:
+    def __init__(self, name: str, profile: NodeProfile = NO_PROFILE) -> None:
         self.name = name
+        self.profile = profile
         # Grows with every message from the node, and whenever its deadlines change. See `Fleet.inputs_of`.
         self.revision = 0
         self.presence: Presence | None = None
@@ -147,6 +150,8 @@ class NodeState:
 
     @property
     def site(self) -> str:
+        if self.profile.site is not None:
+            return self.profile.site
         return self.presence.site if self.presence is not None else ""
 
     @property
