@@ -64,7 +64,7 @@
       ansible.builtin.debug:
         msg: >-
           {{ _vagus_common_plan.controller.strangers | join(', ') }}: added with a join line, and left unchanged.
-          `vagusctl nodes export NAME` on {{ inventory_hostname }} prints a node's inventory entry
+          `sudo vagusctl nodes export NAME` on {{ inventory_hostname }} prints a node's inventory entry
       when: _vagus_common_plan.controller.strangers | default([]) | length > 0
 
     - name: Show the web page's address

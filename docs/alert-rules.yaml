@@ -9,7 +9,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "vagus controller {{ $labels.instance }} is not responding"
-          description: "Agents still move traffic off dead paths on their own. Check its log: journalctl -u vagus-controller"
+          description: "Agents still move traffic off dead paths on their own. Check its log: sudo journalctl -u vagus-controller"
       - alert: VagusControllerTrouble
         expr: vagus_controller_problems > 0
         for: 5m
@@ -38,14 +38,14 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "etcd has no quorum"
-          description: "vagusctl why quorum names the members and links responsible."
+          description: "sudo vagusctl why quorum names the members and links responsible."
       - alert: VagusQuorumAtRisk
         expr: vagus_quorum_margin <= 0 and on (instance) vagus_quorum_voters > 1
         for: 2m
         labels: {severity: critical}
         annotations:
           summary: "etcd loses quorum with the next failure"
-          description: "vagusctl why quorum lists the members that do not answer."
+          description: "sudo vagusctl why quorum lists the members that do not answer."
       - alert: VagusLeaderChanges
         expr: vagus_quorum_leader_changes_1h >= 3
         labels: {severity: warning}
@@ -67,7 +67,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.node }}{{ with $labels.site }} ({{ . }}){{ end }} is down: no reports, and no peer can reach it"
-          description: "vagusctl why {{ $labels.node }}"
+          description: "sudo vagusctl why {{ $labels.node }}"
       - alert: VagusNodeOffline
         expr: vagus_node_liveness{state="offline"} == 1
         # Long enough for a reboot or an upgrade.
@@ -75,14 +75,14 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The agent on {{ $labels.node }} was stopped"
-          description: "Start it again. If it is gone for good, run vagusctl nodes remove {{ $labels.node }}."
+          description: "Start it again. If it is gone for good, run sudo vagusctl nodes remove {{ $labels.node }}."
       - alert: VagusNodeSilent
         expr: vagus_node_liveness{state="unknown"} == 1 and on (instance) vagus_controller_state{state="connected"} == 1
         for: 5m
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.node }} is not reporting, and no peer can tell whether it is up"
-          description: "vagusctl why {{ $labels.node }}"
+          description: "sudo vagusctl why {{ $labels.node }}"
       - alert: VagusNodeCutOff
         expr: vagus_node_liveness{state="cut off"} == 1
         for: 2m
@@ -96,7 +96,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.node }}{{ with $labels.site }} ({{ . }}){{ end }} is overloaded"
-          description: "vagusctl why {{ $labels.node }} names the cause."
+          description: "sudo vagusctl why {{ $labels.node }} names the cause."
       - alert: VagusDrift
         expr: vagus_node_drift > 0
         for: 5m
@@ -133,14 +133,14 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $value }} pairs cannot leave {{ $labels.path }}"
-          description: "vagusctl status lists them with the reason."
+          description: "sudo vagusctl status lists them with the reason."
       - alert: VagusPairRecommended
         expr: sum by (path) (vagus_pairs{status="recommended"}) > 0
         for: 1m
         labels: {severity: warning}
         annotations:
           summary: "{{ $value }} pairs are waiting for approval to move"
-          description: "Approve with vagusctl approve PAIR."
+          description: "Approve with sudo vagusctl approve PAIR."
       - alert: VagusStandbyNotProven
         # "overlay" is the path over Tailscale. If your first path has another name, write that here.
         expr: vagus_live_links_unproven{path!="overlay"} > 0
@@ -148,11 +148,11 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.path }} is not proven for {{ $value }} pairs: they have no working backup"
-          description: "vagusctl why PAIR names the host and setting responsible."
+          description: "sudo vagusctl why PAIR names the host and setting responsible."
       - alert: VagusRelayBusy
         expr: vagus_relay_bytes_per_second > 1000000
         for: 1h
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.node }} has relayed more than 1 MB/s on {{ $labels.path }} for an hour"
-          description: "This may use up its traffic allowance. vagusctl links shows the pairs that it relays."
+          description: "This may use up its traffic allowance. sudo vagusctl links shows the pairs that it relays."

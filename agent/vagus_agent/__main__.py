@@ -165,7 +165,7 @@ def _build_parser() -> argparse.ArgumentParser:
         help="where to download the release (default: the brokers' hosts, port 8119)",
     )
     remote = upgrade.add_mutually_exclusive_group()
-    remote.add_argument("--allow-remote", action="store_true", help="let `vagusctl upgrade` upgrade this node")
+    remote.add_argument("--allow-remote", action="store_true", help="let the controller upgrade this node")
     remote.add_argument("--deny-remote", action="store_true", help="stop allowing upgrades from the controller")
     remote.add_argument("--follow", action="store_true", help="wait for upgrade orders (vagus-upgrade.service does)")
     _add_command(commands, "rollback", "return to the previous release, and restart the agent")

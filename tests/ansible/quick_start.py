@@ -28,6 +28,8 @@ EXAMPLE: Final = REPOSITORY / "ansible/inventory.example/hosts.yml"
 # command starts from a clean clone, because a developer's tree may already contain what the quick start creates.
 _TERMINAL: Final = """
 set -eo pipefail
+# The tests run as root, and the real sudo would drop APT_CONFIG.
+sudo() { "$@"; }
 repository=$(readlink "$1/clone")
 mount -t overlay overlay -o "lowerdir=$1/clone,upperdir=$1/up,workdir=$1/work" "$repository"
 mount --bind "$1/ssh" "$2"

@@ -54,7 +54,9 @@ def install_by_join_line(fleet: PlaybookFleet, option: str = "") -> None:
     titles = ("Install the controller's software", "Set up the controller from a release")
     steps = [step for title in titles for step in doc_commands.steps("recipes/releases.md", title, ("austin",))]
     commands = "cd\n".join(step.commands for step in steps)
-    commands = doc_commands.replace_all(commands, {"apt-get update\n": "", "austin.example.org": fleet.vps.address})
+    commands = doc_commands.replace_all(
+        commands, {"sudo apt-get update\n": "", "austin.example.org": fleet.vps.address}
+    )
     commands = doc_commands.replace_all(commands, {" --keep-addresses": option})
     fleet.vps.ssh(f"set -e\nexport DEBIAN_FRONTEND=noninteractive\ntar -xf release.tar\n{commands}", timeout_s=600)
     for host in fleet.nodes:

@@ -51,7 +51,7 @@ def fleet(tmp_path_factory):
 
 def follow_docs(fleet, name, page, title):
     [step] = doc_commands.steps(page, title, ("on the controller", "on dallas", "on the node"))
-    return fleet.run_on(name, step.commands.replace("apt-get update\n", ""))
+    return fleet.run_on(name, step.commands.replace("sudo apt-get update\n", ""))
 
 
 def wait_until_proven(fleet, pairs):
@@ -148,7 +148,7 @@ def test_lost_controller_is_restored_on_another_host_with_its_history(fleet):
         fleet.run_on(name, f"wg set tailscale0 peer {dallas.key['overlay'].public} allowed-ips {routes}")
     fleet.controller = "dallas"
     [install] = doc_commands.steps("recipes/releases.md", "Install the controller's software", ("on austin",))
-    fleet.run_on("dallas", install.commands.replace("apt-get update\n", ""))
+    fleet.run_on("dallas", install.commands.replace("sudo apt-get update\n", ""))
     follow_docs(fleet, "dallas", "recipes/move-controller.md", "Restore on a new machine")
     wait_until_proven(fleet, 3)
     restored = fleet.ctl_json("events -n 1000")

@@ -42,7 +42,9 @@ class Admin:
 
     def run_step(self, step: doc_commands.DocStep) -> str:
         name = {"on the node": "tokyo"}.get(step.where, step.where.removeprefix("on "))
-        return self.run_on(name if name in NAMES else self.controller, step.commands.replace("apt-get update\n", ""))
+        return self.run_on(
+            name if name in NAMES else self.controller, step.commands.replace("sudo apt-get update\n", "")
+        )
 
     def follow(self, page: str, title: str) -> str:
         return "".join(map(self.run_step, doc_commands.steps(page, title, LOCATIONS)))

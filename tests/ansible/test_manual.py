@@ -82,7 +82,7 @@ class ManualUser:
         """Run a step in a root shell on the named host, applying `EDITS` wherever it opens an editor."""
         commands = adapt_for_node(name, step.commands) if step.where == "on every node" else step.commands
         host, output = self.hosts[name], ""
-        for part in re.split(r"^(nano .*)\n", commands, flags=re.MULTILINE):
+        for part in re.split(r"^sudo (nano .*)\n", commands, flags=re.MULTILINE):
             if part.startswith("nano "):
                 self.edit(name, part.split()[1])
             elif part:
@@ -90,7 +90,7 @@ class ManualUser:
         return output
 
     def shell(self, host: BootedHost, commands: str) -> str:
-        text = doc_commands.replace_all(commands, {"apt-get update\n": "", **ADDRESS_REPLACEMENTS})
+        text = doc_commands.replace_all(commands, {"sudo apt-get update\n": "", **ADDRESS_REPLACEMENTS})
         host.write("/run/step", f"set -e\n{text}\n")
         result = host.ssh("bash -l /run/step </dev/null", check=False, timeout_s=300)
         assert result.returncode == 0, f"on {host.name}:\n{text}\n--- output\n{result.stdout}{result.stderr}"

@@ -124,7 +124,9 @@ def fleet(booted: Callable[..., Hosts], tmp_path_factory: pytest.TempPathFactory
     fleet.hosts.internet.spawn([sys.executable, "-c", WEBHOOK_SCRIPT, str(fleet.notifications)], name="webhook")
     fleet.send(release.parent, release.name)
     [step] = doc_commands.steps("recipes/releases.md", "Install the controller's software", ("austin",))
-    commands = doc_commands.replace_all(step.commands, {"apt-get update\n": "export DEBIAN_FRONTEND=noninteractive\n"})
+    commands = doc_commands.replace_all(
+        step.commands, {"sudo apt-get update\n": "export DEBIAN_FRONTEND=noninteractive\n"}
+    )
     fleet.run_on("austin", commands)
     fleet.type_on("austin", f"cd {release.name} && vagus-controller setup --auto")
     for name in HOMES:

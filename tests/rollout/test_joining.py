@@ -82,7 +82,7 @@ class JoiningUser:
         ]
         output = ""
         for step in steps:
-            text = doc_commands.replace_all(step.commands.replace("apt-get update\n", ""), replaced)
+            text = doc_commands.replace_all(step.commands.replace("sudo apt-get update\n", ""), replaced)
             output += (
                 self.hosts["austin"].ssh(f"export DEBIAN_FRONTEND=noninteractive\nset -e\n{text}", timeout_s=300).stdout
             )

@@ -174,7 +174,7 @@ def _print_tokens(console: Console, entries: list[TokenRow]) -> None:
         )
         for token in entries
     ]
-    table(console, columns, rows, "There are no tokens. To create one, run `vagusctl tokens create NAME`.")
+    table(console, columns, rows, "There are no tokens. To create one, run `sudo vagusctl tokens create NAME`.")
 
 
 def _format_date(at: float) -> str:

@@ -59,7 +59,7 @@ def fleet_faults(fleet: FleetView) -> list[FaultLines]:
         if surplus <= 1 or seen[node] <= _MAX_OF_A_MACHINE:
             entries.append(describe_fault(fleet, fault))
         elif seen[node] == _MAX_OF_A_MACHINE + 1:
-            advice = f"To list them, run `vagusctl why {node}`."
+            advice = f"To list them, run `sudo vagusctl why {node}`."
             entries.append(FaultLines(f"{node} has {count(surplus, 'more fault')}", fault.severity, [advice]))
     return entries
 
@@ -89,7 +89,7 @@ def ignored_faults(node: NodeView) -> list[FaultLines]:
 def _describe_rule(node: NodeView, rule: str) -> str:
     if rule not in node.coverage:
         return "Its rule was removed, which takes effect with the node's next report."
-    return f"Its rule covers {node.coverage[rule]}. To list the rules, run `vagusctl health`."
+    return f"Its rule covers {node.coverage[rule]}. To list the rules, run `sudo vagusctl health`."
 
 
 def incident_faults(view: IncidentView) -> list[FaultLines]:
@@ -134,9 +134,9 @@ def _history(fleet: FleetView, fault: FaultView | HealthFaultView) -> str:
         if incident.id == fault.incident and incident.acknowledged_by
     ]
     if fault.incident is not None and isinstance(fault, FaultView) and _has_many_incidents(fleet, fault):
-        notes.append("To list the nodes, run `vagusctl incidents --verbose`.")
+        notes.append("To list the nodes, run `sudo vagusctl incidents --verbose`.")
     elif fault.incident is not None:
-        notes.append(f"For details, run `vagusctl incident {fault.incident}`.")
+        notes.append(f"For details, run `sudo vagusctl incident {fault.incident}`.")
     return " ".join(notes)
 
 
@@ -152,7 +152,7 @@ def _ignore(node: str, rule: str, subject: str) -> str:
     """Controllers before release 0.8 send no `rule`, and can only ignore a whole subject."""
     what = "only this fault" if rule else f"every fault of {subject}"
     name = rule or subject
-    return name and f"To ignore {what}, run `vagusctl health ignore {rule_arguments(name, '--node', node)}`."
+    return name and f"To ignore {what}, run `sudo vagusctl health ignore {rule_arguments(name, '--node', node)}`."
 
 
 def rule_arguments(name: str, *options: str) -> str:

@@ -54,7 +54,7 @@ def health_list(context: typer.Context, json: Json = False) -> None:
 def ignore(context: typer.Context, name: _Name, site: SiteOption = None, node: NodeOption = None) -> None:
     """Stop reporting one fault, or all of a subject.
 
-    `vagusctl why NODE` shows each fault's name. In the subject, * matches any text.
+    `sudo vagusctl why NODE` shows each fault's name. In the subject, * matches any text.
     """
     _set_rule(context, name, "ignore", site, node)
 
@@ -80,7 +80,7 @@ def _set_rule(context: typer.Context, name: str, action: str, site: str | None, 
         _print_rules(console, rules)
         if action == "ignore":
             scope = ["--node", node] if node else ["--site", site] if site else []
-            hint(console, f"To undo this, run `vagusctl health reset {rule_arguments(name, *scope)}`.")
+            hint(console, f"To undo this, run `sudo vagusctl health reset {rule_arguments(name, *scope)}`.")
 
     show(False, client.request("GET", "/health-rules"), list[HealthRuleRow], print_result)
 

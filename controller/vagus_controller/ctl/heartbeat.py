@@ -11,6 +11,7 @@ from vagus_controller.ctl import tables
 from vagus_controller.ctl.accounts import read_secret
 from vagus_controller.ctl.client import ApiClient, CtlError, decode
 from vagus_controller.ctl.grid import TableColumn
+from vagus_controller.ctl.invocation import adapt_hints
 from vagus_controller.ctl.output import Json, parse_duration, show
 from vagus_controller.models.views import HeartbeatView
 
@@ -47,7 +48,7 @@ def heartbeat_set(
     if url := read_secret("URL"):
         body["url"] = url
     _client(context).request("PUT", "/heartbeat", body)
-    typer.echo("heartbeat set; test it with: vagusctl heartbeat test")
+    typer.echo(adapt_hints("heartbeat set; test it with: sudo vagusctl heartbeat test"))
 
 
 @heartbeat.command("remove")
@@ -90,5 +91,5 @@ def _print_heartbeat(console: Console, view: HeartbeatView) -> None:
         console,
         columns,
         [] if view.state == "off" else [row],
-        "No heartbeat is set. To set one, run `vagusctl heartbeat set`.",
+        "No heartbeat is set. To set one, run `sudo vagusctl heartbeat set`.",
     )

@@ -16,6 +16,7 @@ import typer
 from typer.core import TyperCommand, TyperGroup
 
 from vagus_controller.ctl.help_text import COMMAND_GROUPS, EXAMPLES, FOOTER
+from vagus_controller.ctl.invocation import adapt_hints
 
 
 class _CommandWithHelp(TyperCommand):
@@ -117,11 +118,17 @@ def _section(title: str, rows: Sequence[tuple[str, str]], width: int) -> str:
 
 def _examples(examples: Sequence[tuple[str, str]], width: int) -> str:
     """Return the examples. Their commands are never wrapped, so that they can be copied."""
-    lines = [f"{_wrap(purpose, width, '  # ', '  # ')}\n  vagusctl {arguments}" for purpose, arguments in examples]
+    program = adapt_hints("sudo vagusctl ")
+    lines = [f"{_wrap(purpose, width, '  # ', '  # ')}\n  {program}{arguments}" for purpose, arguments in examples]
     return "\n".join(["Examples:", *lines]) if lines else ""
 
 
 def _wrap(paragraph: str, width: int, first: str = "", rest: str = "") -> str:
     return textwrap.fill(
-        paragraph, width, initial_indent=first, subsequent_indent=rest, break_on_hyphens=False, break_long_words=False
+        adapt_hints(paragraph),
+        width,
+        initial_indent=first,
+        subsequent_indent=rest,
+        break_on_hyphens=False,
+        break_long_words=False,
     )

@@ -52,7 +52,7 @@ def print_incidents(
         return
     if still_open := sorted((view for view in views if view.state == "open"), key=lambda view: -rank(view.severity)):
         number, worst = len(still_open), still_open[0]
-        advice = f"To see what to do, run `vagusctl incident {worst.id}`."
+        advice = f"To see what to do, run `sudo vagusctl incident {worst.id}`."
         explain(console, f"{count(number, 'incident')} {verb(number, 'is', 'are')} open.", worst.severity, advice)
     else:
         print_wrapped(console, "All of these incidents are closed.", Severity.OK)
@@ -229,7 +229,7 @@ def incident_line(view: IncidentView) -> Text:
 
 def print_channels(console: Console, views: Sequence[ChannelView]) -> None:
     if failing := [channel.name for channel in views if channel.state == "fails"]:
-        advice = f"Check the URL and the service, then run `vagusctl notify test {failing[0]}`."
+        advice = f"Check the URL and the service, then run `sudo vagusctl notify test {failing[0]}`."
         explain(console, f"Notifications do not reach {join_and(failing)}.", Severity.CRITICAL, advice)
         console.print()
     columns = (
@@ -262,7 +262,7 @@ def print_channels(console: Console, views: Sequence[ChannelView]) -> None:
         console,
         columns,
         rows,
-        "There are no channels, so nobody is notified. To add one, run `vagusctl notify add NAME`.",
+        "There are no channels, so nobody is notified. To add one, run `sudo vagusctl notify add NAME`.",
     )
 
 

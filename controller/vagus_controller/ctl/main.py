@@ -29,6 +29,7 @@ from vagus_controller.ctl.accounts import read_secret, tokens, users
 from vagus_controller.ctl.client import EXIT_FORBIDDEN, ApiClient, CtlError, UnknownRoute, decode
 from vagus_controller.ctl.health import health
 from vagus_controller.ctl.heartbeat import heartbeat
+from vagus_controller.ctl.invocation import DEFAULT_TOKEN_FILE, DEFAULT_URL, adapt_hints, invoked_with
 from vagus_controller.ctl.nodes import nodes
 from vagus_controller.ctl.output import Json, Verbose, new_console, parse_duration, show
 from vagus_controller.ctl.pairs import print_pairs
@@ -87,8 +88,6 @@ from vagus_runtime.text import trimmed
 
 T = TypeVar("T")
 
-DEFAULT_URL: Final = "http://127.0.0.1:8118"
-DEFAULT_TOKEN_FILE: Final = Path("/var/lib/vagus-controller/token")
 _PAUSE_RANGE: Final = f"{MIN_PAUSE_S:.0f} s to {MAX_PAUSE_S / 86_400:.0f} days"
 _CONTEXT_SETTINGS: Final = {"help_option_names": ["-h", "--help"]}
 
@@ -274,6 +273,7 @@ def _common(
     ] = None,
 ) -> None:
     context.obj = _LazyClient(url, token_file)
+    context.with_resource(invoked_with(url, token_file))
 
 
 @app.command()
@@ -433,7 +433,7 @@ def switchover(
 ) -> None:
     """Move traffic to another path by hand.
 
-    The traffic stays there until you move it back with `vagusctl failback` or `vagusctl switchover --home`. If you
+    The traffic stays there until you run `sudo vagusctl failback` or `sudo vagusctl switchover --home`. If you
     select several pairs, one moves first, and the others follow when its new path works. Pairs whose current path is
     down move at once.
     """
@@ -555,7 +555,7 @@ def pause(
     """Stop automatic moves for a while.
 
     This also stops a switchover of several pairs that is in progress. You can still move traffic yourself.
-    Notifications continue; to hold them back, use `vagusctl mute`.
+    Notifications continue; to hold them back, use `sudo vagusctl mute`.
     """
     scopes = {"fleet": "" if fleet else None, "site": site, "node": node}
     chosen = [(scope, target) for scope, target in scopes.items() if target is not None]
@@ -575,7 +575,7 @@ def resume(
         typer.Argument(
             metavar="ID",
             min=1,
-            help="The pause's number, as `vagusctl status` shows it.",
+            help="The pause's number, as `sudo vagusctl status` shows it.",
             autocompletion=_completions.pauses,
         ),
     ] = None,
@@ -802,7 +802,7 @@ def notify_add(
     """
     body = channel_body(severities, kinds, sites, quiet, repeat, recovery, wait)
     _client(context).request("POST", "/notifications", {"name": name, "url": read_secret("URL"), **body})
-    typer.echo(f"{name} added; test it with: vagusctl notify test {name}")
+    typer.echo(adapt_hints(f"{name} added; test it with: sudo vagusctl notify test {name}"))
     warn_unmatched(context)
 
 
@@ -902,9 +902,7 @@ def _load_token(file: Path | None) -> str:
     try:
         return read_line(file)
     except ConfigError as error:
-        raise CtlError(
-            f"no token: {error}. Pass --token-file, set VAGUS_TOKEN, or run as root", EXIT_FORBIDDEN
-        ) from None
+        raise CtlError(f"no token: {error}. Use sudo, pass --token-file, or set VAGUS_TOKEN", EXIT_FORBIDDEN) from None
 
 
 def parse_pause_duration(text: str) -> float:

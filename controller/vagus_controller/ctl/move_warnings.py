@@ -31,7 +31,9 @@ def warn(client: ApiClient, scope: str, targets: Sequence[str], *, may_prompt: b
     for warning in warnings[:_MAX_SHOWN]:
         print_wrapped(console, f"Warning: {warning.text}")
     if len(warnings) > _MAX_SHOWN:
-        print_wrapped(console, f"To see {count(len(warnings) - _MAX_SHOWN, 'more warning')}, run `vagusctl survival`.")
+        print_wrapped(
+            console, f"To see {count(len(warnings) - _MAX_SHOWN, 'more warning')}, run `sudo vagusctl survival`."
+        )
     cuts_session = bool(warnings) and warnings[0].code == UnprotectedCode.TAILSCALE_SESSION
     interactive = may_prompt and sys.stdin.isatty() and sys.stdout.isatty()
     if cuts_session and interactive and not typer.confirm("Move the traffic anyway?", err=True):

@@ -43,8 +43,8 @@ def print_move(console: Console, entry: LedgerEntry, held_on: str = "") -> None:
         console,
         f"vagus has accepted the {entry.action} of {pair}{destination}.",
         None,
-        held_on and f"Automatic failback is off for this pair until you run `vagusctl failback {pair}`.",
-        f"To see the result, run `vagusctl why {pair}`.",
+        held_on and f"Automatic failback is off for this pair until you run `sudo vagusctl failback {pair}`.",
+        f"To see the result, run `sudo vagusctl why {pair}`.",
     )
 
 
@@ -82,7 +82,7 @@ def print_plans(console: Console, views: Sequence[PlanView], *, verbose: bool = 
     has_drills = any(view.drill for view in views)
     views = [view for view in views if not view.drill]
     if not views:
-        only_drills = "Only drills have moved traffic recently. To see them, run `vagusctl drills`."
+        only_drills = "Only drills have moved traffic recently. To see them, run `sudo vagusctl drills`."
         print_wrapped(
             console, only_drills if has_drills else "No traffic has been moved since this controller started."
         )
@@ -120,7 +120,7 @@ def _print_plan_state(console: Console, view: PlanView) -> None:
         advice = "The move is blocked." if view.stops else "To start the move, repeat the command without --dry-run."
         explain(console, f"This is a dry run of the {view.what}. Nothing has moved.", severity, advice)
     elif view.state == "under way":
-        explain(console, f"{name} is running.", severity, "To follow it, run `vagusctl plans`.")
+        explain(console, f"{name} is running.", severity, "To follow it, run `sudo vagusctl plans`.")
     elif view.state == "done":
         print_wrapped(console, f"{name} is done.", severity)
     else:
@@ -133,7 +133,7 @@ def print_drills(console: Console, views: Sequence[DrillView]) -> None:
         print_wrapped(
             console,
             "There has been no drill since this controller started. A drill moves a pair to its backup and back, as a "
-            "test. To start one, run `vagusctl drill PAIR`.",
+            "test. To start one, run `sudo vagusctl drill PAIR`.",
         )
         return
     print_drill_state(console, views[0])
@@ -167,7 +167,7 @@ def print_drills(console: Console, views: Sequence[DrillView]) -> None:
 def print_drill_state(console: Console, drill: DrillView) -> None:
     passed, total = sum(pair.state == "ok" for pair in drill.pairs), count(len(drill.pairs), "pair")
     if drill.state == "under way":
-        following = "vagus moves each pair to the backup and back. To follow it, run `vagusctl drills`."
+        following = "vagus moves each pair to the backup and back. To follow it, run `sudo vagusctl drills`."
         explain(console, f"Drill {drill.id} is running, and has tested {passed} of {total}.", Severity.INFO, following)
     elif failed := next((pair for pair in drill.pairs if pair.state != "ok"), None):
         explain(
@@ -175,7 +175,7 @@ def print_drill_state(console: Console, drill: DrillView) -> None:
             f"Drill {drill.id} passed for only {passed} of {total}.",
             Severity.WARNING,
             sentence(f"it {drill.outcome}") if drill.outcome else "",
-            f"To see the state of the first other pair, run `vagusctl why {failed.pair}`.",
+            f"To see the state of the first other pair, run `sudo vagusctl why {failed.pair}`.",
         )
     else:
         gaps = [gap for pair in drill.pairs for gap in (pair.gap_s, pair.gap_back_s) if gap is not None]

@@ -150,7 +150,7 @@ def print_nodes(console: Console, nodes: Sequence[NodeView], *, every: bool = Fa
     A large fleet is summarised by site, unless `every` or `site` is set.
     """
     if not nodes:
-        print_wrapped(console, "No node has reported yet. To add one, run `vagusctl nodes add NAME`.")
+        print_wrapped(console, "No node has reported yet. To add one, run `sudo vagusctl nodes add NAME`.")
         return
     nodes = nodes if site is None else at_site(nodes, site)
     _print_summary(console, nodes)
@@ -164,7 +164,9 @@ def print_nodes(console: Console, nodes: Sequence[NodeView], *, every: bool = Fa
     print_relays(console, nodes)
     if 0 < sum(node.monitored for node in nodes) < len(nodes):
         console.print()
-        print_wrapped(console, "Monitored nodes have no backup. To change one, run `vagusctl nodes failover on NAME`.")
+        print_wrapped(
+            console, "Monitored nodes have no backup. To change one, run `sudo vagusctl nodes failover on NAME`."
+        )
 
 
 def _print_large_fleet(console: Console, worst_first: Sequence[NodeView]) -> None:
@@ -178,7 +180,7 @@ def _print_large_fleet(console: Console, worst_first: Sequence[NodeView]) -> Non
         console.print()
     print_sites(console, worst_first)
     print_relays(console, worst_first)
-    hint(console, "To list more, run `vagusctl nodes --site SITE` or `vagusctl nodes --all`.")
+    hint(console, "To list more, run `sudo vagusctl nodes --site SITE` or `sudo vagusctl nodes --all`.")
 
 
 def _print_table(console: Console, nodes: Sequence[NodeView]) -> None:
@@ -202,14 +204,14 @@ def _print_summary(console: Console, nodes: Sequence[NodeView]) -> None:
     if all(node.liveness.state == "unknown" for node in troubled):
         share = "all" if len(troubled) == len(nodes) > 1 else f"{len(troubled)} of"
         headline = f"The state of {share} {count(len(nodes), 'node')} is unknown."
-        explain(console, headline, node_severity(troubled[0]), "To see why, run `vagusctl status`.")
+        explain(console, headline, node_severity(troubled[0]), "To see why, run `sudo vagusctl status`.")
         return
     share = f"{len(troubled)} of {count(len(nodes), 'node')} {verb(len(troubled), 'has', 'have')}"
     explain(
         console,
         f"{share} a problem: {join_names(node.name for node in troubled)}.",
         node_severity(troubled[0]),
-        f"To see what to do, run `vagusctl why {troubled[0].name}`.",
+        f"To see what to do, run `sudo vagusctl why {troubled[0].name}`.",
     )
 
 

@@ -46,7 +46,7 @@ def print_pairs(console: Console, pairs: Sequence[PairView], *, verbose: bool = 
         print_link_evidence(console, pairs)
     if is_short:
         rest = count(len(pairs) - len(listed), "other pair" if listed else "pair")
-        hint(console, f"To list the {rest}, run `vagusctl links --all`, or choose a site with --site SITE.")
+        hint(console, f"To list the {rest}, run `sudo vagusctl links --all`, or choose a site with --site SITE.")
 
 
 def troubled(pairs: Sequence[PairView]) -> list[PairView]:

@@ -36,7 +36,7 @@ def follow(client: ApiClient, restart: RestartView, *, json: bool) -> None:
 
 
 def _refresh(client: ApiClient, restart: RestartView) -> RestartView:
-    where = f"The restart may still happen: see `vagusctl events {restart.node}`"
+    where = f"The restart may still happen: see `sudo vagusctl events {restart.node}`"
     try:
         recent = decode(client.request("GET", "/restarts"), tuple[RestartView, ...])
     except CtlError as error:

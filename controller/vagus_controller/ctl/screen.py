@@ -114,7 +114,7 @@ def _pause_lines(fleet: FleetView, age: float, height: int, symbols: Symbols) ->
         label = f"{symbols.severity[Severity.WARNING]} PAUSED  {scope}, {remaining} left ({pause.who}: {pause.reason})"
         lines.append(text(label, Severity.WARNING))
     if hidden := len(fleet.pauses) - len(lines):
-        lines.append(text(f"and {plural(hidden, 'more pause')}: vagusctl status"))
+        lines.append(text(f"and {plural(hidden, 'more pause')}: sudo vagusctl status"))
     if fleet.mutes:
         targets = ", ".join(f"{mute.scope} {mute.target}".strip() for mute in fleet.mutes)
         lines.append(text(f"{symbols.severity[Severity.INFO]} MUTED  {targets}", Severity.INFO))
@@ -134,7 +134,7 @@ def _incident_lines(fleet: FleetView, age: float, limit: int, symbols: Symbols) 
         label = f"{symbol} #{incident.id} {incident.title}, {open_for}{action}{acknowledged}"
         lines.append(text(label, incident.severity))
     if hidden := len(fleet.incidents) - len(lines):
-        lines.append(text(f"and {plural(hidden, 'more incident')}: vagusctl incidents"))
+        lines.append(text(f"and {plural(hidden, 'more incident')}: sudo vagusctl incidents"))
     return lines
 
 

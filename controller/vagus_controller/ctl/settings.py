@@ -208,7 +208,7 @@ def thresholds_set(
 ) -> None:
     """Replace all thresholds of the fleet, a site or a node.
 
-    The thresholds that you omit are removed. To keep them, use `vagusctl thresholds change`.
+    The thresholds that you omit are removed. To keep them, use `sudo vagusctl thresholds change`.
     """
     scope, client = scope_body(site, node), _client(context)
     values = {limit.key: _parse_limit(limit, typed[limit.key]) for limit in LIMITS}
@@ -223,7 +223,7 @@ def thresholds_set(
         if values[limit.key] is None and getattr(row, limit.key) is not None
     ]
     if removed:
-        advice = "To change one value and keep the others, use `vagusctl thresholds change`."
+        advice = "To change one value and keep the others, use `sudo vagusctl thresholds change`."
         print_wrapped(new_console(stderr=True), f"Removed: {', '.join(removed)}. {advice}")
 
 

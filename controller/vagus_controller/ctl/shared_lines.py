@@ -86,7 +86,7 @@ def lines_revoke(
 ) -> None:
     """Revoke a join line for many machines. The nodes that it has added stay."""
     if not line_id.isalnum():
-        raise CtlError("ID: expected the ID of a line, as `vagusctl nodes lines` shows it", 2)
+        raise CtlError("ID: expected the ID of a line, as `sudo vagusctl nodes lines` shows it", 2)
     _client(context).request("DELETE", f"/join-lines/{quote(line_id)}")
     typer.echo(f"line {line_id} revoked")
 
@@ -100,4 +100,6 @@ def _print_lines(console: Console, views: tuple[SharedLineView, ...]) -> None:
         )
         for line in views
     ]
-    table(console, columns, rows, "There are no shared join lines. To create one, run `vagusctl nodes lines create`.")
+    table(
+        console, columns, rows, "There are no shared join lines. To create one, run `sudo vagusctl nodes lines create`."
+    )

@@ -36,7 +36,7 @@ def print_status(console: Console, fleet: FleetView, *, verbose: bool = False) -
             f"{duration(fleet.uptime_s)} in mode {fleet.mode}, and is in epoch {fleet.epoch}. {broker}",
         )
     elif fleet.monitor_only:
-        hint(console, "Monitoring only: no traffic fails over. `vagusctl survival` shows how to turn failover on.")
+        hint(console, "Monitoring only: no traffic fails over. `sudo vagusctl survival` shows how to turn failover on.")
     elif fleet.mode == "recommend":
         hint(console, "Moves need your approval, because the failover mode is 'recommend'.")
 
@@ -50,7 +50,7 @@ def print_overview(console: Console, fleet: FleetView, *, every: bool = False) -
         shown = faults[:MAX_ROWS] if not every and should_shorten(console, len(fleet.nodes)) else faults
         print_faults(console, shown)
         if hidden := len(faults) - len(shown):
-            hint(console, f"To see {count(hidden, 'more fault')}, run `vagusctl status --verbose`.")
+            hint(console, f"To see {count(hidden, 'more fault')}, run `sudo vagusctl status --verbose`.")
     elif fleet.faults:
         print_wrapped(console, "Nothing is wrong, but automatic moves are off.", Severity.INFO)
     else:
@@ -80,7 +80,7 @@ def print_pause(console: Console, pause: PauseView) -> None:
         f"Automatic moves are paused for {_scope(pause)}, and resume in {duration(pause.expires_s)}.",
         Severity.WARNING,
         f"Paused by {pause.who}: {pause.reason}" if pause.reason else f"Paused by {pause.who}.",
-        f"To end the pause now, run `vagusctl resume {pause.id}`.",
+        f"To end the pause now, run `sudo vagusctl resume {pause.id}`.",
     )
 
 
@@ -92,7 +92,7 @@ def print_mute(console: Console, mute: Mute, now: float | None = None) -> None:
         f"Notifications about {_scope(mute)} are muted for {duration(mute.until - (now or mute.since))}.",
         Severity.INFO,
         f"Muted by {mute.who}. Whatever is still wrong at {format_time(mute.until)} UTC is sent then.",
-        f"To end the mute now, run `vagusctl unmute {shlex.join(target)}`.",
+        f"To end the mute now, run `sudo vagusctl unmute {shlex.join(target)}`.",
     )
 
 
@@ -104,7 +104,7 @@ def print_guide(console: Console, guide: GuideView) -> None:
     heading(console, f"Next step ({done} of {count(len(guide.steps), 'step')} done)")
     print_wrapped(console, guide.next.text)
     print_wrapped(console, guide.next.command, first="  ", rest="  ")
-    print_wrapped(console, "To stop showing these steps, run `vagusctl status --hide-guide`.")
+    print_wrapped(console, "To stop showing these steps, run `sudo vagusctl status --hide-guide`.")
 
 
 def _scope(view: PauseView | WindowView | Mute) -> str:

@@ -9,6 +9,7 @@ from typing import Final
 
 from rich.text import Text
 
+from vagus_controller.ctl.invocation import adapt_hints
 from vagus_controller.models.records import Severity
 
 _STYLES: Final = {
@@ -21,5 +22,5 @@ _STYLES: Final = {
 
 
 def text(value: str, severity: Severity | None = None) -> Text:
-    clean = "".join(char if char.isprintable() else "\ufffd" for char in value)
+    clean = "".join(char if char.isprintable() else "\ufffd" for char in adapt_hints(value))
     return Text(clean, style=_STYLES[severity] if severity is not None else "")

@@ -62,7 +62,7 @@ def print_survival(console: Console, view: SurvivalView, kubernetes: KubernetesV
     for note in notes:
         print_wrapped(console, note)
     if hidden := len(view.scenarios) - len(scenarios):
-        hint(console, f"To see {hidden} more scenarios, run `vagusctl survival --all`.")
+        hint(console, f"To see {hidden} more scenarios, run `sudo vagusctl survival --all`.")
 
 
 def print_kubernetes(console: Console, view: KubernetesView) -> None:

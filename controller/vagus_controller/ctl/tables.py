@@ -190,7 +190,7 @@ def empty_message(message: str, about: str | None) -> str:
     `about` is the name by which the user filtered the table, if any. A mistyped name also gives an empty table, so the
     message then explains how to list the valid names.
     """
-    return f"{message} about {about}. To check the name, run `vagusctl nodes`." if about else f"{message}."
+    return f"{message} about {about}. To check the name, run `sudo vagusctl nodes`." if about else f"{message}."
 
 
 def print_windows(console: Console, views: Sequence[WindowView]) -> None:

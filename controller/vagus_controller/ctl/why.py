@@ -102,7 +102,7 @@ def _print_incident(console: Console, incident: IncidentView, *, verbose: bool) 
     console.print()
     headline = with_stop(f"Related incident {incident.id}: {incident.title}")
     if not verbose:
-        print_wrapped(console, f"{headline} For details, run `vagusctl incident {incident.id}`.")
+        print_wrapped(console, f"{headline} For details, run `sudo vagusctl incident {incident.id}`.")
         return
     cause = incident.why and with_stop(f"Cause: {incident.why}")
     rescued = sentence(rescued_packets(incident.rescued)) if incident.rescued else ""

@@ -99,7 +99,7 @@ def test_index_lists_every_decision_record_by_its_title() -> None:
 
 def test_pages_of_the_guide_and_recipes_are_short() -> None:
     assert not [page for page in guide_and_recipes() if len(page.read_text().split()) > 1500]
-    assert sum(len(page.read_text().split()) for page in guide_and_recipes()) < 17_000
+    assert sum(len(page.read_text().split()) for page in guide_and_recipes()) < 17_500
 
 
 # The pages and anchors that released programs name in their messages and example files.

@@ -18,7 +18,7 @@ def test_status_names_the_next_step_until_the_guide_is_hidden(broker: Mosquitto,
         until(lambda: "Next step" in controller.ctl("status"), lambda: controller.log, every_s=0.3)
         output = controller.ctl("status")
         assert "Next step (0 of 5 steps done)" in output
-        assert "  sudo vagusctl nodes add NAME\n" in output
+        assert "  vagusctl nodes add NAME\n" in output
         assert "Next step" not in controller.ctl("status", "--hide-guide")
         assert "Next step" not in controller.ctl("status")
     finally:

@@ -54,14 +54,14 @@ def test_node_has_one_paragraph_for_each_of_its_own_faults(fleet: SimulatedFleet
         assert paragraph.startswith(f"{job} failed on tokyo-1.")
         assert f"`sudo journalctl -eu {job} --no-pager`" in paragraph
         assert "It began 2 min ago." in paragraph
-        assert f"`vagusctl health ignore failed-service:{job} --node tokyo-1`" in paragraph
+        assert f"`sudo vagusctl health ignore failed-service:{job} --node tokyo-1`" in paragraph
         assert "berlin-1" not in paragraph
 
 
 def test_overviews_shorten_a_long_list_of_one_node(fleet: SimulatedFleet) -> None:
     shown = paragraphs(print_status, fleet.view())
     assert len(shown) == 6
-    assert shown[-1] == "tokyo-1 has 3 more faults. To list them, run `vagusctl why tokyo-1`."
+    assert shown[-1] == "tokyo-1 has 3 more faults. To list them, run `sudo vagusctl why tokyo-1`."
     table = paragraphs(print_nodes, fleet.view().nodes)[1]
     assert table.count("failed on tokyo-1") == 3
 
@@ -72,14 +72,14 @@ def test_incident_lists_the_cause_and_its_consequence_once(fleet: SimulatedFleet
     assert cause.count("sudo du") == cause.count("It began") == 1
     assert "k3s" not in cause
     assert effect.startswith("As a result, k3s.service failed on berlin-1.")
-    assert "`vagusctl health ignore failed-service:k3s.service --node berlin-1`" in effect
+    assert "`sudo vagusctl health ignore failed-service:k3s.service --node berlin-1`" in effect
 
 
 def test_name_that_looks_like_an_option_can_be_ignored(fleet: SimulatedFleet) -> None:
     node = node_of(fleet.view(), "tokyo-1")
     node = replace(node, health=(replace(node.health[0], subject="-a b.mount", rule=""),))
     [entry] = node_faults(replace(fleet.view(), faults=()), node)
-    assert "`vagusctl health ignore --node tokyo-1 -- '-a b.mount'`" in entry.details[-1]
+    assert "`sudo vagusctl health ignore --node tokyo-1 -- '-a b.mount'`" in entry.details[-1]
 
 
 def test_faults_from_a_controller_of_release_0_6_are_shown(fleet: SimulatedFleet) -> None:

@@ -115,7 +115,7 @@ def test_drill_passes_only_if_every_pair_passed() -> None:
     skipped = replace(passed, pair="a--c", state="skipped")
     lines = shown(print_drills, [replace(drill, pairs=(passed, skipped))])
     assert lines[0] == "Drill 1 passed for only 1 of 2 pairs."
-    assert "`vagusctl why a--c`" in lines[1]
+    assert "`sudo vagusctl why a--c`" in lines[1]
 
 
 def test_guide_shows_the_next_step_until_there_is_none() -> None:
