@@ -17,6 +17,7 @@ from hypothesis.internal.conjecture import providers
 import seed_share
 from groups import group_of, may_have_quick_tests, start_rank
 from run_summary import Recorder
+from vagus_controller.models.labels import use_labels
 from vagus_protocol.path_names import name_overlay
 from vagus_runtime import names
 
@@ -53,9 +54,10 @@ def _empty_name_cache() -> None:
 
 
 @pytest.fixture(autouse=True)
-def _reset_overlay_name() -> None:
-    """Start each test like a new process, which does not know yet whether its fleet uses Tailscale."""
+def _reset_names() -> None:
+    """Start each test like a new process, which knows no labels, nor whether its fleet uses Tailscale."""
     name_overlay(tailscale=False)
+    use_labels({})
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:

@@ -47,7 +47,7 @@ from vagus_controller.history.store import HistoryStore
 from vagus_controller.joining.departures import Departures
 from vagus_controller.joining.joiner import Joiner
 from vagus_controller.joining.membership import FleetMembership, fleet_hooks, known_names
-from vagus_controller.joining.profile_store import ProfileStore
+from vagus_controller.joining.profile_store import Profiles, ProfileStore
 from vagus_controller.joining.replica import RegistryReplica, has_standby, with_standbys
 from vagus_controller.joining.shared_joiner import SharedJoiner
 from vagus_controller.models.records import (
@@ -158,7 +158,7 @@ class Controller:
         self._settings = SettingsStore(
             config.http.accounts, config, self._apply_config, self._outbox.decision, self.clock, self._standby_reason
         )
-        self._profiles = ProfileStore(config.http.accounts, lambda new: self._engine.set_profiles(new), self.clock)
+        self._profiles = ProfileStore(config.http.accounts, self._apply_profiles, self.clock)
         self._files = FileMonitor(config)
         # These tasks save the maintenance windows and the mutes received from another controller.
         self._follow_task: asyncio.Future[None] | None = None
@@ -503,6 +503,9 @@ class Controller:
         self._engine.set_mutes(self._settings.mutes)
         self.notifications.dispatcher.reconfigure(config.notify.channel)
         self._heartbeat.reconfigure(config.heartbeat)
+
+    def _apply_profiles(self, profiles: Profiles) -> None:
+        self._engine.set_profiles(profiles)
 
     def _has_lost_channels(self) -> bool:
         return self._settings.has_lost_channels(self._files.unreadable)

@@ -11,6 +11,7 @@ from vagus_controller.core.failover.policy_text import limitation
 from vagus_controller.core.fleet.fleet import Pair
 from vagus_controller.core.fleet.mesh import SMALL_FLEET_NODES
 from vagus_controller.core.moves.transaction import TRIAL_TIMEOUT_S, StepState
+from vagus_controller.models.labels import node_label, node_labels
 from vagus_controller.models.phrases import limit_lines, path_name
 from vagus_controller.models.records import PlanRequest, Refused
 
@@ -92,7 +93,7 @@ def not_leading(reason: str) -> str:
 def checks(pairs: int, not_proven: int, nodes: int, silent: Sequence[str]) -> tuple[str, ...]:
     return (
         f"the new path is proven from both ends for {pairs - not_proven} of {pairs} pairs",
-        f"not reporting: {', '.join(silent)}" if silent else f"all {nodes} nodes are reporting",
+        f"not reporting: {', '.join(node_labels(silent))}" if silent else f"all {nodes} nodes are reporting",
         (
             f"each end verifies within {TRIAL_TIMEOUT_S:.0f} s that packets take the new path, and that passing "
             "service checks still pass"
@@ -105,7 +106,7 @@ def stops(silent: Sequence[str], refusal: Refused | None) -> tuple[str, ...]:
         *([f"it would be refused: {refusal}"] if refusal else []),
         "if a pair's new path is no longer proven, its stage and later stages do not start",
         "if a node cannot verify a move, its stage is rolled back and later stages do not start",
-        *(f"{node} is not reporting, so the move would not wait for it" for node in silent),
+        *(f"{node_label(node)} is not reporting, so the move would not wait for it" for node in silent),
     )
 
 

@@ -7,7 +7,9 @@ does not show whether "backup" or "disk" is a node.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable, Mapping
+from itertools import pairwise
 
 _labels: Mapping[str, str] = {}
 
@@ -24,3 +26,28 @@ def node_label(node: str) -> str:
 
 def node_labels(nodes: Iterable[str]) -> list[str]:
     return [node_label(node) for node in nodes]
+
+
+def place_label(scope: str, target: str) -> str:
+    """Return the label of `target` if it is a node. A site may have the same name as a node."""
+    return node_label(target) if scope == "node" else target
+
+
+def subject_label(subject: str) -> str:
+    """Return a subject such as "a", "a--b" or "a--b/path", with labels if any of its nodes has one."""
+    pair, slash, path = subject.partition("/")
+    nodes = pair.split("--")
+    return subject if node_labels(nodes) == nodes else " ↔ ".join(node_labels(nodes)) + slash + path
+
+
+def split_sentences(text: str) -> list[str]:
+    """Split `text` at each ". ", but not within a label such as "St. Mary"."""
+    inside = {
+        position
+        for label in _labels.values()
+        if "." in label
+        for match in re.finditer(re.escape(label), text)
+        for position in range(*match.span())
+    }
+    stops = [match.start() for match in re.finditer(r"\. ", text) if match.start() not in inside]
+    return [text[start + 2 : end] for start, end in pairwise((-2, *stops, len(text)))]

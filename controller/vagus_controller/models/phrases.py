@@ -7,6 +7,7 @@ from collections.abc import Container, Iterable
 from typing import Final
 
 from vagus_controller.models.durations import seconds
+from vagus_controller.models.labels import node_labels
 from vagus_protocol.messages import Relay
 from vagus_protocol.path_names import TAILSCALE
 from vagus_protocol.path_names import path_label as path_label
@@ -53,7 +54,7 @@ def join_limited(names: Iterable[str], limit: int = 3) -> str:
 
 
 def pair_name(pair: Iterable[str]) -> str:
-    return " ↔ ".join(pair)
+    return " ↔ ".join(node_labels(pair))
 
 
 def path_of(path: str, place: str, scope: str) -> str:

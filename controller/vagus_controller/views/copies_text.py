@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
+from vagus_controller.models.labels import node_label
 from vagus_controller.models.views import CopyEnd
 from vagus_protocol.messages import CopyState, CopySupport
 
@@ -34,11 +35,13 @@ _ONE_WAY: Final = (CopyState.NO_STANDBY, CopyState.METERED, CopyState.PEER_UNSUP
 def describe(end: CopyEnd, other: CopyEnd, error: str) -> str:
     """Explain why `end` does not copy its packets. `error` is the message from its kernel, or ""."""
     if end.state in _UNKNOWN_REASONS:
-        reason = _UNKNOWN_REASONS[end.state].format(node=end.node)
+        reason = _UNKNOWN_REASONS[end.state].format(node=node_label(end.node))
         return f"The state of packet copies is unknown, because {reason}."
-    reason = _REASONS[end.state].format(node=end.node, peer=other.node, error=f" ({error})" if error else "")
+    reason = _REASONS[end.state].format(
+        node=node_label(end.node), peer=node_label(other.node), error=f" ({error})" if error else ""
+    )
     if end.state in _ONE_WAY and other.state == CopyState.READY:
-        return f"Packet copies are on only for {other.node}, because {reason}."
+        return f"Packet copies are on only for {node_label(other.node)}, because {reason}."
     return unprotected(reason)
 
 
@@ -47,4 +50,4 @@ def unprotected(reason: str) -> str:
 
 
 def opted_out(node: str) -> str:
-    return f"{node} has automatic = false"
+    return f"{node_label(node)} has automatic = false"

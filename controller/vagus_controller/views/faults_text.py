@@ -19,6 +19,7 @@ from vagus_controller.core.fleet import unprotected_text
 from vagus_controller.core.fleet.fleet import Pair
 from vagus_controller.core.fleet.unprotected import UnprotectedAt
 from vagus_controller.models import phrases
+from vagus_controller.models.labels import node_label, node_labels, place_label
 from vagus_controller.models.phrases import count
 from vagus_controller.models.records import FaultScope, IncidentBrief
 
@@ -135,10 +136,12 @@ def _place(scope: FaultScope, targets: Sequence[str]) -> str:
         case "site":
             return f"{_inflect(len(targets), 'site', 'sites')} {join_names(targets)}"
         case "node":
-            return join_names(targets)
+            return join_names(node_labels(targets))
     if scope == "pair" and len(targets) > _MAX_PAIRS:
         return count(len(targets), "pair")
-    pairs = join_names([target.replace("--", " ↔ ") for target in targets])
+    pairs = join_names(
+        [each.replace("--", " ↔ ") if scope == "sites" else phrases.pair_name(each.split("--")) for each in targets]
+    )
     return f"sites {pairs}" if scope == "sites" else pairs
 
 
@@ -190,7 +193,10 @@ def liveness(
     if first.facts.remedy:
         cause, advice = f"{cause}: {first.facts.brief}", f"{_capitalize(first.facts.remedy)}."
     else:
-        advice = advice_text.liveness(first.state, place, first.subject) or f"Check {first.subject}: {first.reason}."
+        advice = (
+            advice_text.liveness(first.state, place, first.subject)
+            or f"Check {node_label(first.subject)}: {first.reason}."
+        )
     still_work = f"{count(unprotected, 'pair')} still {_inflect(unprotected, 'works', 'work')}"
     detail = f"{still_work} but without a backup, because it went through {place}" if unprotected else ""
     return FaultText(cause, advice, label=_LIVENESS_LABELS[first.state], detail=detail)
@@ -224,7 +230,7 @@ def link(
     if scope == "fleet":
         cause = f"{phrases.path_name(path)} {problem} across the fleet"
     elif scope == "pair" and len(targets) == 1:
-        cause = f"{phrases.path_name(path)} between {targets[0].replace('--', ' and ')} {problem}"
+        cause = f"{phrases.path_name(path)} between {' and '.join(node_labels(targets[0].split('--')))} {problem}"
     else:
         cause = f"{phrases.path_of(path, place, scope)} {problem}"
     cause = _capitalize(cause)
@@ -301,7 +307,7 @@ def only_blocked_path(scope: FaultScope, targets: Sequence[str], advice: str) ->
 
 def unreported(nodes: Sequence[str], pairs: int) -> FaultText:
     """Describe nodes that no path reaches, and whose agents have never reported."""
-    names = join_names(nodes)
+    names = join_names(node_labels(nodes))
     cause = f"{names} {_inflect(len(nodes), 'is unreachable and has', 'are unreachable and have')} not reported yet"
     has = _inflect(len(nodes), "has", "have")
     advice = f"If {names} {has} no agent yet, install it. Otherwise, run `sudo vagus-agent doctor` there."
@@ -360,10 +366,10 @@ def hidden(pairs: Sequence[str], advice: str) -> FaultText:
 
 def load(verdicts: Sequence[Verdict]) -> FaultText:
     rising = [each for each in verdicts if not (isinstance(each.facts, LoadFacts) and each.facts.subsiding)]
-    nodes = join_names([verdict.subject for verdict in rising or verdicts])
+    nodes = join_names(node_labels([verdict.subject for verdict in rising or verdicts]))
     if not rising:
         return FaultText(f"The load spike on {nodes} is ending", advice_text.NO_ACTION, label="Load spike")
-    advice = f"{advice_text.load(rising[0].subject)} Right now, {rising[0].reason}."
+    advice = f"{advice_text.load(node_label(rising[0].subject))} Right now, {rising[0].reason}."
     return FaultText(f"Load spike on {nodes}", advice, label="Load spike")
 
 
@@ -373,20 +379,24 @@ def machine(verdicts: Sequence[Verdict]) -> FaultText:
     brief = facts.brief
     if len(nodes) > 1 and isinstance(facts, MachineFault):
         title = shared_title(facts.check.title, verdict.state, nodes, facts.subject)
-        brief = f"{title} ({phrases.join_limited(nodes)})"
+        brief = f"{title} ({phrases.join_limited(node_labels(nodes))})"
     cause, advice = (phrases.sentence(each, [verdict.subject]) for each in (brief, facts.remedy))
     return FaultText(cause.removesuffix("."), advice, label=fault_label(verdict.state))
 
 
 def drift(nodes: Sequence[str], first: Verdict) -> FaultText:
-    return FaultText(f"Routes were changed on {join_names(nodes)}", first.facts.remedy, label="Route drift")
+    return FaultText(
+        f"Routes were changed on {join_names(node_labels(nodes))}", first.facts.remedy, label="Route drift"
+    )
 
 
 def paused(pauses: Sequence[tuple[str, str]], windows: Sequence[tuple[str, str]]) -> FaultText:
     """Describe where automatic failover is off. Each pause and maintenance window is a (scope, target) tuple."""
 
     def places(scopes: Sequence[tuple[str, str]]) -> str:
-        names = ("the fleet" if scope == "fleet" else f"{scope} {target}" for scope, target in scopes)
+        names = (
+            "the fleet" if scope == "fleet" else f"{scope} {place_label(scope, target)}" for scope, target in scopes
+        )
         return join_names(list(dict.fromkeys(names)))
 
     states = (pauses and f"paused for {places(pauses)}", windows and f"off for {places(windows)} during maintenance")
@@ -428,29 +438,33 @@ def etcd_advice(etcd: EtcdSummary) -> str:
         needed = etcd.voters // 2 + 1 - len(etcd.working)
         if needed < 1 or not etcd.missing:
             return "Restore the links between etcd members. Leave the members running."
-        members = join_names(etcd.missing, "or") if needed == 1 else f"{needed} of {join_names(etcd.missing)}"
+        members = (
+            join_names(node_labels(etcd.missing), "or")
+            if needed == 1
+            else f"{needed} of {join_names(node_labels(etcd.missing))}"
+        )
         verb = _inflect(needed, "is", "are")
         return f"etcd accepts no writes until {members} {verb} back. {advice_text.KEEP_MEMBERS}"
     if etcd.state == "at-risk" and etcd.missing:
-        return f"Do not restart {join_names(etcd.working, 'or')}, because etcd would lose quorum."
+        return f"Do not restart {join_names(node_labels(etcd.working), 'or')}, because etcd would lose quorum."
     return ""
 
 
 def _missing_members(etcd: EtcdSummary, facts: QuorumFacts) -> list[str]:
     """Return a clause for each reason why voters do not count towards the quorum."""
     clauses = []
-    if silent := join_names(etcd.silent):
+    if silent := join_names(node_labels(etcd.silent)):
         clause = _inflect(
             len(etcd.silent), f"etcd on {silent} does not answer", f"the members on {silent} do not answer"
         )
         if not facts.finding_leads and (oom_killed := facts.oom_killed):
             whole = set(oom_killed) == set(etcd.silent)
-            clause += f", {OOM_KILLED}" if whole else f" ({join_names(oom_killed)} {OOM_KILLED})"
+            clause += f", {OOM_KILLED}" if whole else f" ({join_names(node_labels(oom_killed))} {OOM_KILLED})"
         clauses.append(clause)
     if etcd.replaced and not (facts.finding_leads and "stranger" in facts.problems):
-        clauses.append(f"a different etcd member runs on {join_names(etcd.replaced)}")
+        clauses.append(f"a different etcd member runs on {join_names(node_labels(etcd.replaced))}")
     if etcd.unreported:
-        clauses.append(f"the state of etcd on {join_names(etcd.unreported)} is unknown")
+        clauses.append(f"the state of etcd on {join_names(node_labels(etcd.unreported))} is unknown")
     return clauses
 
 
@@ -464,14 +478,14 @@ def quorum(verdict: Verdict, etcd: EtcdSummary) -> FaultText:
     absent = ", and ".join(_missing_members(etcd, facts))
     check = f"{phrases.sentence(verdict.reason, (*etcd.working, *etcd.missing))} Check the state of each member."
     if facts.oom_killed:
-        stopped = join_names(facts.stopped or facts.oom_killed)
-        check = f"Free memory on {join_names(facts.oom_killed)}, and {advice_text.start_etcd(stopped)}."
+        stopped = join_names(node_labels(facts.stopped or facts.oom_killed))
+        check = f"Free memory on {join_names(node_labels(facts.oom_killed))}, and {advice_text.start_etcd(stopped)}."
     elif facts.remedy:
         check = f"{_capitalize(facts.brief)}: {facts.remedy}."
     elif facts.stopped:
-        check = f"{_capitalize(advice_text.start_etcd(join_names(facts.stopped)))}."
+        check = f"{_capitalize(advice_text.start_etcd(join_names(node_labels(facts.stopped))))}."
     elif etcd.silent and verdict.state in ("lost", "at-risk"):
-        check = f"Check that etcd is running on {join_names(etcd.silent)}."
+        check = f"Check that etcd is running on {join_names(node_labels(etcd.silent))}."
     advice = f"{check} {etcd_advice(etcd)}".rstrip()
     cause = STATES.get(verdict.state, "etcd needs attention")
     detail = {"unknown": "", "healthy": absent or facts.brief}.get(verdict.state, absent)

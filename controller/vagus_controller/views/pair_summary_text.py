@@ -13,6 +13,7 @@ from vagus_controller.core.failover.decision import Candidate, Decision, Failbac
 from vagus_controller.core.failover.guards import Guard, GuardName
 from vagus_controller.core.fleet.fleet import Pair
 from vagus_controller.models.durations import seconds
+from vagus_controller.models.labels import node_label, node_labels
 from vagus_controller.models.phrases import join_and, path_name, sentence
 from vagus_controller.models.views import SummaryView
 from vagus_protocol.usability import Usability
@@ -51,7 +52,7 @@ def no_path(pair: Pair, assigned: str) -> SummaryView:
     missing = f"do not both have {path_name(assigned)}" if assigned else "have no path in common"
     return SummaryView(
         state="unknown",
-        text=f"{pair[0]} and {pair[1]} {missing}.",
+        text=f"{node_label(pair[0])} and {node_label(pair[1])} {missing}.",
         advice="Check the paths and peers in agent.toml on both nodes.",
         brief="no common path",
     )
@@ -70,7 +71,7 @@ def unconfirmed(link: LinkStatus, node: str) -> SummaryView:
     return SummaryView(
         state="unknown",
         text=f"{_is_on(link)}, but the two nodes have not both confirmed that it works.",
-        advice=f"If this lasts for more than a minute, run `sudo vagus-agent doctor` on {node}.",
+        advice=f"If this lasts for more than a minute, run `sudo vagus-agent doctor` on {node_label(node)}.",
         brief=f"{path_name(link.path)} is not proven",
     )
 
@@ -113,9 +114,10 @@ def blocked(current: LinkStatus, waiting: Decision) -> SummaryView:
 
 
 def unreachable(pair: Pair, node: str) -> SummaryView:
+    node, peer = node_labels(pair if node == pair[0] else pair[::-1])
     return SummaryView(
         state="cut-off",
-        text=f"{node} is unreachable from {pair[1] if node == pair[0] else pair[0]}, and is not reporting.",
+        text=f"{node} is unreachable from {peer}, and is not reporting.",
         advice=f"Check the power, the internet connection and the agent of {node}.",
         next="Traffic will resume as soon as any path works again.",
         brief=f"{node} is unreachable",
@@ -123,6 +125,7 @@ def unreachable(pair: Pair, node: str) -> SummaryView:
 
 
 def without_agent(node: str, *, is_monitored: bool) -> SummaryView:
+    node = node_label(node)
     effect = "vagus cannot check more" if is_monitored else "It cannot fail over"
     return SummaryView(
         state="unprotected",
@@ -149,7 +152,7 @@ def cut_off(current: LinkStatus, others: Sequence[Candidate], advice: str, *, he
 
 
 def hidden(current: LinkStatus, advice: str) -> SummaryView:
-    a, b = current.pair
+    a, b = node_labels(current.pair)
     where = (
         "nothing fails over" if current.condition is Condition.HIDDEN else f"they still use {path_name(current.path)}"
     )
@@ -245,7 +248,7 @@ def _moves_back(when: str, terms: Failback) -> str:
 
 
 def _between(pair: Pair) -> str:
-    return f"between {pair[0]} and {pair[1]}"
+    return f"between {node_label(pair[0])} and {node_label(pair[1])}"
 
 
 def _is_on(link: LinkStatus) -> str:

@@ -7,6 +7,7 @@ from typing import Final
 
 from vagus_controller.core.detect.link.status import Condition
 from vagus_controller.core.detect.link.text import CONDITIONS
+from vagus_controller.models.labels import node_label, node_labels
 from vagus_controller.models.phrases import join_and, path_name, sentence
 from vagus_controller.models.records import LedgerEntry, Severity
 from vagus_controller.models.views import EventEntry
@@ -42,7 +43,7 @@ def event(row: EventEntry, names: Container[str]) -> str:
     if row.kind == "link" and path and row.severity is Severity.OK:
         return f"{path_name(path)} is up"
     if "--" in pair and row.kind in _AGENT_MOVES:
-        return _AGENT_MOVES[row.kind].format(node=row.source)
+        return _AGENT_MOVES[row.kind].format(node=node_label(row.source))
     return timeline_rows.event(row, names)
 
 
@@ -75,7 +76,7 @@ def conditions(rows: Sequence[EventEntry]) -> str:
 
 def example(text: str, pair: str) -> str:
     """Mark `text` as the description of only one of an entry's pairs."""
-    return f"{text} These details are from {' ↔ '.join(pair.split('--'))}."
+    return f"{text} These details are from {' ↔ '.join(node_labels(pair.split('--')))}."
 
 
 def _leadership(row: EventEntry) -> str:

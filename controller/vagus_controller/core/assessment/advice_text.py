@@ -10,6 +10,7 @@ from vagus_controller.core.detect.liveness.facts import LivenessState
 from vagus_controller.core.failover.decision import Decision
 from vagus_controller.core.failover.guards import GuardName
 from vagus_controller.core.fleet.fleet import Pair
+from vagus_controller.models.labels import node_label
 from vagus_controller.models.phrases import join_limited
 
 NO_ACTION: Final = "No action is needed."
@@ -32,6 +33,7 @@ _LIVENESS: Final[dict[str, str]] = {
 
 def liveness(state: str, place: str, node: str) -> str:
     """Return advice about absent nodes, or "" if there is none. `place` names them all, and `node` is one of them."""
+    node = node_label(node)
     any_node = node if place == node else "one of the nodes"
     return _LIVENESS.get(state, "").format(place=place, node=node, any_node=any_node)
 
@@ -46,12 +48,12 @@ def link(pairs: Iterable[Pair], *, tailscale: bool, public_ports: Mapping[str, i
     node = min(failures, key=lambda name: (-failures[name], name not in public_ports, name))
     if node in public_ports:
         return (
-            f"Check that UDP port {public_ports[node]} is open on {node}, and at its provider or router. "
-            f"If it is, run `sudo vagus-agent doctor` on {node}."
+            f"Check that UDP port {public_ports[node]} is open on {node_label(node)}, and at its provider or router. "
+            f"If it is, run `sudo vagus-agent doctor` on {node_label(node)}."
         )
     if tailscale:
-        return f"On {node}, run `tailscale status`, then `sudo vagus-agent doctor` to see what to try."
-    return f"On {node}, run `sudo vagus-agent doctor`."
+        return f"On {node_label(node)}, run `tailscale status`, then `sudo vagus-agent doctor` to see what to try."
+    return f"On {node_label(node)}, run `sudo vagus-agent doctor`."
 
 
 def approve(pairs: Sequence[str]) -> str:

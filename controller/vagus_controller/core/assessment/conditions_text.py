@@ -12,6 +12,7 @@ from vagus_controller.core.failover.decision import Decision
 from vagus_controller.core.fleet import access_text, unprotected_text
 from vagus_controller.core.fleet.access import AccessProblem
 from vagus_controller.core.fleet.unprotected import UnprotectedAt
+from vagus_controller.models.labels import node_label
 from vagus_protocol.messages import Access
 
 UNKNOWN: Final = "vagus cannot check this at the moment"
@@ -43,7 +44,9 @@ def difference(found: Difference) -> Facts:
 
 
 def drift(node: str, change: str) -> Facts:
-    return Facts(brief=f"routes were changed on {node}", remedy=f"Check the routes of {node}: {change}.")
+    return Facts(
+        brief=f"routes were changed on {node_label(node)}", remedy=f"Check the routes of {node_label(node)}: {change}."
+    )
 
 
 def access(problem: AccessProblem, node: str, report: Access) -> tuple[Facts, str]:

@@ -23,6 +23,7 @@ from vagus_controller.core.failover.guards import (
 from vagus_controller.core.failover.pauses import Pause
 from vagus_controller.core.failover.windows_text import maintenance
 from vagus_controller.models.durations import seconds
+from vagus_controller.models.labels import node_label, subject_label
 from vagus_controller.models.phrases import count, join_and, path_name
 
 BLIND: Final = "the controller lost contact with the fleet"
@@ -49,7 +50,7 @@ def describe(guard: Guard) -> str:
         case Verdict():
             return f"{brief(guard)}: {facts.reason}" if blocks else "the controller has contact with the fleet"
         case OptOut() if blocks:
-            return f"{facts.node} has `automatic = false` in its agent.toml"
+            return f"{node_label(facts.node)} has `automatic = false` in its agent.toml"
         case OptOut():
             return f"{brief(guard)}, but this fails back a move that an agent made on its own"
         case Pause():
@@ -81,7 +82,7 @@ def brief(guard: Guard) -> str:
         case Verdict():
             return BLIND
         case OptOut(node):
-            return f"{node}'s own configuration forbids automatic moves"
+            return f"{node_label(node)}'s own configuration forbids automatic moves"
         case MoveCount():
             return "the limit of automatic moves is reached"
         case DegradedShare():
@@ -94,7 +95,7 @@ def brief(guard: Guard) -> str:
 def describe_plan(plan: PlanSummary | CoolDown) -> str:
     if isinstance(plan, CoolDown):
         return f"the next automatic moves must wait for {seconds(plan.left_s)}. The last ones stopped {plan.stopped}"
-    subject = "--".join(plan.pair) if plan.pairs == 1 else f"{plan.pairs} pairs"
+    subject = subject_label("--".join(plan.pair)) if plan.pairs == 1 else f"{plan.pairs} pairs"
     kinds = join_and(sorted({"failover" if kind == "adopt" else kind for kind in plan.kinds}))
     return f"{kinds} of {subject} to {' or '.join(map(path_name, sorted(plan.paths)))}"
 

@@ -19,6 +19,7 @@ from vagus_controller.core.failover.decision import Candidate, Decision, NoQuoru
 from vagus_controller.core.failover.early_return import DropAt
 from vagus_controller.core.failover.guards import Guard
 from vagus_controller.models.durations import seconds
+from vagus_controller.models.labels import node_label, node_labels
 from vagus_controller.models.phrases import path_label, path_name
 from vagus_protocol.usability import Usability
 
@@ -35,7 +36,7 @@ def unproven(candidate: Candidate) -> str:
 
 
 def limitation(target: Candidate) -> str:
-    name, nodes = path_name(target.link.path), " and ".join(target.link.pair)
+    name, nodes = path_name(target.link.path), " and ".join(node_labels(target.link.pair))
     return f"{name} is not proven between {nodes}, because {unproven(target)}"
 
 
@@ -103,7 +104,7 @@ def dropping(path: str, drops: list[DropAt]) -> str:
 
 
 def early_return(primary: str, current: str, drops: list[DropAt]) -> Move:
-    evidence = dict.fromkeys(f"{each.node} reports {each.drop.code}" for each in drops)
+    evidence = dict.fromkeys(f"{node_label(each.node)} reports {each.drop.code}" for each in drops)
     verb = "dropped" if drops[0].drop.certain else "may have dropped"
     reason = f"{path_name(primary)} worked, and {path_name(current)} {verb} part of the traffic"
     return reason, (_proven(primary), *evidence)
@@ -122,11 +123,11 @@ def adopted(node: str, path: str, old_path: LinkStatus, *, after_outage: bool) -
         return reason, (on_its_own, *evidence)
     if after_outage:
         return link.past_failure(old_path.path, Usability.DEAD), (on_its_own,)
-    return f"{node} found a fault on {path_name(old_path.path)}", (on_its_own,)
+    return f"{node_label(node)} found a fault on {path_name(old_path.path)}", (on_its_own,)
 
 
 def _on_its_own(node: str, path: str) -> str:
-    return f"{node} had moved the traffic to {path_name(path)} on its own"
+    return f"{node_label(node)} had moved the traffic to {path_name(path)} on its own"
 
 
 def reverted(node: str, chosen: Candidate) -> Move:
@@ -144,6 +145,7 @@ def stranded(node: str, chosen: Candidate) -> Hold:
 
 
 def found(node: str, path: str, *, alone: bool) -> str:
+    node = node_label(node)
     return f"{node} had already failed over on its own" if alone else f"{node} was already using {path_name(path)}"
 
 

@@ -6,6 +6,7 @@ from collections.abc import Mapping, Sequence
 from typing import NamedTuple
 
 from vagus_controller.core.fleet.access import AccessProblem
+from vagus_controller.models.labels import node_label, node_labels
 from vagus_protocol.messages import Access, AccessState
 from vagus_protocol.phrases import count, join_names
 
@@ -25,7 +26,8 @@ class AccessText(NamedTuple):
 
 def describe(problem: AccessProblem, reports: Mapping[str, Access]) -> AccessText:
     """Describe a problem that all nodes in `reports` have. Details come from the first node."""
-    nodes, (first, access) = join_names(reports), next(iter(reports.items()))
+    nodes, (first, access) = join_names(node_labels(reports)), next(iter(reports.items()))
+    first = node_label(first)
     doctor = f"Run `sudo vagus-agent doctor` on {first} for the fix."
     match problem:
         case AccessProblem.FAILED:
@@ -75,4 +77,4 @@ def describe(problem: AccessProblem, reports: Mapping[str, Access]) -> AccessTex
 
 def closed(nodes: Sequence[str]) -> str:
     """Return the reason why a backup would carry no connections, for use after "because"."""
-    return f"Tailscale has not given {join_names(nodes)} any access rules yet"
+    return f"Tailscale has not given {join_names(node_labels(nodes))} any access rules yet"

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from vagus_controller.core.fleet.unprotected import UnprotectedAt
+from vagus_controller.models.labels import node_label, node_labels
 from vagus_controller.models.phrases import join_limited, path_label, path_name
 from vagus_protocol.messages import Unprotected
 from vagus_protocol.messages import UnprotectedCode as Code
@@ -68,7 +69,7 @@ def names_cause(finding: Unprotected) -> str:
 
 def describe(located: UnprotectedAt) -> str:
     """Describe what a move would do to the traffic in this finding."""
-    node, finding = located
+    node, finding = node_label(located.node), located.finding
     networks, ports = join_limited(finding.networks), join_limited([str(port) for port in finding.ports])
     if cause := names_cause(finding):
         return _NAMES_LEFT_OUT[cause][0].format(node=node, name="".join(finding.networks[:1]))
@@ -88,7 +89,10 @@ def describe(located: UnprotectedAt) -> str:
         case Code.FORWARDING_RETURN_ROUTE:
             return f"Machines in {networks} may have no route back through {node}: only Tailscale translates for them."
         case Code.FORWARDING_UNCHECKED:
-            return f"It is not known whether {finding.peer or node} would forward traffic of {networks} on the backup."
+            return (
+                f"It is not known whether {node_label(finding.peer) or node} would forward traffic of {networks} on "
+                "the backup."
+            )
         case Code.TAILSCALE_SSH:
             return f"A move resets Tailscale SSH sessions to {node}."
         case Code.TAILSCALE_SSH_ONLY:
@@ -111,7 +115,7 @@ def describe(located: UnprotectedAt) -> str:
                 " Tailscale hides."
             )
         case code if code in _TAILNET:
-            return _TAILNET[code][0].format(node=node, peer=finding.peer, networks=networks)
+            return _TAILNET[code][0].format(node=node, peer=node_label(finding.peer), networks=networks)
         case _:
             return f"{node} has traffic that would not survive a move ({finding.code})."
 
@@ -123,14 +127,17 @@ def describe_all(findings: Sequence[UnprotectedAt]) -> str:
     """
     others = list(dict.fromkeys(located.node for located in findings if located.node != findings[0].node))
     own = " ".join(describe(located) for located in findings if located.node == findings[0].node)
-    return f"{own} The same applies to {join_limited(others, 8)}." if others else own
+    return f"{own} The same applies to {join_limited(node_labels(others), 8)}." if others else own
 
 
 def lost(located: UnprotectedAt) -> str:
     """Return a clause about traffic that is lost now, because its pair has moved."""
-    node, finding = located
+    node, finding = node_label(located.node), located.finding
     if finding.code == Code.PEER_REFUSED:
-        return f"new connections from {finding.peer} to {node} fail, because the access rules do not include it"
+        return (
+            f"new connections from {node_label(finding.peer)} to {node} fail, because the access rules do not "
+            "include it"
+        )
     cause = f"{node} has IP forwarding turned off"
     if finding.code == Code.FORWARDING_BLOCKED:
         cause = f"the firewall of {node} drops it on {path_name(finding.path)}"
@@ -138,7 +145,7 @@ def lost(located: UnprotectedAt) -> str:
 
 
 def remedy(located: UnprotectedAt) -> str:
-    node, finding = located
+    node, finding = node_label(located.node), located.finding
     if cause := names_cause(finding):
         return _NAMES_LEFT_OUT[cause][1].format(node=node)
     match finding.code:
@@ -155,17 +162,19 @@ def remedy(located: UnprotectedAt) -> str:
         case Code.TAILSCALE_SESSION:
             return "Close it before a drill or switchover, or connect to a port that tailscaled does not serve."
         case code if code in _TAILNET:
-            return _TAILNET[code][1].format(node=node, peer=finding.peer)
+            return _TAILNET[code][1].format(node=node, peer=node_label(finding.peer))
         case _:
             return f"Run `sudo vagus-agent doctor` on {node}: it shows how to fix this."
 
 
 def session(located: UnprotectedAt) -> str:
-    node, finding = located
+    node, finding = node_label(located.node), located.finding
     if finding.ports == (_SSH_PORT,):
-        return f"the open Tailscale SSH session from {node} to {finding.peer}"
+        return f"the open Tailscale SSH session from {node} to {node_label(finding.peer)}"
     ports = join_limited([str(port) for port in finding.ports])
-    return f"the open connection from {node} to port {ports} of {finding.peer}, which ends inside tailscaled"
+    return (
+        f"the open connection from {node} to port {ports} of {node_label(finding.peer)}, which ends inside tailscaled"
+    )
 
 
 def sessions(findings: Sequence[UnprotectedAt]) -> str:
@@ -174,6 +183,6 @@ def sessions(findings: Sequence[UnprotectedAt]) -> str:
 
 def not_checked(nodes: Sequence[str]) -> str:
     return (
-        f"Containers, forwarded traffic and Tailscale SSH are not checked on {join_limited(nodes, 8)}. "
+        f"Containers, forwarded traffic and Tailscale SSH are not checked on {join_limited(node_labels(nodes), 8)}. "
         "This needs an agent of release 0.4 or later."
     )

@@ -38,6 +38,7 @@ from vagus_controller.core.incidents.scopes import (
     grade,
     own_cause,
 )
+from vagus_controller.models.labels import node_label, node_labels
 from vagus_controller.models.phrases import (
     count,
     format_ms,
@@ -156,7 +157,7 @@ def title(
         clauses.append(_stuck_pairs(len(lost) or stuck, cut_off=bool(lost)))
     cut_off = [trouble.key[1] for trouble in active if trouble.state == "cut off"]
     if cut_off and cause.kind != "liveness":
-        clauses.append(f"{join_limited(cut_off)} {_be(cut_off)} not reporting")
+        clauses.append(f"{join_limited(node_labels(cut_off))} {_be(cut_off)} not reporting")
     return ", and ".join(filter(None, (", ".join(clauses[:-1]), clauses[-1])))
 
 
@@ -258,7 +259,7 @@ def _describe_site(cause: IncidentCause, state: str, shown: list[Trouble], size:
 
 def recovered(cause: IncidentCause) -> str:
     """Return a clause that says that the cause has ended."""
-    place = {"node": cause.target, "site": f"site {cause.target}"}.get(cause.scope, "the fleet")
+    place = {"node": node_label(cause.target), "site": f"site {cause.target}"}.get(cause.scope, "the fleet")
     match cause.kind:
         case "link":
             return f"{location(cause)} has recovered"
@@ -270,11 +271,11 @@ def recovered(cause: IncidentCause) -> str:
             return f"the Kubernetes Node {place} is Ready again"
         case "machine" if cause.scope == "node":
             code, _, subject = cause.path.partition(":")
-            return fault_text.recovery(code, place, subject)
+            return fault_text.recovery(code, cause.target, subject)
         case "machine":
             return _FLEET_RECOVERIES.get(cause.target, "the problem is gone")
         case "stuck":
-            return f"traffic between {' and '.join(cause.target.split('--'))} has a working path again"
+            return f"traffic between {' and '.join(node_labels(cause.target.split('--')))} has a working path again"
         case "controller":
             return "the controller has contact with the fleet again"
         case "quorum":
@@ -291,9 +292,9 @@ def ending(cause: IncidentCause, causes: list[Trouble]) -> str:
     if eased := [trouble for trouble in causes if trouble.ending is Ending.EASED]:
         return fault_text.eased(machine_fault(eased[0]))
     if accepted := [trouble.subject for trouble in causes if trouble.ending is Ending.ACCEPTED]:
-        return f"the higher load on {join_limited(accepted)} now counts as usual"
+        return f"the higher load on {join_limited(node_labels(accepted))} now counts as usual"
     if any(trouble.ending is Ending.REPLACED for trouble in causes):
-        return f"the fault on {cause.target} now has a separate incident"
+        return f"the fault on {node_label(cause.target)} now has a separate incident"
     if {trouble.state for trouble in causes} == {"needs-approval"}:
         return f"no move of {_pair(cause.target)} is waiting for approval"
     removed = [trouble for trouble in causes if trouble.ending is Ending.UNCONFIGURED]
@@ -318,12 +319,12 @@ def closing(ended: str) -> str:
 def location(cause: IncidentCause) -> str:
     path = path_name(cause.path) if cause.path else "every path"
     if cause.scope == "pair":
-        return f"{path} between {' and '.join(cause.target.split('--'))}"
+        return f"{path} between {' and '.join(node_labels(cause.target.split('--')))}"
     if cause.scope in ("sites", "apart"):
         return f"{path} {between(cause)}"
     if cause.scope == "fleet":
         return path
-    place = f"site {cause.target}" if cause.scope == "site" else cause.target
+    place = f"site {cause.target}" if cause.scope == "site" else node_label(cause.target)
     return path_of(cause.path, place, cause.scope) if cause.path else f"every path of {place}"
 
 
@@ -332,7 +333,7 @@ def between(cause: IncidentCause) -> str:
     parts = cause.target.split("--")
     if cause.scope == "sites":
         return f"between sites {' and '.join(parts)}"
-    groups = [part.split(",") for part in parts]
+    groups = [node_labels(part.split(",")) for part in parts]
     if len(groups) == 2:
         return f"between {join_limited(groups[0])} and {join_limited(groups[1])}"
     return f"among {join_limited([node for group in groups for node in group])}"
@@ -361,11 +362,11 @@ def describe_cause(cause: IncidentCause, state: str, total: int, first: Trouble 
     if (cause.kind, cause.scope) == ("machine", "fleet") and cause.target:
         return f"{cause.target}: {state.replace('-', ' ')}"
     if cause.kind == "liveness":
-        place = cause.target if cause.scope == "node" else f"site {cause.target}"
+        place = node_label(cause.target) if cause.scope == "node" else f"site {cause.target}"
         return f"{place} {absence(state, 1)}"
     if cause.kind == "load":
         if cause.scope == "node":
-            return f"{'much higher ' * bool(first and first.problems)}load spike on {cause.target}"
+            return f"{'much higher ' * bool(first and first.problems)}load spike on {node_label(cause.target)}"
         place = f"at site {cause.target}" if cause.scope == "site" else "across the fleet"
         return f"load spikes {place}" + (f", on {count(total, 'node')}" if total else "")
     if cause.kind == "machine" and cause.scope == "fleet":
@@ -376,7 +377,9 @@ def describe_cause(cause: IncidentCause, state: str, total: int, first: Trouble 
     if cause.kind == "machine":
         return fault_text.title_of(state, cause.target, cause.path.partition(":")[2])
     if cause.kind == "stuck":
-        return _PAIR_PHRASES.get(state, _PAIR_PHRASES["stuck"]).format(" and ".join(cause.target.split("--")))
+        return _PAIR_PHRASES.get(state, _PAIR_PHRASES["stuck"]).format(
+            " and ".join(node_labels(cause.target.split("--")))
+        )
     if cause.kind == "controller":
         alone = first is not None and isinstance(first.facts, ControllerFacts) and not first.facts.has_session
         return f"the controller lost {'its MQTT broker' if alone else 'contact with the fleet'}"
@@ -390,7 +393,7 @@ def machine_fault(trouble: Trouble) -> str:
 
 
 def _subject(key: Key) -> str:
-    return pair_name(parse_link(key[1])[0]) if key[0] in ("link", "stuck") else key[1]
+    return pair_name(parse_link(key[1])[0]) if key[0] in ("link", "stuck") else node_label(key[1])
 
 
 # --- the explanation -------------------------------------------------------------------------------------------------
@@ -432,7 +435,7 @@ def cause_chain(
 
 
 def tailscale_oom(nodes: Iterable[str]) -> str:
-    return f"tailscaled on {join_limited(nodes)} was {OOM_KILLED}"
+    return f"tailscaled on {join_limited(node_labels(nodes))} was {OOM_KILLED}"
 
 
 def _cause_start(cause: IncidentCause, roots: list[Trouble]) -> float:
@@ -496,7 +499,7 @@ def _consequence(group: list[Trouble]) -> str:
         case "load":
             return _load(group)
         case "liveness":
-            return f"{join_limited(names)} {absence(first.state, len(names))}"
+            return f"{join_limited(node_labels(names))} {absence(first.state, len(names))}"
         case "machine":
             return join_limited(map(machine_fault, group))
         case "stuck" if first.state in ("stuck", "unfit"):
@@ -523,12 +526,12 @@ def _dead_links(group: list[Trouble], absent: set[str]) -> str:
     nodes = {node for pair in with_absent for node in pair}
     clauses = []
     if peers := len(nodes - absent):
-        silent = join_limited(sorted(nodes & absent))
+        silent = join_limited(node_labels(sorted(nodes & absent)))
         clauses.append(f"{count(peers, 'other node')} {'gets' if peers == 1 else 'get'} no replies from {silent}")
     if others := pairs - with_absent if clauses else pairs:
         paths = sorted({path_name(path) for pair, path in links if pair in others})
         relays = [absent & set(trouble.relays) for trouble in group if parse_link(trouble.key[1])[0] in others]
-        relayed = f" that {join_limited(sorted(set().union(*relays)))} relayed" if all(relays) else ""
+        relayed = f" that {join_limited(node_labels(sorted(set().union(*relays))))} relayed" if all(relays) else ""
         clauses.append(f"{' or '.join(paths)} is down for {count(len(others), 'pair')}{relayed}")
     return ", and ".join(clauses)
 
@@ -545,7 +548,7 @@ def _quorum(trouble: Trouble) -> str:
 
 
 def _load(group: list[Trouble]) -> str:
-    facts, nodes = group[0].facts, join_limited([trouble.key[1] for trouble in group])
+    facts, nodes = group[0].facts, join_limited(node_labels([trouble.key[1] for trouble in group]))
     if len(group) > 1 or not isinstance(facts, LoadFacts):
         return f"the load on {nodes} is high"
     if facts.subsiding:
@@ -561,7 +564,7 @@ def _rtt_jump(facts: LinkFacts) -> tuple[float, float] | None:
 
 
 def _pair(subject: str) -> str:
-    return " ↔ ".join(subject.split("--"))
+    return " ↔ ".join(node_labels(subject.split("--")))
 
 
 def _link(subject: str) -> str:
@@ -603,7 +606,7 @@ def doubts(
             "traffic there"
         )
     elif cause.kind == "liveness" and first.state == "node down":
-        subject = "the nodes have" if cause.scope == "site" else f"{first.key[1]} has"
+        subject = "the nodes have" if cause.scope == "site" else f"{node_label(first.key[1])} has"
         questions.append(
             f"whether {subject} no power, no network, or a frozen system. To find out, check the hardware, or "
             "the provider's console for a VPS. Once a machine is back, `uptime` shows whether it restarted"
@@ -614,7 +617,8 @@ def doubts(
         )
     elif isinstance(first.facts, LoadFacts) and first.facts.kinds == ("cpu",):
         questions.append(
-            f"which process is responsible for the load. To find out, run `top` on {first.key[1]}. vagus can name "
+            f"which process is responsible for the load. To find out, run `top` on {node_label(first.key[1])}. "
+            "vagus can name "
             "the process next time if you list it under `report.processes` in agent.toml"
         )
     elif isinstance(first.facts, QuorumFacts) and first.facts.unexplained:
@@ -645,7 +649,8 @@ def _link_question(fleet: Fleet, cause: IncidentCause) -> str:
     with_peers = [node for node in pair if reaches_others[node] is not None]
     if len(with_peers) == 2 and all(reaches_others[node] for node in pair):
         return (
-            f"what is failing between {pair[0]} and {pair[1]}. Both still reach other nodes over {path_name(path)}. "
+            f"what is failing between {node_label(pair[0])} and {node_label(pair[1])}. Both still reach other "
+            f"nodes over {path_name(path)}. "
             "To find out, "
             "capture the tunnel traffic at both ends"
         )
@@ -659,16 +664,17 @@ def _link_question(fleet: Fleet, cause: IncidentCause) -> str:
 def _member_questions(facts: QuorumFacts) -> list[str]:
     """Return the open questions about etcd members that are missing although their nodes look healthy."""
     questions = [
-        f"why etcd on {member} stopped. To find out, check its log there"
+        f"why etcd on {node_label(member)} stopped. To find out, check its log there"
         for member in facts.stopped
         if member not in facts.oom_killed
     ]
     questions += [
-        f"whether etcd on {member} is frozen, waiting for its disk or short of CPU. To find out, check that node"
+        f"whether etcd on {node_label(member)} is frozen, waiting for its disk or short of CPU. To find out, "
+        "check that node"
         for member in facts.stuck
     ]
     if facts.unheard:
-        members = ", ".join(facts.unheard)
+        members = ", ".join(node_labels(facts.unheard))
         questions.append(
             f"the state of etcd on {members}, because no agent reports it. To find out, check whether etcd runs there"
         )

@@ -10,6 +10,7 @@ from vagus_controller.core.detect.machine import text as fault_text
 from vagus_controller.core.incidents.incident_text import location, time_of_day
 from vagus_controller.core.incidents.occurrences import OccurrenceSeries
 from vagus_controller.core.incidents.scopes import IncidentCause, Trouble
+from vagus_controller.models.labels import node_label, place_label
 from vagus_controller.models.phrases import count, sentence
 
 _DAY_S: Final = 86_400.0
@@ -29,7 +30,7 @@ def with_count(title: str, series: OccurrenceSeries, first_at: float, span_s: fl
 
 def dropouts(cause: IncidentCause, series: OccurrenceSeries, *, have_stopped: bool = False) -> str:
     verb = "has stopped" if have_stopped else "keeps"
-    place = f"site {cause.target}" if cause.scope == "site" else cause.target or "the fleet"
+    place = f"site {cause.target}" if cause.scope == "site" else node_label(cause.target) or "the fleet"
     if cause.kind == "link" and (cause.path or cause.scope not in ("node", "site")):
         place = location(cause)
     elif cause.kind == "controller":
@@ -49,12 +50,15 @@ def advice(cause: IncidentCause, series: OccurrenceSeries, remedy: str, *, lacks
     """Return what to do about the fault. `remedy` is a detector's suggestion, if there is one."""
     if series.keeps_rebooting and cause.scope == "node":
         if lacks_power:
-            return f"Replace the power supply of {cause.target} or its cable, because it has also had under-voltage."
-        return advice_text.liveness(LivenessState.REBOOTED, cause.target, cause.target)
+            return (
+                f"Replace the power supply of {node_label(cause.target)} or its cable, because it has also had "
+                "under-voltage."
+            )
+        return advice_text.liveness(LivenessState.REBOOTED, node_label(cause.target), cause.target)
     if remedy:
         return sentence(remedy, cause.target.split("--"))
     if cause.kind == "load":
-        return advice_text.load(cause.target or "the nodes", may_be_intended=False)
+        return advice_text.load(place_label(cause.scope, cause.target) or "the nodes", may_be_intended=False)
     return {"controller": advice_text.CONTROLLER, "quorum": advice_text.QUORUM, "machine": ""}.get(
         cause.kind, CHECK_THE_LINE
     )

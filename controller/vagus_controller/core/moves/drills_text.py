@@ -28,6 +28,7 @@ from vagus_controller.core.moves.facts import (
     WeakQuorum,
 )
 from vagus_controller.core.moves.transaction import HOLD_S, Confirm, RollBack, SendBack
+from vagus_controller.models.labels import node_label
 from vagus_controller.models.phrases import count, join_limited, limit_lines, path_name
 from vagus_controller.models.records import Refused
 
@@ -56,7 +57,7 @@ def describe(facts: DrillBlocker | Unfit) -> str:
         case Pause():
             return f"{pauses_text.describe(facts)}. End the pause with `sudo vagusctl resume {facts.id}`, or wait"
         case UnhealthyNodes(nodes):
-            unhealthy = [f"{node} ({verdict.state})" for node, verdict in nodes.items()]
+            unhealthy = [f"{node_label(node)} ({verdict.state})" for node, verdict in nodes.items()]
             return (
                 f"not every node is healthy: {join_limited(unhealthy)}. Fix that first; see `sudo vagusctl incidents`"
             )

@@ -17,6 +17,7 @@ from vagus_controller.core.moves.facts import (
     TrialUnreachable,
     TrialVerified,
 )
+from vagus_controller.models.labels import node_label, node_labels
 from vagus_controller.models.phrases import count, join_and, limit_lines, path_label, path_name
 from vagus_protocol.messages import PlanOrder
 
@@ -40,7 +41,8 @@ def outcome(step: Decision, facts: TrialOutcome) -> str:
         case TrialVerified(nodes, after_s):
             after = f"after {after_s * 1000:.0f} ms"
             if silent := [node for node in step.pair if node not in nodes]:
-                return f"done at {nodes[0]} {after}; {silent[0]} is not reporting, and will move when it reconnects"
+                waiting = f"{node_label(silent[0])} is not reporting, and will move when it reconnects"
+                return f"done at {node_label(nodes[0])} {after}; {waiting}"
             return f"done at both ends: traffic switched within {after_s * 1000:.0f} ms"
         case TrialTolerated(failure, after_s):
             return (
@@ -51,7 +53,7 @@ def outcome(step: Decision, facts: TrialOutcome) -> str:
             for answer in answers:
                 nodes_by_answer.setdefault(answer._replace(node=""), []).append(answer.node)
             return ", and ".join(
-                _answer(answer._replace(node=join_and(names)), step.path, lasted_s)
+                _answer(answer._replace(node=join_and(node_labels(names))), step.path, lasted_s)
                 for answer, names in nodes_by_answer.items()
             )
         case TrialUnreachable():

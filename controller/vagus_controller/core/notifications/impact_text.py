@@ -9,6 +9,7 @@ from vagus_controller.core.assessment.problem import PairTraffic, parse_link
 from vagus_controller.core.detect.verdict import LinkFacts, QuorumFacts
 from vagus_controller.core.fleet import unprotected_text
 from vagus_controller.core.incidents.report import IncidentFault, IncidentReport
+from vagus_controller.models.labels import node_labels
 from vagus_controller.models.phrases import join_limited, limit_lines, pair_name
 from vagus_controller.models.records import Severity
 
@@ -42,7 +43,7 @@ def effects(view: IncidentReport) -> list[str]:
     if not faults:
         return ["vagus cannot check this at the moment, so the problem may continue"]
     serious = [*_of_etcd(view), *_of_nodes(view, faults), *_of_traffic(view, faults)]
-    unreached = [f"the other nodes cannot reach {join_limited(view.unreached)}"] if view.unreached else []
+    unreached = [f"the other nodes cannot reach {join_limited(node_labels(view.unreached))}"] if view.unreached else []
     if serious or any(fault.isolated for fault in faults):
         return [*serious, *unreached]
     return [_lesser_effect(view, faults), *unreached]
@@ -79,17 +80,17 @@ def _of_etcd(view: IncidentReport) -> Iterator[str]:
 def _of_nodes(view: IncidentReport, faults: list[IncidentFault]) -> Iterator[str]:
     critical = [fault for fault in faults if fault.severity is Severity.CRITICAL]
     if down := subjects(critical, "liveness", "node down"):
-        yield f"{join_limited(down)} cannot be reached on any path"
+        yield f"{join_limited(node_labels(down))} cannot be reached on any path"
     if duplicates := subjects(faults, "liveness", "duplicate"):
         yield f"vagus cannot tell apart the machines that report as {join_limited(duplicates)}"
     if pods := subjects(faults, "pods"):
-        yield f"pods on {join_limited(pods)} cannot reach the pods of some other nodes"
+        yield f"pods on {join_limited(node_labels(pods))} cannot reach the pods of some other nodes"
     booting = [node for node in subjects(faults, "liveness", "node down") if node not in down]
     stopped = [*subjects(faults, "liveness", "offline"), *booting]
     if unprotected := [node for node in stopped if node not in view.monitored]:
-        yield f"the traffic of {join_limited(unprotected)} cannot fail over"
+        yield f"the traffic of {join_limited(node_labels(unprotected))} cannot fail over"
     if unchecked := [node for node in stopped if node in view.monitored]:
-        yield f"vagus cannot check the health of {join_limited(unchecked)}"
+        yield f"vagus cannot check the health of {join_limited(node_labels(unchecked))}"
 
 
 def _of_traffic(view: IncidentReport, faults: list[IncidentFault]) -> Iterator[str]:
@@ -120,14 +121,14 @@ def _lesser_effect(view: IncidentReport, faults: list[IncidentFault]) -> str:
     if links and view.cause.kind == "link":
         return _of_working_pairs(view, links)
     if etcd.oom_killed:
-        return f"etcd works without {join_limited(etcd.oom_killed)}, and tolerates fewer failures"
+        return f"etcd works without {join_limited(node_labels(etcd.oom_killed))}, and tolerates fewer failures"
     if subjects(faults, "quorum", "healthy") or etcd.finding_leads:
         return "etcd has a problem that will not clear by itself"
     if view.cause.kind == "quorum" and subjects(faults, "quorum", "at-risk") and etcd.brief and not etcd.leader_changes:
         return etcd.brief
     for (kind, state), effect in _EFFECTS.items():
         if names := subjects(faults, kind, state):
-            return effect.format(join_limited(names))
+            return effect.format(join_limited(node_labels(names)))
     return _of_working_pairs(view, links) if links else ""
 
 
@@ -151,7 +152,7 @@ def _of_working_pairs(view: IncidentReport, links: Sequence[IncidentFault]) -> s
     if nodes := unproven_ends(links):
         return (
             f"the nodes reach each other, but there is no other path to fail over to. Some connections of "
-            f"{join_limited(nodes)} may not have survived the move; the Survival page lists them"
+            f"{join_limited(node_labels(nodes))} may not have survived the move; the Survival page lists them"
         )
     if view.traffic_flows:
         return "no traffic is lost, but only one working path is left"

@@ -31,6 +31,7 @@ from vagus_controller.core.notifications import machine_text, repeats_text
 from vagus_controller.core.notifications.impact_text import effects, etcd_facts, link_facts, subjects, unproven_ends
 from vagus_controller.core.notifications.sent import UNSTABLE
 from vagus_controller.models.durations import seconds
+from vagus_controller.models.labels import node_label, node_labels, split_sentences
 from vagus_controller.models.phrases import (
     count,
     join_limited,
@@ -213,7 +214,7 @@ def _unstated(clauses: Iterable[str], *stated: str) -> list[str]:
     seen, kept = " ".join(stated).lower(), []
     for clause in clauses:
         parts = []
-        for part in clause.removesuffix(".").split(". "):
+        for part in split_sentences(clause.removesuffix(".")):
             # Match whole names only: "load spike on pi-1" is not part of "load spike on pi-10".
             if part and not re.search(rf"(?<![\w/-]){re.escape(part.lower())}(?![\w/-])", seen):
                 parts.append(part)
@@ -310,7 +311,9 @@ def _subject(fault: str) -> str:
         node, code, name = parse_fault(subject)
         return fault_text.title_of(code, node, name)
     pair, path = parse_link(subject)
-    return _SUBJECTS.get(kind, "{subject}").format(subject=subject, pair=" and ".join(pair), path=path_name(path))
+    return _SUBJECTS.get(kind, "{subject}").format(
+        subject=node_label(subject), pair=" and ".join(node_labels(pair)), path=path_name(path)
+    )
 
 
 def impact(view: IncidentReport) -> str:
@@ -337,7 +340,7 @@ def remedy(view: IncidentReport, fixes: Sequence[str] = ()) -> str:
     is_diagnosed = is_diagnosed or any(item.facts.remedy in fixes or stuck_tailscaled(item.facts) for item in own)
     etcd = etcd_facts(view)
     explained = any(item.facts.remedy for item in own if item.kind not in ("link", "stuck"))
-    stopped = advice.start_etcd(join_limited(etcd.stopped)) if etcd.stopped and not explained else ""
+    stopped = advice.start_etcd(join_limited(node_labels(etcd.stopped))) if etcd.stopped and not explained else ""
     at_risk = bool(subjects(faults, "quorum", "at-risk"))
     calm = view.traffic_flows and all(
         item.kind == "link" and item.measured and not (item.in_use or item.implied) for item in faults
@@ -378,8 +381,8 @@ def _check(view: IncidentReport, faults: list[IncidentFault]) -> str:
         case "liveness" if view.keeps_rebooting and first.state == "rebooted":
             return view.advice
         case "liveness":
-            place = f"site {view.cause.target}" if view.cause.scope == "site" else join_limited(same)
-            return advice.liveness(first.state, place, first.subject) or f"check {first.subject}: {reason}"
+            place = f"site {view.cause.target}" if view.cause.scope == "site" else join_limited(node_labels(same))
+            return advice.liveness(first.state, place, first.subject) or f"check {node_label(first.subject)}: {reason}"
         case "stuck" if first.state in ("needs-approval", "forwarding-cut"):
             return ""
         case "link" | "stuck":
@@ -398,6 +401,6 @@ def _check(view: IncidentReport, faults: list[IncidentFault]) -> str:
         case "load":
             facts = first.facts
             is_workload = isinstance(facts, LoadFacts) and facts.is_lasting and facts.kinds[0] in ("process", "cpu")
-            return advice.load(join_limited(same), may_be_intended=is_workload)
+            return advice.load(join_limited(node_labels(same)), may_be_intended=is_workload)
     # For all other causes, the detector's reason ends with advice on how to fix the problem.
-    return f"on {first.subject}, {reason}"
+    return f"on {node_label(first.subject)}, {reason}"

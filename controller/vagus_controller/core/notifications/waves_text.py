@@ -15,6 +15,7 @@ from vagus_controller.core.incidents.report import IncidentReport
 from vagus_controller.core.notifications import repeats_text, text
 from vagus_controller.core.notifications.waves import SharedFault, SharedMessage, WaveMember
 from vagus_controller.models.durations import seconds
+from vagus_controller.models.labels import node_label, node_labels
 from vagus_controller.models.phrases import count, join_limited, limit_lines, path_name, printable
 from vagus_controller.models.records import rank
 
@@ -74,7 +75,7 @@ def _nodes(members: Iterable[WaveMember]) -> list[str]:
 
 
 def _names(nodes: Iterable[str]) -> str:
-    return join_limited(nodes, _MAX_NAMES)
+    return join_limited(node_labels(nodes), _MAX_NAMES)
 
 
 def _sites(nodes: Sequence[str], site_of: Callable[[str], str]) -> str:
@@ -85,12 +86,12 @@ def _sites(nodes: Sequence[str], site_of: Callable[[str], str]) -> str:
 def _headline(fault: SharedFault, nodes: Sequence[str]) -> str:
     if not (fault.recurring and fault.kind == "liveness"):
         return _describe_fault(fault, nodes) + ", again and again" * fault.recurring
-    who = f"{nodes[0]} keeps" if len(nodes) == 1 else f"{len(nodes)} nodes keep"
+    who = f"{node_label(nodes[0])} keeps" if len(nodes) == 1 else f"{len(nodes)} nodes keep"
     return f"{who} {'rebooting unexpectedly' if fault.state == LivenessState.REBOOTED else 'dropping out'}"
 
 
 def _describe_fault(fault: SharedFault, nodes: Sequence[str]) -> str:
-    place = nodes[0] if len(nodes) == 1 else count(len(nodes), "node")
+    place = node_label(nodes[0]) if len(nodes) == 1 else count(len(nodes), "node")
     match fault.kind:
         case "liveness":
             return f"{place} {absence(fault.state, len(nodes))}"
@@ -109,7 +110,7 @@ def _advice(views: Sequence[IncidentReport], node: str) -> dict[str, str]:
         return {"To do": views[0].advice if views[0].is_between_occurrences else text.remedy(views[0])}
     effects = (each.title for view in views for each in view.troubles if not (each.is_cause or each.over))
     return {
-        f"On {node}": fault_text.detail(facts),
+        f"On {node_label(node)}": fault_text.detail(facts),
         "Probably as a result": join_limited(filter(None, effects)),
         "To do": fault_text.advice(facts),
         "If this is expected": fault_text.how_to_ignore(facts, everywhere=True),

@@ -8,6 +8,7 @@ from typing import Final
 from vagus_controller.core.repair.attempts import AUTOMATIC, MAX_ATTEMPTS, WINDOW_S, Attempt
 from vagus_controller.core.repair.evidence import LOST_SETUP, Hindrance, Objection
 from vagus_controller.models.durations import seconds
+from vagus_controller.models.labels import node_label, node_labels
 from vagus_controller.models.phrases import join_limited, sentence
 from vagus_protocol.messages import RestartOutcome, RestartState
 
@@ -64,40 +65,42 @@ _UNKNOWN: Final = ("{node} gave no reason", _DOCTOR)
 
 def _explain(node: str, hindrance: Hindrance | None) -> tuple[str, str]:
     because, step = _UNKNOWN if hindrance is None else _HINDRANCES.get(hindrance, _UNKNOWN)
-    return because.format(node=node), step.format(node=node)
+    return because.format(node=node_label(node)), step.format(node=node_label(node))
 
 
 def planned(node: str, wait_s: float, *, is_retry: bool) -> str:
     return (
-        f"vagus will restart tailscaled on {node}{' again' * is_retry} after {seconds(wait_s)}, and report the result"
+        f"vagus will restart tailscaled on {node_label(node)}{' again' * is_retry} after {seconds(wait_s)}, and "
+        "report the result"
     )
 
 
 def planned_if_hung(node: str, wait_s: float) -> str:
     return (
-        f"vagus will restart tailscaled on {node} if it hangs for {seconds(wait_s)}, and report the result. "
+        f"vagus will restart tailscaled on {node_label(node)} if it hangs for {seconds(wait_s)}, and report the "
+        "result. "
         "If tailscaled was stopped, start it yourself"
     )
 
 
 def restarted(node: str) -> str:
-    return f"vagus has restarted tailscaled on {node}, so this fault should end soon"
+    return f"vagus has restarted tailscaled on {node_label(node)}, so this fault should end soon"
 
 
 def restarting(node: str) -> str:
-    return f"vagus is restarting tailscaled on {node}, and will report the result"
+    return f"vagus is restarting tailscaled on {node_label(node)}, and will report the result"
 
 
 def not_planned(node: str, hindrance: Hindrance) -> str:
     if hindrance is RestartOutcome.NOT_ALLOWED:
-        return f"To let vagus do that next time, {_TURN_ON.format(node=node)}"
+        return f"To let vagus do that next time, {_TURN_ON.format(node=node_label(node))}"
     if hindrance is RestartOutcome.LIMIT_REACHED:
         return f"vagus has given up, because {_explain(node, hindrance)[0]}"
     return _because("vagus does not restart it", node, hindrance)
 
 
 def cannot_restart(node: str, hindrance: Hindrance) -> str:
-    return _because(f"cannot restart tailscaled on {node}", node, hindrance)
+    return _because(f"cannot restart tailscaled on {node_label(node)}", node, hindrance)
 
 
 def _because(decision: str, node: str, hindrance: Hindrance) -> str:
@@ -108,20 +111,27 @@ def _because(decision: str, node: str, hindrance: Hindrance) -> str:
 
 def busy(node: str) -> str:
     return (
-        f"the restart of tailscaled on {node} has not finished. vagus restarts one node at a time, so try again later"
+        f"the restart of tailscaled on {node_label(node)} has not finished. vagus restarts one node at a time, so "
+        "try again later"
     )
 
 
 def reason(node: str, symptom: str, lasted_s: float) -> str:
     faults = {"hung": "has not answered", LOST_SETUP: "has lacked its address, routes or rule"}
     fault = faults.get(symptom, "has listed no peers")
-    return f"tailscaled on {node} {fault} for {seconds(lasted_s)}, so vagus restarts it"
+    return f"tailscaled on {node_label(node)} {fault} for {seconds(lasted_s)}, so vagus restarts it"
 
 
 def evidence(node: str, witnesses: Sequence[str]) -> tuple[str, ...]:
     if not witnesses:
-        return (f"{node} reaches the coordination server", "all traffic that still passes has a proven backup")
-    return (f"no packets pass through Tailscale to {node}", f"{node} is still listed by {join_limited(witnesses)}")
+        return (
+            f"{node_label(node)} reaches the coordination server",
+            "all traffic that still passes has a proven backup",
+        )
+    return (
+        f"no packets pass through Tailscale to {node_label(node)}",
+        f"{node_label(node)} is still listed by {join_limited(node_labels(witnesses))}",
+    )
 
 
 def outcome(attempt: Attempt) -> str:
@@ -143,8 +153,8 @@ def outcome(attempt: Attempt) -> str:
 def describe(attempt: Attempt) -> str:
     """Return a sentence about what was done and whether it helped."""
     node, by = attempt.node, "" if attempt.who == AUTOMATIC else f" for {attempt.who}"
-    restarted = f"vagus restarted tailscaled on {node}{by}"
-    ordered = f"vagus ordered a restart of tailscaled on {node}{by}"
+    restarted = f"vagus restarted tailscaled on {node_label(node)}{by}"
+    ordered = f"vagus ordered a restart of tailscaled on {node_label(node)}{by}"
     detail = f": {attempt.detail.rstrip('.')}" if attempt.detail else ""
     return {
         RestartState.ORDERED: f"{ordered}, and is waiting for the node.",
@@ -161,9 +171,9 @@ def describe(attempt: Attempt) -> str:
 def next_step(attempt: Attempt) -> str:
     """Return a sentence with the owner's next step after a restart that did not repair Tailscale, or ""."""
     steps = {
-        RestartState.DID_NOT_HELP: _READ_LOG.format(node=attempt.node),
-        RestartState.FAILED: _READ_LOG.format(node=attempt.node),
-        RestartState.UNANSWERED: _DOCTOR.format(node=attempt.node),
+        RestartState.DID_NOT_HELP: _READ_LOG.format(node=node_label(attempt.node)),
+        RestartState.FAILED: _READ_LOG.format(node=node_label(attempt.node)),
+        RestartState.UNANSWERED: _DOCTOR.format(node=node_label(attempt.node)),
         RestartState.REFUSED: _explain(attempt.node, attempt.answer)[1],
     }
     return sentence(steps.get(attempt.state, ""))

@@ -9,7 +9,8 @@ from vagus_controller.core.assessment import advice_text
 from vagus_controller.core.failover.guards import GuardName
 from vagus_controller.core.fleet.fleet import Pair
 from vagus_controller.core.survival.prediction import Answer, Failure, Loss, LossCause, Prediction, QuorumPrediction
-from vagus_controller.models.phrases import count, join_and, join_limited, path_name, sentence
+from vagus_controller.models.labels import node_label, node_labels
+from vagus_controller.models.phrases import count, join_and, join_limited, pair_name, path_name, sentence
 
 VERDICT: Final = {"yes": "Survives", "partly": "Partial outage", "no": "Outage", "unknown": "Unknown"}
 NO_PAIRS: Final = "Unknown: the fleet needs two nodes that report."
@@ -51,7 +52,7 @@ def subject(failure: Failure) -> str:
     """Return the name of the path, host or site that fails."""
     if failure.kind == "path":
         return path_name(failure.name)
-    return failure.name if failure.kind == "host" else f"site {failure.name}"
+    return node_label(failure.name) if failure.kind == "host" else f"site {failure.name}"
 
 
 def title(failure: Failure) -> str:
@@ -102,11 +103,12 @@ def without_agent(names: Sequence[str]) -> str:
 
 
 def _list(names: Sequence[str], limit: int = 3) -> str:
+    names = node_labels(names)
     return join_and(names) if len(names) <= limit else join_limited(names, limit)
 
 
 def _names(pairs: Sequence[Pair]) -> str:
-    return _list([f"{a} ↔ {b}" for a, b in pairs])
+    return _list([pair_name(pair) for pair in pairs])
 
 
 def loss(predicted: Loss, pairs: Sequence[Pair], detail: str, node: str, blocker: str, *, already: bool) -> Advice:
@@ -129,10 +131,15 @@ def loss(predicted: Loss, pairs: Sequence[Pair], detail: str, node: str, blocker
             text = f"{lost}. {unusable}"
             return Advice(text, advice_text.link(pairs, tailscale=False))
         case LossCause.RELAY if already:
-            text = f"{cut_off}. If {predicted.subject} failed too, traffic could not move to the path that it relays."
+            text = (
+                f"{cut_off}. If {node_label(predicted.subject)} failed too, traffic could not move to the path that "
+                "it relays."
+            )
             return Advice(text, _SECOND_RELAY)
         case LossCause.RELAY:
-            return Advice(f"{lost}: the only working path is relayed by {predicted.subject}.", _SECOND_RELAY)
+            return Advice(
+                f"{lost}: the only working path is relayed by {node_label(predicted.subject)}.", _SECOND_RELAY
+            )
         case LossCause.HELD:
             why = f"For details, run `sudo vagusctl why {'--'.join(pairs[0])}`."
             return Advice(f"{lost}, because {detail}.", _UNBLOCK.get(blocker, why))
@@ -143,17 +150,18 @@ def loss(predicted: Loss, pairs: Sequence[Pair], detail: str, node: str, blocker
                 "Raise `failover.max_moves` in controller.toml, then run `sudo systemctl reload vagus-controller`.",
             )
         case LossCause.REFLEX_OFF:
-            text = f"{lost}: {predicted.subject} does not fail over without the controller."
+            text = f"{lost}: {node_label(predicted.subject)} does not fail over without the controller."
             return Advice(
                 text,
-                f'Set `reflex = "orphaned"` in agent.toml on {predicted.subject}, then run `{_RELOAD_AGENT}` there.',
+                f'Set `reflex = "orphaned"` in agent.toml on {node_label(predicted.subject)}, then run '
+                f"`{_RELOAD_AGENT}` there.",
             )
         case LossCause.PODS_DOWN | LossCause.PODS_UNPROVEN:
             state = "is down already" if predicted.cause is LossCause.PODS_DOWN else "has not answered yet"
             text = f"The pod network of {_names(pairs)} {state}."
             return Advice(text, advice_text.link(pairs, tailscale=False))
         case LossCause.PODS_UNPROTECTED:
-            return Advice(f"{pods}: {_POD_RISKS[predicted.subject]}.", _DOCTOR.format(node=node))
+            return Advice(f"{pods}: {_POD_RISKS[predicted.subject]}.", _DOCTOR.format(node=node_label(node)))
         case LossCause.NODE_ADDRESS:
             text = f"{pods}: Kubernetes uses Tailscale addresses that do not fail over."
             return Advice(text, f"Add each node's Tailscale addresses to {_ADDRESSES}.")
@@ -161,7 +169,7 @@ def loss(predicted: Loss, pairs: Sequence[Pair], detail: str, node: str, blocker
 
 def pods_reset(pairs: Sequence[Pair], node: str) -> Advice:
     text = f"Connections from pods to other nodes, such as the API server, would be reset for {_names(pairs)}."
-    return Advice(text, _DOCTOR.format(node=node))
+    return Advice(text, _DOCTOR.format(node=node_label(node)))
 
 
 def k3s_start(*, vpn_auth: bool) -> Advice:

@@ -7,6 +7,7 @@ from typing import Final
 
 from vagus_controller.core.detect.certificates.facts import ExpiringCertificate, ExpiryStage
 from vagus_controller.models.durations import seconds
+from vagus_controller.models.labels import node_label
 from vagus_controller.models.phrases import count
 
 VALID: Final = "no MQTT certificate expires soon"
@@ -65,7 +66,10 @@ def brief(certificate: ExpiringCertificate) -> str:
 
 def remedy(certificate: ExpiringCertificate) -> str:
     if certificate.stage is ExpiryStage.WRONG_CLOCK:
-        return f"set the clock of {certificate.node or 'the controller'} with `sudo timedatectl set-ntp true`"
+        return (
+            f"set the clock of {node_label(certificate.node or '') or 'the controller'} with "
+            "`sudo timedatectl set-ntp true`"
+        )
     return _texts(certificate)[1]
 
 
@@ -75,7 +79,7 @@ def with_remedy(certificate: ExpiringCertificate) -> str:
 
 def _texts(certificate: ExpiringCertificate) -> tuple[str, str]:
     name, fix = _CERTIFICATES.get((certificate.service, certificate.role), _CERTIFICATES[certificate.service, "server"])
-    values = {"where": certificate.where, "node": certificate.node or "the controller"}
+    values = {"where": certificate.where, "node": node_label(certificate.node or "") or "the controller"}
     values["unit"] = "vagus-agent" if certificate.node else "vagus-controller"
     return name.format_map(values), fix.format_map(values)
 

@@ -6,6 +6,7 @@ from collections.abc import Sequence
 from typing import Final
 
 from vagus_controller.core.detect.kubernetes.facts import Difference, DifferenceKind
+from vagus_controller.models.labels import node_label, node_labels
 from vagus_controller.models.phrases import count, join_limited
 from vagus_controller.models.records import Severity
 
@@ -18,7 +19,7 @@ NOT_READ: Final = (
 _TEMPLATES: Final = {
     DifferenceKind.UNREACHABLE: (
         "{node} is Ready in Kubernetes, but {subjects} cannot reach it",
-        "Run `sudo vagusctl why {node}` to see which paths are down.",
+        "Run `sudo vagusctl why {name}` to see which paths are down.",
     ),
     DifferenceKind.PODS_UNREACHABLE: (
         "Pods on {node} cannot reach those on {subjects}",
@@ -42,7 +43,7 @@ _TEMPLATES: Final = {
     ),
     DifferenceKind.NO_AGENT: (
         "Node {node} has no agent, so its traffic does not fail over",
-        "On the controller, run `sudo vagusctl nodes add {node}`, or delete the Node if the machine is gone.",
+        "On the controller, run `sudo vagusctl nodes add {name}`, or delete the Node if the machine is gone.",
     ),
 }
 _DOWN: Final = (
@@ -64,7 +65,9 @@ _SEEN: Final = {"": "no agent", "fresh": "reachable", "late": "reachable", "offl
 def _render(difference: Difference, index: int) -> str:
     down = difference.kind is DifferenceKind.UNREACHABLE and not difference.subjects
     template = (_DOWN if down else _TEMPLATES[difference.kind])[index]
-    return template.format(node=difference.node, subjects=join_limited(difference.subjects))
+    return template.format(
+        name=difference.node, node=node_label(difference.node), subjects=join_limited(node_labels(difference.subjects))
+    )
 
 
 def describe(difference: Difference) -> str:

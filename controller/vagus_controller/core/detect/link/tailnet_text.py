@@ -7,6 +7,7 @@ from typing import Final
 
 from vagus_controller.core.detect.verdict import Lockout, LockoutKind
 from vagus_controller.core.fleet.fleet import Fleet, Pair
+from vagus_controller.models.labels import node_label, node_labels
 from vagus_controller.models.phrases import join_limited
 from vagus_protocol.grants import probe_grant
 
@@ -27,19 +28,19 @@ _LOCKOUTS: Final = {
 
 
 def what_happened(lockout: Lockout) -> str:
-    return _LOCKOUTS[lockout.kind][0].format(node=lockout.node)
+    return _LOCKOUTS[lockout.kind][0].format(node=node_label(lockout.node))
 
 
 def lockout_remedy(lockout: Lockout) -> str:
     """Return what happened to the node and what the operator can do, as sentences without the last full stop."""
-    node = lockout.node
+    node = node_label(lockout.node)
     access = f"but {node} still has access to the other nodes over the backup"
     if lockout.is_refused:
         access = "so nodes that apply the access rules refuse its new connections. Its open connections continue"
     return (
         f"{what_happened(lockout)}, {access}. "
         f"To keep the node, {_LOCKOUTS[lockout.kind][1].format(node=node)}. "
-        f"To end its access, run `sudo vagusctl nodes remove {node}`; if Ansible installed the node, remove it "
+        f"To end its access, run `sudo vagusctl nodes remove {lockout.node}`; if Ansible installed the node, remove it "
         "from the inventory and run site.yml instead"
     )
 
@@ -61,8 +62,9 @@ def restart_tailscaled(fleet: Fleet, hung: Sequence[str], forgetful: Sequence[st
 def _stuck(hung: Sequence[str], forgetful: Sequence[str], only: Container[str]) -> list[str]:
     hung, forgetful = ([node for node in nodes if node in only] for nodes in (hung, forgetful))
     faults = (
-        f"tailscaled does not answer on {join_limited(hung)}" * bool(hung),
-        f"tailscaled on {join_limited(forgetful)} has forgotten its peers, which still list it" * bool(forgetful),
+        f"tailscaled does not answer on {join_limited(node_labels(hung))}" * bool(hung),
+        f"tailscaled on {join_limited(node_labels(forgetful))} has forgotten its peers, which still list it"
+        * bool(forgetful),
     )
     return list(filter(None, faults))
 
@@ -70,7 +72,8 @@ def _stuck(hung: Sequence[str], forgetful: Sequence[str], only: Container[str]) 
 def connect_pair(fleet: Fleet, pair: Pair) -> str:
     """Return advice for a pair that the access rules hide from each other."""
     return (
-        f"If {pair[0]} and {pair[1]} should be connected, add {_grant(fleet, pair, pair)}, along with rules for "
+        f"If {node_label(pair[0])} and {node_label(pair[1])} should be connected, add "
+        f"{_grant(fleet, pair, pair)}, along with rules for "
         "their traffic."
     )
 

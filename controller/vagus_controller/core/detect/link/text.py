@@ -23,6 +23,7 @@ from vagus_controller.core.detect.link.status import (
 from vagus_controller.core.detect.link.tailnet_text import HIDDEN
 from vagus_controller.core.fleet.node import LinkSeen
 from vagus_controller.models.durations import seconds
+from vagus_controller.models.labels import node_label
 from vagus_controller.models.phrases import format_ms, join_and, join_limited, path_label, path_name
 from vagus_controller.models.records import Severity
 from vagus_protocol.messages import Link, LinkState, Relay
@@ -110,12 +111,12 @@ def describe(link: LinkStatus) -> tuple[str, str]:
     elif link.condition is Condition.UNPROVEN:
         waiting = [node for node, state in zip(link.pair, link.states, strict=True) if state is LinkState.UNKNOWN]
         reason = brief = (
-            f"{waiting[0]} has had no reply yet" if len(waiting) == 1 else "neither end has had a reply yet"
+            f"{node_label(waiting[0])} has had no reply yet" if len(waiting) == 1 else "neither end has had a reply yet"
         )
     else:
         reason, brief = _answering(link)
         silent = [node for node, state in zip(link.pair, link.states, strict=True) if state is None]
-        reason += f", and {silent[0]} is not reporting" if silent else ""
+        reason += f", and {node_label(silent[0])} is not reporting" if silent else ""
     if not (obstacle_text := obstacles(link)):
         return reason, brief
     if link.condition is Condition.BLOCKED and link.defect and "ports-blocked" in link.defect.seen.link.obstacles:
@@ -160,9 +161,9 @@ def first_symptom(link: LinkStatus) -> str:
     """Describe the first sign of failure on a link for which `is_failing` is true."""
     for node, seen in zip(link.pair, link.ends, strict=True):
         if seen is None:
-            return f"{node} is not reporting"
+            return f"{node_label(node)} is not reporting"
         if seen.link.state is LinkState.DOWN:
-            return f"{path_name(link.path)} is down at {node}"
+            return f"{path_name(link.path)} is down at {node_label(node)}"
     return f"{headline(link)}: {unproven(link)}"
 
 
@@ -233,7 +234,7 @@ def _answering(link: LinkStatus) -> tuple[str, str]:
         case Condition.OVERLOADED if busy := link.overload:
             late = "" if busy.lag_s is None else f" and an agent that lags by {busy.lag_s:.1f} s"
             load = f"load {busy.load:.0f} on {busy.cores} cores{late}"
-            causes = [f"{busy.node} responds slowly because it is overloaded, with {load}"]
+            causes = [f"{node_label(busy.node)} responds slowly because it is overloaded, with {load}"]
         case Condition.ONE_WAY_LOSS:
             causes = [_one_way_loss(link)]
         case Condition.REORDERING if reordering := figures.reordering:
@@ -288,12 +289,12 @@ def _missing(link: LinkStatus, missing: MissingProof) -> str:
 
 def obstacles(link: LinkStatus, only: str = "") -> str:
     """Return the causes that the agents, or `only` one of them, have diagnosed, with their remedies, or ""."""
-    ends = ((node, seen.link.obstacle) for node, _, seen in _reporting_ends(link) if only in ("", node))
+    ends = ((node, seen.link.obstacle) for node, _, seen in _reporting_ends(link) if node_label(only) in ("", node))
     return ". ".join(f"{node} reports: {obstacle}" for node, obstacle in ends if obstacle)
 
 
 def _names(link: LinkStatus, end: int) -> tuple[str, str]:
-    return link.pair[end], link.pair[1 - end]
+    return node_label(link.pair[end]), node_label(link.pair[1 - end])
 
 
 def _reporting_ends(link: LinkStatus) -> Iterator[tuple[str, str, LinkSeen]]:
@@ -310,7 +311,7 @@ def _packet_loss(link: LinkStatus) -> str:
     }
     if len(losses) == 2 and len(distinct := set(losses.values())) == 1:
         return f"each end {distinct.pop()}"
-    return join_and(f"{node} {loss}" for node, loss in losses.items())
+    return join_and(f"{node_label(node)} {loss}" for node, loss in losses.items())
 
 
 def _loss(link: Link) -> str:
@@ -321,9 +322,9 @@ def _loss(link: Link) -> str:
 def _report(node: str, seen: LinkSeen | None, now: float) -> str:
     """Format one node's report of a link as a line of evidence."""
     if seen is None:
-        return f"{node}: no current report"
+        return f"{node_label(node)}: no current report"
     link = seen.link
-    parts = [f"{node}: {link.state.value} for {seconds(link.since_s + now - seen.at)}"]
+    parts = [f"{node_label(node)}: {link.state.value} for {seconds(link.since_s + now - seen.at)}"]
     if link.reason:
         parts.append(link.reason)
     if link.relay is not None:

@@ -16,6 +16,7 @@ from vagus_controller.core.detect.liveness.facts import (
 )
 from vagus_controller.core.fleet.text import duplicates
 from vagus_controller.models.durations import seconds
+from vagus_controller.models.labels import node_label, node_labels
 from vagus_controller.models.phrases import limit_lines, path_label
 
 
@@ -29,12 +30,13 @@ def describe(state: LivenessState, detail: LivenessDetail) -> tuple[str, tuple[s
             return f"the machine rebooted unexpectedly, and was down for {seconds(away_s)}. Suspect {causes}", ()
         case Cloned(others):
             return (
-                f"{', '.join(others)} on another machine has the same /etc/machine-id, probably from a cloned SD "
+                f"{', '.join(node_labels(others))} on another machine has the same /etc/machine-id, probably "
+                "from a cloned SD "
                 "card. On one of them, remove that file, run `sudo systemd-machine-id-setup`, and create new SSH "
                 "host keys"
             ), ()
         case Overdue():
-            views = [f"{peer.name}: {'; '.join(map(_sighting, peer.paths))}" for peer in detail.witnesses]
+            views = [f"{node_label(peer.name)}: {'; '.join(map(_sighting, peer.paths))}" for peer in detail.witnesses]
             return _overdue(state, detail), limit_lines(views)
     if state is LivenessState.DOWN:
         return "its agent has shut down, and the machine answers no pings on any path", ()
@@ -97,7 +99,7 @@ def describe_observer(observer: ControllerContact) -> tuple[str, tuple[str, ...]
             reason = f"{len(observer.silent)} of {observer.total} nodes stopped reporting at once: {cause}"
         case Contact.CONNECTED:
             reason = "connected to the broker and receiving reports"
-    return reason, limit_lines([f"{name} is not reporting" for name in observer.silent])
+    return reason, limit_lines([f"{node_label(name)} is not reporting" for name in observer.silent])
 
 
 def observer_brief(observer: ControllerContact) -> str:

@@ -7,6 +7,7 @@ from typing import Final
 
 from vagus_controller.core.detect.load.facts import SpikeCause
 from vagus_controller.models.durations import duration
+from vagus_controller.models.labels import node_label
 from vagus_controller.models.phrases import count, join_and, limit_lines, path_label
 from vagus_protocol.messages import Link, Relay, System
 
@@ -79,4 +80,4 @@ def _disk(cause: SpikeCause) -> str:
 
 def _link(link: Link) -> str:
     state = f"relayed ({link.relay})" if link.relay in (Relay.DERP, Relay.PEER_RELAY) else link.state.value
-    return f"the link to {link.peer} over {path_label(link.path)} is {state}"
+    return f"the link to {node_label(link.peer)} over {path_label(link.path)} is {state}"

@@ -14,6 +14,7 @@ from vagus_controller.core.detect.machine.fault import MachineFault
 from vagus_controller.core.detect.machine.label_text import SUBJECT_LABELS
 from vagus_controller.core.detect.machine.variants import MILDER_STAGES, parse_rule, rule_name
 from vagus_controller.core.fleet.node import RepairNote
+from vagus_controller.models.labels import node_label
 from vagus_controller.models.phrases import printable, sentence
 from vagus_protocol import workloads
 
@@ -26,7 +27,11 @@ def title(check: Check[Any], node: str, subject: str) -> str:
 
 def title_of(code: str, node: str, subject: str) -> str:
     """Return the title of a fault whose facts are not known, for example after a restart."""
-    return title(BY_CODE[code], node, subject) if code in BY_CODE else f"{code.replace('-', ' ') or 'fault'} on {node}"
+    return (
+        title(BY_CODE[code], node, subject)
+        if code in BY_CODE
+        else f"{code.replace('-', ' ') or 'fault'} on {node_label(node)}"
+    )
 
 
 def shared_title(template: str, code: str, nodes: Sequence[str], subject: str) -> str:
@@ -40,7 +45,11 @@ def shared_title(template: str, code: str, nodes: Sequence[str], subject: str) -
 
 
 def recovery(code: str, node: str, subject: str) -> str:
-    return _fill(BY_CODE[code].recovery, node, subject) if code in BY_CODE else f"the fault on {node} has ended"
+    return (
+        _fill(BY_CODE[code].recovery, node, subject)
+        if code in BY_CODE
+        else f"the fault on {node_label(node)} has ended"
+    )
 
 
 def eased(fault_title: str) -> str:
@@ -51,7 +60,7 @@ def _fill(template: str, node: str, subject: str) -> str:
     name = f"the check {subject.removeprefix(CHECK_PREFIX)}" if subject.startswith(CHECK_PREFIX) else subject
     if subject.startswith(SERVICE_PREFIX):
         name = f"the Kubernetes Service {subject.removeprefix(SERVICE_PREFIX)}"
-    return template.format(node=node, subject=printable(workloads.label(name)) or "(unknown)")
+    return template.format(node=node_label(node), subject=printable(workloads.label(name)) or "(unknown)")
 
 
 def remedy(check: Check[Any], node: str, facts: object, repair: RepairNote | None = None) -> str:
@@ -60,7 +69,9 @@ def remedy(check: Check[Any], node: str, facts: object, repair: RepairNote | Non
     if facts is None:
         return ""
     return printable(
-        f"on {node}, " * check.is_remedy_local + check.remedy(facts) + (f". {repair.text}" if repair else "")
+        f"on {node_label(node)}, " * check.is_remedy_local
+        + check.remedy(facts)
+        + (f". {repair.text}" if repair else "")
     )
 
 

@@ -36,6 +36,7 @@ from vagus_controller.core.detect.quorum.facts import (
     VoterStatus,
 )
 from vagus_controller.models.durations import seconds
+from vagus_controller.models.labels import node_label, node_labels, subject_label
 from vagus_controller.models.phrases import (
     count,
     format_ms,
@@ -137,7 +138,9 @@ def reason(
     tally: Tally, voters: Sequence[Voter], causes: QuorumCauses, findings: Iterable[EtcdFinding], *, finding_leads: bool
 ) -> str:
     parts = [_headline(tally, voters)]
-    parts += [f"on {each.voter.name}, {each.full_mount} is full" for each in causes.missing if each.full_mount]
+    parts += [
+        f"on {node_label(each.voter.name)}, {each.full_mount} is full" for each in causes.missing if each.full_mount
+    ]
     churning = tally.outcome is QuorumOutcome.CHURNING
     if causes.blamed and (churning or (tally.outcome in _FAILING and not causes.missing)):
         parts += [f"etcd's timers do not tolerate the link {_blamed(link)}" for link in causes.blamed[:2]]
@@ -166,7 +169,7 @@ def evidence(
         f"etcd's heartbeat of {format_ms(timers.heartbeat_s)} and election timeout of {format_ms(timers.election_s)} "
         f"tolerate {format_ms(timers.max_rtt_s)} and {MAX_LOSS:.0%}"
     )
-    lines = [f"{voter.name}: {_status(voter)}" for voter in voters]
+    lines = [f"{node_label(voter.name)}: {_status(voter)}" for voter in voters]
     lines += [f"{_blamed(link)}; {limits}" for link in causes.blamed]
     lines += [*_machines(causes), *map(describe, notes)]
     # Put the remedies first, so that they survive when the list is truncated.
@@ -193,7 +196,9 @@ def impact(finding: EtcdFinding | None) -> str:
         case NearQuota():
             return "etcd works, but will refuse writes when its database reaches the quota"
         case Stranger(node, _):
-            return f"etcd runs as two separate clusters, so its clients on {node} see other data than the rest"
+            return (
+                f"etcd runs as two separate clusters, so its clients on {node_label(node)} see other data than the rest"
+            )
     return ""
 
 
@@ -223,7 +228,7 @@ def election_cause(causes: QuorumCauses) -> tuple[str, str] | None:
     is_stall = first is not None and first.resource == "disk" and first.value >= 1.0
     if causes.blamed and not is_stall:
         pair, _, path = causes.blamed[0].subject.partition("/")
-        link = f"{path_name(path)} between {' and '.join(pair.split('--'))}"
+        link = f"{path_name(path)} between {' and '.join(node_labels(pair.split('--')))}"
         problem = "is too slow" if causes.blamed[0].loss is None else "loses too many packets"
         return (
             f"{link} {problem} for etcd",
@@ -232,8 +237,10 @@ def election_cause(causes: QuorumCauses) -> tuple[str, str] | None:
     if first is None:
         return None
     if first.resource in ("disk", "pressure"):
-        return _starved(first), f"move etcd's data on {first.node} to an SSD, or stop other heavy writes to its disk"
-    return _starved(first), f"move other work away from {first.node}"
+        return _starved(
+            first
+        ), f"move etcd's data on {node_label(first.node)} to an SSD, or stop other heavy writes to its disk"
+    return _starved(first), f"move other work away from {node_label(first.node)}"
 
 
 def finding_brief(finding: EtcdFinding) -> str:
@@ -258,27 +265,28 @@ def describe(note: EtcdNote) -> str:
             return f"alarm {name}{_alarm(name)[0]}"
         case NearQuota(node, db_bytes, quota_bytes, assumed):
             quota = f"{'the default' if assumed else 'its'} quota of {quota_bytes / 2**20:.0f} MiB"
-            return f"the database of {node} has {db_bytes / 2**20:.0f} MiB, {note.used:.0%} of {quota}"
+            return f"the database of {node_label(node)} has {db_bytes / 2**20:.0f} MiB, {note.used:.0%} of {quota}"
         case Stranger(node, cluster):
             if cluster is None:
-                return f"etcd on {node} is not a member of this cluster, and is ignored"
-            return f"etcd on {node} belongs to another cluster ({cluster}), with separate data"
+                return f"etcd on {node_label(node)} is not a member of this cluster, and is ignored"
+            return f"etcd on {node_label(node)} belongs to another cluster ({cluster}), with separate data"
         case Split(term, leader, names):
             return (
-                f"split view: {', '.join(names)} {'follows' if len(names) == 1 else 'follow'} {leader} at term {term}"
+                f"split view: {', '.join(node_labels(names))} {'follows' if len(names) == 1 else 'follow'} "
+                f"{node_label(leader)} at term {term}"
             )
         case Unmoved(addresses, _):
             return f"{finding_brief(note)} ({', '.join(limit_lines(list(addresses), 3))})"
         case Unnamed(node, where, address):
-            return f"the certificate of {node} at {where} does not include the service address {address}"
+            return f"the certificate of {node_label(node)} at {where} does not include the service address {address}"
         case ExpiringCertificate():
             return certificates.describe(note)
         case ImpairedLink(subject, node, link, relayed):
             state = f"relayed ({link.relay.value})" if relayed and link.relay else link.state.value
-            return f"{node} reports the link {subject} as {state}"
+            return f"{node_label(node)} reports the link {subject_label(subject)} as {state}"
         case Learner(name, behind):
             state = "does not answer" if behind is None else f"is {behind} entries behind"
-            return f"{name} is a learner without a vote, and {state}"
+            return f"{node_label(name)} is a learner without a vote, and {state}"
         case PastChange(change, age_s):
             return f"{member_change(change)}, {seconds(age_s)} ago"
 
@@ -298,14 +306,14 @@ def remedy(finding: EtcdFinding | None) -> str:
                 "use these as the service addresses, or rejoin the members one at a time with their service addresses"
             )
         case Unnamed(node, _, address):
-            return f"reissue the certificate of {node} with {address} as a subject alternative name"
+            return f"reissue the certificate of {node_label(node)} with {address} as a subject alternative name"
         case ExpiringCertificate():
             return certificates.remedy(finding)
     return ""
 
 
 def member_change(change: MemberChange) -> str:
-    return _CHANGES[change.what].format_map(change._asdict())
+    return _CHANGES[change.what].format_map(change._asdict() | {"name": node_label(change.name)})
 
 
 def _alarm(name: str) -> tuple[str, str]:
@@ -315,7 +323,7 @@ def _alarm(name: str) -> tuple[str, str]:
 def _headline(tally: Tally, voters: Sequence[Voter]) -> str:
     total, readers, problems = len(voters), _names(voters, "reads"), _member_problems(voters)
     quorum = f"etcd has quorum with {len(readers)} of {total} members"
-    leader = [f"the leader is {tally.leader}"] if tally.leader else []
+    leader = [f"the leader is {node_label(tally.leader)}"] if tally.leader else []
     match tally.outcome:
         case QuorumOutcome.NO_ETCD:
             return "no node runs etcd"
@@ -338,7 +346,7 @@ def _headline(tally: Tally, voters: Sequence[Voter]) -> str:
         case QuorumOutcome.NONE_HEARD | QuorumOutcome.FEW_HEARD:
             state = [f"{STATES['unknown']}, because {problems.pop(0) if problems else 'too few members report'}"]
         case QuorumOutcome.FEW_READ:
-            state = [f"etcd works on {join_limited(readers)}, but most members are not reporting"]
+            state = [f"etcd works on {join_limited(node_labels(readers))}, but most members are not reporting"]
         case QuorumOutcome.MARGIN_UNKNOWN:
             state = [f"etcd has quorum with at least {len(readers)} of {total} members"]
     return _prose([*state, *problems], voters)
@@ -364,7 +372,7 @@ def _member_problems(voters: Sequence[Voter]) -> list[str]:
         if key[0]:
             groups.setdefault(key, []).append(voter.name)
     return [
-        (_PLURALS.get(template, template) if len(names) > 1 else template).format(join_and(names)) + detail
+        (_PLURALS.get(template, template) if len(names) > 1 else template).format(join_and(node_labels(names))) + detail
         for (template, detail), names in groups.items()
     ]
 
@@ -383,24 +391,28 @@ def _status(voter: Voter) -> str:
 def _blamed(link: BlamedLink) -> str:
     figures = [] if link.rtt_s is None else [f"RTT {format_ms(link.rtt_s)}"]
     figures += [] if link.loss is None else [f"{link.loss:.0%} lost"]
-    return f"{link.subject} ({', '.join(figures + ['relayed'] * link.relayed)})"
+    return f"{subject_label(link.subject)} ({', '.join(figures + ['relayed'] * link.relayed)})"
 
 
 def _machines(causes: QuorumCauses) -> list[str]:
-    reached = [f"{member.voter.name}: {paths}" for member in causes.missing if (paths := _reachability(member))]
+    reached = [
+        f"{node_label(member.voter.name)}: {paths}" for member in causes.missing if (paths := _reachability(member))
+    ]
     return [*map(_starved, causes.starved), *reached]
 
 
 def _starved(finding: StarvedMember) -> str:
     match finding.resource:
         case "disk":
-            return f"on {finding.node}, the disk {finding.device} takes {format_ms(finding.value)} per request"
+            return (
+                f"on {node_label(finding.node)}, the disk {finding.device} takes {format_ms(finding.value)} per request"
+            )
         case "pressure":
-            return f"on {finding.node}, all tasks wait for the disk {finding.value:.0%} of the time"
+            return f"on {node_label(finding.node)}, all tasks wait for the disk {finding.value:.0%} of the time"
         case "cpu":
-            return f"on {finding.node}, {finding.value:.0f} tasks are waiting per core"
+            return f"on {node_label(finding.node)}, {finding.value:.0f} tasks are waiting per core"
         case "memory":
-            return f"on {finding.node}, {finding.value:.0%} of the memory is in use"
+            return f"on {node_label(finding.node)}, {finding.value:.0%} of the memory is in use"
 
 
 def _reachability(finding: MissingVoter) -> str:

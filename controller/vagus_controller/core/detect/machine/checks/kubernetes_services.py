@@ -8,6 +8,7 @@ from typing import Any, Final, NamedTuple
 
 from vagus_controller.core.detect.machine.check import Check, F, Timing
 from vagus_controller.core.detect.machine.observation import Observation
+from vagus_controller.models.labels import node_labels
 from vagus_controller.models.phrases import count, join_limited
 from vagus_protocol.messages import UnreadyService
 
@@ -49,7 +50,11 @@ def _is_incomplete(seen: Observation, _subject: str) -> bool:
 
 
 def _detail(service: UnreadyService) -> str:
-    where = f", only on Nodes that are not Ready: {join_limited(service.lost_nodes)}" if service.lost_nodes else ""
+    where = (
+        f", only on Nodes that are not Ready: {join_limited(node_labels(service.lost_nodes))}"
+        if service.lost_nodes
+        else ""
+    )
     return f"it has {count(service.pods, 'pod')}{where}"
 
 

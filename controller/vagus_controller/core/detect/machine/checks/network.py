@@ -11,6 +11,7 @@ from vagus_controller.core.detect.machine.checks.tailscale import current_gaps
 from vagus_controller.core.detect.machine.observation import Observation
 from vagus_controller.core.fleet.mesh import MAX_FAILOVER_NODES
 from vagus_controller.models.durations import seconds
+from vagus_controller.models.labels import node_label, node_labels
 from vagus_controller.models.phrases import join_limited
 from vagus_protocol import claims_text
 from vagus_protocol.health import CONNTRACK_REMEDY, CONNTRACK_USED, LIST_NAME_SERVERS
@@ -78,7 +79,7 @@ def remaining_hold(server: str, hold_s: float) -> Callable[[Observation], float]
 
 
 def other_nodes(nodes: tuple[str, ...]) -> str:
-    return f"this also affects {join_limited(nodes[1:])}" if nodes[1:] else ""
+    return f"this also affects {join_limited(node_labels(nodes[1:]))}" if nodes[1:] else ""
 
 
 def _refused(seen: Observation) -> Iterator[tuple[str, FalseClaim]]:
@@ -147,7 +148,7 @@ REFUSED_ADDRESS: Final = Check(
     recovery="the addresses of {node} are accepted",
     detail=lambda refusal: (
         f"{claims_text.describe(refusal.claim)} "
-        f"(reported by {join_limited(node or 'the controller' for node in refusal.refused_by)})"
+        f"(reported by {join_limited(node_label(node) or 'the controller' for node in refusal.refused_by)})"
     ),
     impact="its traffic may not fail over or arrive",
     remedy=lambda refusal: claims_text.remedy(refusal.claim),
@@ -232,7 +233,8 @@ CHECKS: Final[tuple[Check[Any], ...]] = (
         title="network stalls on {node}",
         recovery="the network stalls on {node} have ended",
         detail=lambda stalls: (
-            f"packets to {join_limited(stalls.peers)} are delayed by up to {seconds(stalls.longest_s)} on all paths, "
+            f"packets to {join_limited(node_labels(stalls.peers))} are delayed by up to "
+            f"{seconds(stalls.longest_s)} on all paths, "
             "without loss"
         ),
         remedy=lambda stalls: (
