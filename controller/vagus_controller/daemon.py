@@ -44,9 +44,11 @@ from vagus_controller.history.database import MAX_READERS, START_TIMEOUT_S
 from vagus_controller.history.event_log import EventLog
 from vagus_controller.history.saved_state import StatePersistence
 from vagus_controller.history.store import HistoryStore
+from vagus_controller.joining.boards import BoardWatch
 from vagus_controller.joining.departures import Departures
 from vagus_controller.joining.joiner import Joiner
 from vagus_controller.joining.membership import FleetMembership, fleet_hooks, known_names
+from vagus_controller.joining.profile_editor import ProfileEditor
 from vagus_controller.joining.profile_store import Profiles, ProfileStore
 from vagus_controller.joining.replica import RegistryReplica, has_standby, with_standbys
 from vagus_controller.joining.shared_joiner import SharedJoiner
@@ -240,6 +242,8 @@ class Controller:
             self._engine, self._joiner, self._replica, self._restart_soon, self._shared_joiner
         )
         self._departures = Departures(self._engine, self._joiner, self._settings, self._profiles)
+        self._boards = BoardWatch(self._engine.fleet, self._profiles)
+        self._shared_joiner.on_hardware = self._boards.record
         self._health = ControllerHealth(
             engine=self._engine,
             event_log=self._outbox,
@@ -424,6 +428,7 @@ class Controller:
             checklist=self._checklist,
             upgrades=self._upgrades,
             rollout=self._rollout,
+            profiles=ProfileEditor(self._engine, self._profiles, self._settings, self._membership, monotonic),
         )
         await serve(app, http)
 
@@ -470,6 +475,7 @@ class Controller:
             self._health.report()
             if started >= status_due:
                 status_due = started + _STATUS_INTERVAL_S
+                self._boards.tick(set(self._joiner.names).difference(self.config.nodes), started)
                 failing = self.operator.delivery_faults()
                 self._notifier.status(with_delivery_faults(*summary(self._engine, started), (), failing)[0])
                 self._guide.observe(self._engine, self.notifications.channels(), self._heartbeat.view)

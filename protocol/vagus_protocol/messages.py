@@ -133,6 +133,8 @@ class Presence(Payload, frozen=True, kw_only=True):
     monitor_only: bool = False
     # A monitored node's `report.interval_s`, so that a controller that has just started knows how long to wait.
     report_interval_s: Seconds | None = None
+    # The start of the SHA-256 of the board's serial number, or "" if it has none. It outlasts a new card.
+    board: Text = ""
 
     @property
     def is_last_will(self) -> bool:

@@ -68,6 +68,15 @@ def machine_hash(path: str = "/etc/machine-id") -> str:
     return hashlib.blake2b(machine_id.encode(), key=b"vagus", digest_size=8).hexdigest() if machine_id else ""
 
 
+def board_hash(path: str = "/sys/firmware/devicetree/base/serial-number") -> str:
+    """Return a hash of the board's serial number, or "" if there is none. A shared join line sends the same hash."""
+    try:
+        with open(path, "rb") as file:
+            return hashlib.sha256(file.read()).hexdigest()[:16]
+    except OSError:
+        return ""
+
+
 class _CpuTimes(NamedTuple):
     """CPU times from the first line of /proc/stat, in ticks. iowait sometimes runs backwards; see proc(5)."""
 

@@ -19,7 +19,7 @@ from vagus_agent.collectors.dns import DnsProbe
 from vagus_agent.collectors.etcd import EtcdProbe
 from vagus_agent.collectors.kubernetes import KubernetesProbe
 from vagus_agent.collectors.services import ServiceChecks
-from vagus_agent.collectors.system import SystemProbe, boot_id, machine_hash
+from vagus_agent.collectors.system import SystemProbe, board_hash, boot_id, machine_hash
 from vagus_agent.collectors.units import UnitProbe
 from vagus_agent.config import METERED_REPORT_FACTOR, Config
 from vagus_agent.copies.service import CopyService
@@ -105,7 +105,8 @@ class Reporter:
         presence = report.online_presence(
             self._core.config, self._session, self._boot_id, __version__, machine_hash(), self._sources.membership.card
         )
-        self._uplink.publish_retained("presence", encode(replace(presence, refused=self._sources.claims.refused)))
+        presence = replace(presence, refused=self._sources.claims.refused, board=board_hash())
+        self._uplink.publish_retained("presence", encode(presence))
 
     async def run(self) -> None:
         sources, timer = self._sources, ticks.Wakeup()

@@ -28,6 +28,7 @@ from vagus_controller.api.login import login_routes
 from vagus_controller.api.openapi import OpenApiRenderer
 from vagus_controller.api.page import page_routes
 from vagus_controller.api.problems import EXCEPTION_HANDLERS, MAX_BODY_BYTES, with_error_responses
+from vagus_controller.api.profile_routes import profile_routes
 from vagus_controller.api.routes import ProblemSource, api_routes, monitoring_routes
 from vagus_controller.api.serving import listen, listen_on_lan, listen_on_tailnet, serve_until_cancelled
 from vagus_controller.api.settings_routes import settings_routes
@@ -38,6 +39,7 @@ from vagus_controller.api.upgrade_routes import upgrade_routes
 from vagus_controller.api.validation import store_body
 from vagus_controller.config import HttpConfig
 from vagus_controller.history.availability import Availability
+from vagus_controller.joining.profile_editor import ProfileEditor
 from vagus_controller.models.chart_views import ChartSource
 from vagus_controller.models.shared_lines import SharedEnrolment
 from vagus_controller.models.views import Enrolment, HistoryReader, Operator
@@ -89,6 +91,7 @@ def create_app(
     rollout: RolloutProcess | None = None,
     guide: Guide | None = None,
     checklist: Checklist | None = None,
+    profiles: ProfileEditor | None = None,
 ) -> Litestar:
     """Build the Litestar application.
 
@@ -110,7 +113,8 @@ def create_app(
                     channel_routes(operator, settings),
                     heartbeat_routes(heartbeat or HeartbeatSender(clock), settings),
                     guide_routes(guide or Guide()),
-                    joining_routes(enrolment or DisabledEnrolment(), operator),
+                    joining_routes(enrolment or DisabledEnrolment(), operator, profiles),
+                    profile_routes(profiles),
                     shared_line_routes(shared_lines),
                     upgrade_routes(upgrades or Upgrades(), rollout or RolloutProcess(http), checklist),
                 ),

@@ -13,14 +13,15 @@ from msgspec.structs import replace
 
 from vagus_controller.api.auth import ApiRequest
 from vagus_controller.api.routes import RequestModel
+from vagus_controller.joining.naming import is_name
+from vagus_controller.joining.profile_editor import ProfileEditor
 from vagus_controller.models.records import LedgerEntry, Refused
 from vagus_controller.models.upgrades import with_upgrade_permission
 from vagus_controller.models.views import Enrolment, JoiningView, LineView, Operator
-from vagus_protocol.messages import Name
 
 
 class AddAsk(RequestModel, frozen=True, kw_only=True):
-    """A request to add a node.
+    """A request to add a node. A `name` such as "Front door" becomes its label, and the name is derived from that.
 
     `endpoint` is the host:port at which other nodes reach its WireGuard, if the controller cannot detect that. Set
     `again` to add an existing node again after replacing its disk or hardware. `monitored` is true for a node that is
@@ -28,7 +29,7 @@ class AddAsk(RequestModel, frozen=True, kw_only=True):
     follows `join.monitor_only`. `allow_upgrades` allows remote upgrades, which gives the controller root on the node.
     """
 
-    name: Name
+    name: Annotated[str, Meta(min_length=1, max_length=64)]
     site: Annotated[str, Meta(max_length=64)] = ""
     endpoint: Annotated[str, Meta(max_length=260)] = ""
     again: bool = False
@@ -66,16 +67,26 @@ class DisabledEnrolment:
         raise KeyError(name)
 
 
-def joining_routes(enrolment: Enrolment, operator: Operator) -> tuple[HTTPRouteHandler, ...]:
+def joining_routes(
+    enrolment: Enrolment, operator: Operator, profiles: ProfileEditor | None = None
+) -> tuple[HTTPRouteHandler, ...]:
     @get("/joining", sync_to_thread=False, summary="Nodes added with a join line, and unused join lines")
     def joining() -> JoiningView:
-        return enrolment.joining()
+        view = enrolment.joining()
+        if profiles is None:
+            return view
+        return replace(view, nodes=tuple(replace(node, site=profiles.site_of(node)) for node in view.nodes))
 
     @post("/joining", sync_to_thread=False, summary="Create a join line for a node; valid once, for an hour")
     def add(request: ApiRequest, data: RequestBody[AddAsk]) -> LineView:
+        name, label = profiles.name_for(data.name, again=data.again) if profiles else (data.name, "")
+        if not is_name(name):
+            raise Refused("this controller keeps no labels: use only a-z, digits and single hyphens in the name")
         created = enrolment.add(
-            data.name, data.site, data.endpoint, again=data.again, who=request.state.who, monitored=data.monitored
+            name, data.site, data.endpoint, again=data.again, who=request.state.who, monitored=data.monitored
         )
+        if profiles is not None:
+            profiles.on_invited(name, label, data.site)
         return replace(created, line=with_upgrade_permission(created.line)) if data.allow_upgrades else created
 
     @post(

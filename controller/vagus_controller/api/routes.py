@@ -42,7 +42,8 @@ from vagus_controller.api.stream import (
 )
 from vagus_controller.history.timeline import read_timeline
 from vagus_controller.models.history import DecisionView, EventView
-from vagus_controller.models.names import name_key, normalize_subject, parse_pair, same_name
+from vagus_controller.models.labels import node_label
+from vagus_controller.models.names import fold, name_key, normalize_subject, parse_pair, same_name
 from vagus_controller.models.records import (
     MAX_PAUSE_S,
     MAX_REASON_LENGTH,
@@ -568,6 +569,9 @@ def find_target(snapshot: Snapshot, scope: str, typed: str) -> str:
         return typed
     for name in sorted(candidates):
         if same_name(name, typed):
+            return name
+    for name in candidates if scope == "node" else ():
+        if fold(node_label(name)) == fold(typed):
             return name
     raise not_found(scope, typed, candidates)
 

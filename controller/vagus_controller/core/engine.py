@@ -286,7 +286,14 @@ class Engine:
 
     def set_profiles(self, profiles: Mapping[str, NodeProfile]) -> None:
         use_labels({node: profile.label for node, profile in profiles.items() if profile.label})
+        before = {name: (state.profile.label, state.site) for name, state in self.fleet.nodes.items()}
         self.fleet.set_profiles(profiles)
+        changed = {
+            name for name, state in self.fleet.nodes.items() if before[name] != (state.profile.label, state.site)
+        }
+        if changed:
+            self.machines.reword()
+            self.incidents.tracker.on_profiles_changed(changed, self._last_call_at)
 
     def set_mutes(self, mutes: tuple[Mute, ...]) -> None:
         self.incidents.policy.mutes = self.handover.mutes = mutes

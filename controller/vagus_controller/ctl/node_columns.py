@@ -111,6 +111,7 @@ def _sensor_column(sensor: Sensor) -> NodeColumn:
 
 
 COLUMNS: Final = (
+    NodeColumn("label", lambda node: node.display_name, drop_order=1),
     NodeColumn("site", lambda node: node.site, drop_order=2, watch_width=12, watch_from=110),
     NodeColumn("state", _liveness, drop_order=0),
     NodeColumn("state", _condition, watch_width=13, with_symbol=True),

@@ -12,6 +12,7 @@ import typer
 
 from vagus_controller.ctl.client import ApiClient, CtlError, decode
 from vagus_controller.ctl.node_columns import print_nodes
+from vagus_controller.ctl.node_profiles import nodes_label, nodes_replace, nodes_site
 from vagus_controller.ctl.output import Json, show
 from vagus_controller.ctl.shared_lines import AllowUpgrades, lines, upgrade_permission
 from vagus_controller.ctl.site_summary import ListAll, OnlySite, check_site_option
@@ -44,7 +45,7 @@ def nodes_list(context: typer.Context, every: ListAll = False, site: OnlySite = 
 @nodes.command("add")
 def nodes_add(
     context: typer.Context,
-    name: Annotated[str, typer.Argument(metavar="NAME", help="Node name.")],
+    name: Annotated[str, typer.Argument(metavar="NAME", help='A name, or a label such as "Front door".')],
     site: Annotated[str, typer.Option("--site", help="The node's location, for display and grouping.")] = "",
     endpoint: Annotated[
         str,
@@ -77,7 +78,15 @@ def nodes_add(
     data = _client(context).request(
         "POST", "/joining", {"name": name, "site": site, "endpoint": endpoint, "again": again, **choices}
     )
-    typer.echo(data.decode() if json else decode(data, LineView).line)
+    created = decode(data, LineView)
+    if created.name != name and not json:
+        typer.echo(f"In commands, this node's name is {created.name}.", err=True)
+    typer.echo(data.decode() if json else created.line)
+
+
+nodes.command("label")(nodes_label)
+nodes.command("site")(nodes_site)
+nodes.command("replace")(nodes_replace)
 
 
 class FailoverChoice(StrEnum):

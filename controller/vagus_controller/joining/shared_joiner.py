@@ -84,6 +84,8 @@ class SharedJoiner:
         self._event = event
         self._directory = config.http.accounts
         self.on_joined: Callable[[str], None] = lambda _: None
+        # Called with the name of a node that has joined, and the hash of its serial number.
+        self.on_hardware: Callable[[str, str], None] = lambda _node, _hash: None
         # Why the lines cannot be read or saved, and how to fix that; "" if there is no problem.
         self.problem = ""
         self._is_damaged = False
@@ -235,6 +237,7 @@ class SharedJoiner:
             entry = self._joiner.node_list.find(place.name) or self._register(line, place, client)
             if not place.is_registered:
                 self._save(shared_lines.with_place(self._lines, line, replace(place, is_registered=True)))
+            self.on_hardware(entry.name, claim.hardware)
             return self._joiner.build_files(entry, claim, NodeKind.MONITORED)
 
     def progress(self, secret: str, node: str, client: str) -> JoinProgress:

@@ -5,6 +5,9 @@ from __future__ import annotations
 from typing import Final
 
 from msgspec import Struct
+from msgspec.structs import asdict, replace
+
+from vagus_controller.models.records import View
 
 
 class NodeProfile(Struct, frozen=True, kw_only=True, omit_defaults=True):
@@ -20,3 +23,17 @@ class NodeProfile(Struct, frozen=True, kw_only=True, omit_defaults=True):
 
 
 NO_PROFILE: Final = NodeProfile()
+
+
+class ProfileView(View, frozen=True, kw_only=True):
+    """A node's label, and the site that applies to it now."""
+
+    name: str
+    label: str
+    site: str
+
+
+def inherit(old: NodeProfile, new: NodeProfile) -> NodeProfile:
+    """Return the profile `new` with every choice that the owner has made for `old`."""
+    chosen = {field: value for field, value in asdict(old).items() if value != getattr(NO_PROFILE, field)}
+    return replace(new, **chosen | {"board": new.board, "changed_ms": new.changed_ms})

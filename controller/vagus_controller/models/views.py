@@ -146,6 +146,11 @@ class NodeView(View, frozen=True, kw_only=True):
     dormant_faults: tuple[DormantFaultView, ...] = ()
     # Whether vagus only monitors the node, and never moves its traffic.
     monitored: bool = False
+    # The label that the owner has given the node, such as "Front door", or "".
+    display_name: str = ""
+    # If a board has probably got a new card, its old node has a `successor`, and its new node a `predecessor`.
+    successor: str = ""
+    predecessor: str = ""
     # This field must stay last, because api/snapshot_cache.py patches it at the end of the encoded JSON.
     drawn_s: float = 0.0
 

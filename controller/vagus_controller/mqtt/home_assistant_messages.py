@@ -103,7 +103,7 @@ def _messages(view: FleetView, prefix: str, retained_topics: Container[str]) -> 
         object_id, state = f"node_{_escape_id(node.name)}", topics.assistant(view.fleet, f"nodes/{node.name}")
         node_device = {
             "identifiers": [f"{device_id}_{object_id}"],
-            "name": node.name,
+            "name": node.display_name or node.name,
             "manufacturer": "vagus",
             "via_device": device_id,
         }

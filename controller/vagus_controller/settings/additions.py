@@ -269,3 +269,22 @@ def remove_node(node: str) -> SettingsChange:
         thresholds=tuple(threshold for threshold in current.thresholds if not is_for_node(threshold, node)),
         health=tuple(rule for rule in current.health if not is_for_node(rule, node)),
     )
+
+
+def transfer_node(old: str, new: str, file_config: Config) -> SettingsChange:
+    """Return a change that gives `new` the rules, thresholds and windows of `old`, even those in the settings file."""
+
+    def change(current: Additions, number: int) -> Additions:
+        effective, result = merge(file_config, current), remove_node(old)(current, number)
+        for rule in effective.health:
+            if is_for_node(rule, old):
+                result = set_health_rule(replace(rule, target=new))(result, number)
+        for threshold in effective.thresholds:
+            if is_for_node(threshold, old):
+                result = change_limits(Threshold(scope="node", target=new), dict(threshold.limits))(result, number)
+        for window in effective.failover.windows:
+            if is_for_node(window, old) and (moved := replace(window, target=new)) not in effective.failover.windows:
+                result = add_window(moved, file_config)(result, number)
+        return result
+
+    return change

@@ -51,6 +51,7 @@ from vagus_controller.settings.additions import (
     scope_key,
     set_health_rule,
     set_threshold,
+    transfer_node,
 )
 from vagus_controller.settings.files import (
     SETTINGS_FILE,
@@ -402,6 +403,20 @@ class SettingsStore:
                 await self._save_mutes(tuple(mute for mute in self.mutes if mute not in mutes))
         if node in self.named_nodes:
             await self._commit(remove_node(node), f"settings for the removed node {node} removed", node, "vagus")
+
+    async def transfer_node(self, old: str, new: str, *, who: str) -> None:
+        """Move all settings for the node `old` to the node `new`. Raises `Refused` and `SaveError`."""
+        self._require_leader()
+        self._require_loaded()
+        change, current = transfer_node(old, new, self.file_config), self._versions.current
+        if change(current, self._versions.number + 1) != current:
+            await self._commit(change, f"settings for node {old} moved to {new}", new, who)
+        async with self._change_lock:
+            mute, others = self._find_mute("node", old)
+            if mute is not None:
+                last = max([mute, *(each for each in others if is_for_node(each, new))], key=lambda each: each.until)
+                rest = (each for each in others if not is_for_node(each, new))
+                await self._save_mutes((*rest, replace(last, target=new)))
 
     # --- mutes ---------------------------------------------------------------------------------------------------
 

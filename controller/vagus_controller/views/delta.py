@@ -237,6 +237,8 @@ def _node_state_changed(sent: NodeView, view: NodeView) -> bool:
         or [each.title for each in sent.ignored_faults] != [each.title for each in view.ignored_faults]
         or sent.dormant_faults != view.dormant_faults
         or sent.online != view.online
+        or (sent.display_name, sent.site) != (view.display_name, view.site)
+        or (sent.successor, sent.predecessor) != (view.successor, view.predecessor)
         or sent.drift != view.drift
         or [each.pairs for each in sent.relaying] != [each.pairs for each in view.relaying]
         or sent.observed != view.observed
@@ -250,8 +252,7 @@ def _same_node_details(sent: NodeView, view: NodeView) -> bool:
         and sent.relaying == view.relaying
         and sent.temperature_limit_c == view.temperature_limit_c
         and [each.reason for each in sent.verdicts] == [each.reason for each in view.verdicts]
-        and (sent.epoch, sent.generation, sent.version, sent.site)
-        == (view.epoch, view.generation, view.version, view.site)
+        and (sent.epoch, sent.generation, sent.version) == (view.epoch, view.generation, view.version)
     )
 
 

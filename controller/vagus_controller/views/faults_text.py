@@ -14,7 +14,7 @@ from vagus_controller.core.detect.machine.fault import MachineFault
 from vagus_controller.core.detect.machine.label_text import fault_label
 from vagus_controller.core.detect.machine.text import shared_title
 from vagus_controller.core.detect.quorum.text import OOM_KILLED, STATES, WRITES_REFUSED
-from vagus_controller.core.detect.verdict import ControllerFacts, LoadFacts, Lockout, QuorumFacts, Verdict
+from vagus_controller.core.detect.verdict import ControllerFacts, LoadFacts, Lockout, QuorumFacts, Verdict, successor_of
 from vagus_controller.core.fleet import unprotected_text
 from vagus_controller.core.fleet.fleet import Pair
 from vagus_controller.core.fleet.unprotected import UnprotectedAt
@@ -184,7 +184,8 @@ def liveness(
     `unprotected` is the number of other pairs that lost a path because these nodes were their relay. `site_size` is the
     number of nodes at the site, if `targets` names one site.
     """
-    first, place = verdicts[0], _place(scope, targets)
+    # One board's new card does not explain the other silent nodes.
+    first, place = min(verdicts, key=lambda each: bool(successor_of(each.facts))), _place(scope, targets)
     cause = f"{place} {absence(first.state, len(targets))}"
     if scope == "site" and len(targets) == 1:
         cause = _capitalize(absent_site(targets[0], first.state, len(verdicts), site_size))

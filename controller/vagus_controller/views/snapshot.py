@@ -216,6 +216,9 @@ def _node_view(engine: Engine, name: str, now: float, dormant: Sequence[DormantF
     return NodeView(
         name=name,
         site=state.site,
+        display_name=state.profile.label,
+        successor=engine.fleet.successors.get(name, ""),
+        predecessor=next((old for old, new in engine.fleet.successors.items() if new == name), ""),
         online=presence is not None and presence.online,
         liveness=verdict_view(_dated(engine, liveness), now) if liveness is not None else unknown,
         load=verdict_view(_dated(engine, load), now) if load is not None else unknown,

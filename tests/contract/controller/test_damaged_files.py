@@ -79,6 +79,7 @@ def used(tmp_path_factory: pytest.TempPathFactory) -> Iterator[UsedController]:
                 api.send("POST", "/notifications", name="phone", url=url, wait_s=0)
                 api.send("POST", "/notifications/test", channel="phone")
                 api.send("POST", "/joining", name="tokyo")
+                api.send("PATCH", "/nodes/tokyo", label="Garage", site="Home")
                 api.send("DELETE", f"/join-lines/{api.send('POST', '/join-lines', count=1)['id']}")
                 api.send("POST", "/join-lines", count=1)
                 usage.add_accounts(api)
@@ -132,7 +133,7 @@ def test_controller_starts_with_every_file_damaged_and_notifies(controller: Used
         assert sign_in(api.url, *usage.USER)
         assert {user["name"] for user in api.get("/users")} == {"operator", usage.USER[0]}
         assert sorted(line["state"] == "revoked" for line in api.get("/join-lines")) == [False, True]
-        assert [node["name"] for node in api.get("/joining")["nodes"]] == ["tokyo"]
+        assert [(node["name"], node["site"]) for node in api.get("/joining")["nodes"]] == [("tokyo", "Home")]
         until(lambda: title in str(controller.inbox.received), lambda: controller.log, every_s=0.1)
         assert kind == "one bit" or "vagus.db" in str(controller.inbox.received)
         reported = str(fetch_events(controller)) + controller.health()

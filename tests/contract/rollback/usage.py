@@ -27,8 +27,10 @@ def join_nodes(api: ApiRecorder, nodes: ScriptedNodes) -> None:
     nodes.start(api.get("/joining")["nodes"])
     api.send("POST", "/joining", name="c", again=True, monitored=False, allow_upgrades=True)
     api.send("POST", "/joining/b/failover", enabled=True)
-    for name in ("invited", "gone"):
+    for name in ("invited", "gone", "Old card"):
         api.send("POST", "/joining", name=name)
+    api.send("PATCH", "/nodes/invited", label="Küche", site="home")
+    api.send("PATCH", "/nodes/old-card", label="")
     api.send("POST", "/join-lines", count=5, expires_in_s=_DAY_S, site="home", allow_upgrades=True)
     api.send("DELETE", f"/join-lines/{api.send('POST', '/join-lines', count=1)['id']}")
     until(lambda: len(api.get("/links")) == len(SITES), "all pairs are known")
@@ -40,6 +42,8 @@ def remove_node(api: ApiRecorder) -> None:
     """Remove a node that has rules. The controller then restarts."""
     api.send("PUT", "/health-rules", scope="node", target="gone", name="power", action="ignore")
     api.send("POST", "/mutes", scope="node", target="gone", for_s=_DAY_S)
+    api.send("PUT", "/health-rules", scope="node", target="old-card", name="/mnt/old", action="ignore")
+    api.send("POST", "/nodes/old-card/replace", by="c")
     api.send("DELETE", "/joining/gone")
 
 

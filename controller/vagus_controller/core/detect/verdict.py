@@ -59,6 +59,12 @@ class ControllerFacts(Facts, frozen=True, gc=False, kw_only=True):
 class LivenessFacts(Facts, frozen=True, gc=False, kw_only=True):
     # True if the controller or the agent has only just connected to the broker, and a report may still come in time.
     awaited: bool = False
+    # The node that now reports from the same board.
+    successor: str = ""
+
+
+def successor_of(facts: Facts) -> str:
+    return facts.successor if isinstance(facts, LivenessFacts) else ""
 
 
 class LockoutKind(StrEnum):

@@ -121,6 +121,8 @@ class Fleet:
         self.timeout_factor = 1.0
         # Maps each node to its clones: the nodes on other machines that have the same machine ID.
         self.clones: dict[str, tuple[str, ...]] = {}
+        # Maps a silent node to the node that now reports from its board. `joining/boards.py` keeps this up to date.
+        self.successors: dict[str, str] = {}
         # Maps each machine ID to the nodes that report that ID.
         self._machines: dict[str, set[str]] = {}
         # A note for each node whose tailscaled is stuck. `core/repair` keeps the notes up to date.

@@ -56,6 +56,7 @@ from vagus_controller.core.incidents import blame, machine_causes, partitions, w
 from vagus_controller.core.incidents.incident import Incident
 from vagus_controller.core.incidents.report import IncidentEvent
 from vagus_controller.core.incidents.scopes import KIND_ORDER, Because, IncidentCause, Scopes, Trouble, own_cause
+from vagus_controller.models.labels import subject_label
 from vagus_controller.models.phrases import join_limited
 
 # For this many seconds after an etcd quorum problem begins, a newly detected problem may still be taken as its cause.
@@ -822,4 +823,4 @@ def _active_causes(incident: Incident) -> list[Trouble]:
 
 
 def _name(trouble: Trouble) -> str:
-    return trouble.fault.brief if trouble.fault is not None else trouble.subject
+    return trouble.fault.brief if trouble.fault is not None else subject_label(trouble.subject)

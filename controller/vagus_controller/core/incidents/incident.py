@@ -296,6 +296,13 @@ class Incident:
     def _format_time(self, moment: float) -> str:
         return text.time_of_day(self._wall_time(moment))
 
+    def reword(self) -> None:
+        """Make `refresh` write the texts again, including those for the end if the incident is still at its worst."""
+        self.changed = True
+        active = self.active_troubles()
+        if active and len(active) >= self.record.peak[2]:
+            self._peak_extent = self._extent(active) - 1
+
     def refresh(self, fleet: Fleet, scopes: Scopes) -> None:
         """Update the incident's severity, title and explanation."""
         self._size = scopes.size(self.cause) or sum(map(self.is_cause, self.troubles.values()))

@@ -196,6 +196,19 @@ class Incidents:
     def on_restart(self, restart: RestartView, *, will_retry: bool) -> None:
         self._restarts.append((restart, will_retry))
 
+    def on_profiles_changed(self, nodes: set[str], now: float) -> None:
+        """Describe the open incidents again, and count the problems of `nodes` for their present sites.
+
+        An incident about a whole site keeps its members, because losing them would look like a recovery.
+        """
+        scopes = self._correlation.scopes
+        for incident in self._correlation.live.values():
+            incident.reword()
+            for trouble in incident.active_troubles() if incident.cause.scope in ("node", "pair") else ():
+                if trouble.counted and not nodes.isdisjoint(nodes_of(trouble.key) or [trouble.subject]):
+                    scopes.remove(trouble)
+                    scopes.add(trouble, now, explained=True)
+
     def tick(self, now: float, at: float) -> list[IncidentReport]:
         """Process the detectors' latest results, and return the incidents that are new or changed.
 

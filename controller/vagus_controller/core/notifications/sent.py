@@ -15,7 +15,7 @@ from msgspec.structs import replace
 from vagus_controller.config import Channel
 from vagus_controller.core.assessment.problem import PairTraffic
 from vagus_controller.core.detect.machine.fault import parse_fault
-from vagus_controller.core.detect.verdict import LinkFacts, unrepaired
+from vagus_controller.core.detect.verdict import LinkFacts, successor_of, unrepaired
 from vagus_controller.core.incidents.lifecycle import HOLD_S
 from vagus_controller.core.incidents.occurrences import REMEMBER_S
 from vagus_controller.core.incidents.report import IncidentReport, NotificationKind
@@ -302,6 +302,7 @@ def advice_keys(view: IncidentReport) -> set[str]:
         f"unrepaired:{node}" for each in view.faults.values() if not each.implied for node in unrepaired(each.facts)
     }
     diagnoses |= {each.key for each in view.restarts if each.is_final}
+    diagnoses |= {f"same-board:{node}" for each in view.faults.values() if (node := successor_of(each.facts))}
     if view.unstable:
         diagnoses.add(UNSTABLE)
     return diagnoses | {f"approve:{pair}" for pair in view.awaiting}

@@ -16,7 +16,14 @@ from vagus_controller.core.assessment.problem import NODE_CONDITIONS, parse_link
 from vagus_controller.core.detect.link.status import DEAD, UNUSABLE, Condition
 from vagus_controller.core.detect.machine import text as fault_text
 from vagus_controller.core.detect.machine.fault import MachineFault, parse_fault
-from vagus_controller.core.detect.verdict import LoadFacts, QuorumFacts, awaiting_restart, lockouts_of, stuck_tailscaled
+from vagus_controller.core.detect.verdict import (
+    LoadFacts,
+    QuorumFacts,
+    awaiting_restart,
+    lockouts_of,
+    stuck_tailscaled,
+    successor_of,
+)
 from vagus_controller.core.fleet import unprotected_text
 from vagus_controller.core.incidents import spikes
 from vagus_controller.core.incidents.incident_text import (
@@ -201,6 +208,8 @@ def _news_first(view: IncidentReport, kind: NotificationKind, changes: IncidentC
 def _new_advice(view: IncidentReport, changes: IncidentChanges) -> str:
     if any(f"approve:{pair}" in changes.advice for pair in view.awaiting):
         return "approval needed"
+    if boards := sorted(key.partition(":")[2] for key in changes.advice if key.startswith("same-board:")):
+        return f"probably replaced by {join_limited(node_labels(boards))}"
     if UNSTABLE in changes.advice:
         return f"{_subject(view.unstable[0])} keeps dropping out"
     if changes.restarts:
@@ -225,6 +234,7 @@ def _unstated(clauses: Iterable[str], *stated: str) -> list[str]:
 
 def _details(view: IncidentReport, faults: Sequence[IncidentFault]) -> Iterator[str]:
     """Yield what the detectors know about the cause among `faults`, such as a link's loss or a busy process."""
+    yield from limit_lines([each.facts.brief for each in view.faults.values() if successor_of(each.facts)], 3)
     if view.tailscale_killed_on:
         yield tailscale_oom(view.tailscale_killed_on)
     causes = sorted((fault for fault in faults if fault.is_cause), key=lambda fault: -rank(fault.severity))
@@ -338,6 +348,9 @@ def remedy(view: IncidentReport, fixes: Sequence[str] = ()) -> str:
         item.facts.remedy and item.kind != "stuck" and (item.is_cause or item.kind != "machine") for item in own
     )
     is_diagnosed = is_diagnosed or any(item.facts.remedy in fixes or stuck_tailscaled(item.facts) for item in own)
+    if {bool(successor_of(item.facts)) for item in own if item.kind == "liveness"} == {True, False}:
+        # One board's new card does not explain the other silent nodes.
+        is_diagnosed = False
     etcd = etcd_facts(view)
     explained = any(item.facts.remedy for item in own if item.kind not in ("link", "stuck"))
     stopped = advice.start_etcd(join_limited(node_labels(etcd.stopped))) if etcd.stopped and not explained else ""

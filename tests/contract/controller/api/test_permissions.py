@@ -39,6 +39,8 @@ PERMISSIONS = {
     "delete mutes": (OPERATORS, None),
     "delete guide": (OPERATORS, None),
     "put thresholds": (OPERATORS, {}),
+    "patch nodes/1": (OPERATORS, {}),
+    "post nodes/1/replace": (OPERATORS, {}),
     "patch thresholds": (OPERATORS, {}),
     "put health-rules": (OPERATORS, {}),
     "get users": (OPERATORS, None),

@@ -344,6 +344,10 @@ class LivenessDetector:
         if expired is not None and status in (LivenessState.CUT_OFF, LivenessState.UNKNOWN, LivenessState.OFFLINE):
             reason += f"; {certificates.with_remedy(expired)}"
             facts = Facts(brief=certificates.brief(expired), remedy=certificates.remedy(expired))
+        if name in fleet.successors and status in (LivenessState.DOWN, LivenessState.UNKNOWN, LivenessState.OFFLINE):
+            brief, remedy = text.same_board(name, fleet.successors[name])
+            reason += f"; {brief}"
+            facts = LivenessFacts(brief=brief, remedy=remedy, successor=fleet.successors[name])
         severity = (
             Severity.WARNING
             if self._should_warn(state, status, contact, now) and not excused(name)

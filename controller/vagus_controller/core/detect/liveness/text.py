@@ -106,3 +106,12 @@ def observer_brief(observer: ControllerContact) -> str:
     if observer.expired is not None:
         return certificates.brief(observer.expired)
     return f"the last error was: {observer.session}" if observer.contact is Contact.DISCONNECTED else ""
+
+
+def same_board(node: str, successor: str) -> tuple[str, str]:
+    """Return the brief and the remedy for a silent node whose board reports as `successor`."""
+    return (
+        f"the node {node_label(successor)} is probably the same board as {node_label(node)}, with a new card",
+        f"if {node_label(successor)} has replaced {node_label(node)}, confirm that on the node's page, or run "
+        f"`sudo vagusctl nodes replace {node} {successor}`. This carries over the label, site and rules",
+    )

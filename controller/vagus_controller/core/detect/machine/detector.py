@@ -158,6 +158,17 @@ class MachineDetector:
             self._witnesses.on_agent_stopped(state.name)
             self._machines[state.name].trends.oom.on_agent_stopped()
 
+    def reword(self) -> None:
+        """Describe the present faults again, because a node's label has changed."""
+        for node, machine in self._machines.items():
+            for name, old in machine.verdicts.items():
+                if isinstance(fault := old.facts, MachineFault):
+                    remedy = text.remedy(fault.check, node, fault.facts, fault.repair)
+                    fault = replace(fault, brief=text.title(fault.check, node, fault.subject), remedy=remedy)
+                    if (reason := text.describe(fault)) != old.reason:
+                        machine.verdicts[name] = replace(old, reason=reason, facts=fault)
+                        self._updates.append(machine.verdicts[name])
+
     def _is_reporting(self, node: str, now: float) -> bool:
         return node in self._machines and self._machines[node].trends.is_current(now)
 
