@@ -71,7 +71,7 @@ def main() -> None:
         argv = ["prometheus-node-exporter", "--web.listen-address=127.0.0.1:9100", "--no-collector.systemd"]
         exporter = vps.host.spawn(argv, name="node-exporter").pid
         vps.run(f"systemctl stop vagus-discover.timer; systemd-run sh -c '{_SCRAPE}'")
-        without, mb_without = measure(vps, exporter, seconds / 2)
+        without, mb_without = measure(vps, exporter, periods.CONTAINER_USAGE_S)
         for number in range(_CONTAINERS):
             vps.run(container(runtime, f"app-{number}", "--restart always"))
         shares, mb = measure(vps, exporter, seconds)

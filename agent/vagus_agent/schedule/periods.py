@@ -39,8 +39,8 @@ UNITS_S: Final = 30.0
 SERVICE_LIST_S: Final = 600.0
 # Ask a runtime although none of its workloads has started or ended. This finds a failing health check and a hang.
 # Podman has no daemon, so its answers cost more.
-DOCKER_S: Final = 180.0
-PODMAN_S: Final = 300.0
+DOCKER_S: Final = 240.0
+PODMAN_S: Final = 480.0
 USER_SERVICES_S: Final = 600.0
 # The same, while the runtime or one of its workloads has a problem.
 UNSETTLED_RUNTIME_S: Final = 60.0
