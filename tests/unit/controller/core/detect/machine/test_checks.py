@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import copy
+import random
 from functools import cache
 
 import pytest
 
 from advice_table import FIRST_ROUND, NOT_CAUSED, OWN_KERNEL, RUNTIME_FAULTS, SECOND_ROUND, WORKLOADS, row_name
+from seed_share import SEED, examples
 from unit.controller.core.detect.machine.samples import SAMPLES, Sample, all_of
 from unit.controller.core.health_harness import HealthHarness, on_a
 from vagus_controller.api.metrics import render_metrics
@@ -138,12 +140,17 @@ def test_new_fault_beside_an_old_one_is_notified_as_on_a_healthy_node(sample: Sa
     first, old_s = start(before, old)
     if is_acknowledged:
         before.engine.incidents.acknowledge(first.incident, before.now, NOON + before.now, who="owner")
-    for new in SAMPLES:
+    # The pairs grow with the square of the table, so a run tries a share of those that have nothing in common.
+    tried = random.Random(f"{SEED} {old}").sample(range(len(SAMPLES)), examples(len(SAMPLES)))
+    for j, new in enumerate(SAMPLES):
         if new is old or new.contradicts(old) or {str(old), str(new)} in EXCLUSIVE:
             continue
         is_related = row(old).explains.get(new.code)
+        is_close = is_related or old.code in (new.code, *row(new).explains) or old.subject == new.subject
+        if not (is_close or j in tried):
+            continue
         # Unrelated faults meet in both orders: once with an acknowledgement, and once without.
-        i, j = SAMPLES.index(old), SAMPLES.index(new)
+        i = SAMPLES.index(old)
         if not is_related and (i + j + (i < j)) % 2 != is_acknowledged:
             continue
         # The rows of the table are compared by identity, so the copy must share them.
