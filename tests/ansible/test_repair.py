@@ -186,6 +186,16 @@ def test_ledger_and_one_notification_report_the_repair(fleet: RepairFleet) -> No
     assert (entry["subject"], entry["outcome"].partition(":")[0]) == ("tokyo", "done")
 
 
+def test_lost_addresses_are_restored_without_a_broken_connection(fleet: RepairFleet) -> None:
+    austin = fleet.hosts["austin"]
+    fleet.wait_until_proven()
+    austin.ssh("ip address flush dev tailscale0")
+    fleet.wait_slowly(lambda: ("austin", "helped") in [(each["node"], each["state"]) for each in fleet.get("restarts")])
+    assert austin.service in austin.ssh("ip -brief address show tailscale0").stdout
+    fleet.flows.assert_all_pass()
+    fleet.wait_slowly(lambda: fleet.delivered().count("restarted tailscaled") == 2)
+
+
 def test_tailscaled_that_carries_traffic_is_never_restarted(berlin: BootedHost) -> None:
     assert request_restart(berlin) == RestartOutcome.CARRIES_TRAFFIC
 
@@ -245,6 +255,7 @@ def test_nothing_is_restarted_after_a_logout(berlin: BootedHost) -> None:
 
 def test_nothing_is_restarted_after_the_key_has_expired(fleet: RepairFleet) -> None:
     austin = fleet.hosts["austin"]
+    wait_for_next_attempt(austin)
     (fleet.hosts.internet.directory / "austin.expiry").write_text("2019-01-01T00:00:00Z")
     fleet.until(lambda: json.loads(austin.ssh("tailscale status --json").stdout)["BackendState"] == "NeedsLogin")
     assert request_restart(austin) == RestartOutcome.LOGGED_OUT
