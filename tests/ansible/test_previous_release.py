@@ -1,6 +1,6 @@
-"""Upgrades a fleet from release 0.6 with the manual's commands, and rolls it back.
+"""Upgrades fleets from release 0.6 and from the previous release with the manual's commands, and rolls them back.
 
-Release 0.6 is built from git history with its own build script. The tests share one fleet and must run in order.
+Each release is built from git history with its own build script. Its tests share one fleet and must run in order.
 """
 
 from __future__ import annotations
@@ -12,12 +12,13 @@ from typing import Any
 import pytest
 
 import doc_commands
+import previous_release
 from joined_fleet import JoinedFleet, joined_fleet
 from other_version import BUILT_VERSION as NEW
 from playbook_fleet import build_release, extract_source
 from vagus_lab.polling import until
 
-RELEASE_0_6, OLD = "919882350aa3", "0.6.0"
+COMMITS = {"0.6.0": "919882350aa3", previous_release.VERSION: previous_release.COMMIT}
 ALLOW_RESTARTS = "sudo vagus-agent setup --repair-tailscale"
 PAIR = "austin--tokyo"
 # A command that hashes what a node must keep: its settings, its keys and the tunnel's interface index, which would
@@ -27,17 +28,22 @@ HASH_NODE_STATE = (
 )
 
 
+@pytest.fixture(scope="module", params=COMMITS)
+def old(request: pytest.FixtureRequest) -> str:
+    return request.param
+
+
 @pytest.fixture(scope="module")
-def fleet(tmp_path_factory: pytest.TempPathFactory) -> Iterator[JoinedFleet]:
-    """Provide a fleet that release 0.6 has set up. The controller's host also has a copy of the new release."""
-    source, out = extract_source(RELEASE_0_6, tmp_path_factory.mktemp("source")), tmp_path_factory.mktemp("dist")
+def fleet(old: str, tmp_path_factory: pytest.TempPathFactory) -> Iterator[JoinedFleet]:
+    """Provide a fleet that the old release has set up. The controller's host also has the new release."""
+    source, out = extract_source(COMMITS[old], tmp_path_factory.mktemp("source")), tmp_path_factory.mktemp("dist")
     releases = build_release(out / "old", source, builder=source), build_release(out / "new")
     with joined_fleet() as fleet:
         for release in releases:
             fleet.send(release.parent, release.name)
         fleet.run_on("austin", "apt-get install -y -qq --no-install-recommends mosquitto openssl curl </dev/null")
-        fleet.run_on("austin", f"cd vagus-{OLD}; ./install-release --release . --parts agent,controller --activate")
-        fleet.run_on("austin", f"cd vagus-{OLD}; vagus-controller setup home austin.example.org")
+        fleet.run_on("austin", f"cd vagus-{old}; ./install-release --release . --parts agent,controller --activate")
+        fleet.run_on("austin", f"cd vagus-{old}; vagus-controller setup home austin.example.org")
         fleet.until(lambda: fleet.ctl_json("status"))
         for name in fleet.hosts:
             fleet.join(name)
@@ -100,28 +106,31 @@ def assert_kept(fleet: JoinedFleet, before: dict[str, set[str]]) -> None:
     assert {kind: lost for kind in before if (lost := before[kind] - after[kind])} == {}
 
 
-def test_fleet_on_release_0_6_can_fail_over_and_back(fleet: JoinedFleet) -> None:
-    assert_running(fleet, austin=OLD, tokyo=OLD)
+def test_fleet_on_the_old_release_can_fail_over_and_back(fleet: JoinedFleet, old: str) -> None:
+    assert_running(fleet, austin=old, tokyo=old)
     fail_over_and_back(fleet)
 
 
-def test_upgraded_fleet_keeps_its_data_and_still_fails_over(fleet: JoinedFleet) -> None:
+def test_upgraded_fleet_keeps_its_data_and_still_fails_over(fleet: JoinedFleet, old: str) -> None:
     add_user(fleet, "ines")
     before = stored_data(fleet)
 
     [step] = doc_commands.steps("recipes/releases.md", "Upgrade from a release", ("on the controller",))
     assert "sudo vagusctl upgrade --steps" in fleet.run_on("austin", step.commands)
-    assert_running(fleet, austin=NEW, tokyo=OLD)
-    wait_for_steps(fleet, {"upgrade-nodes": ["tokyo"], "allow-restarts": ["austin"]})
+    assert_running(fleet, austin=NEW, tokyo=old)
+    lacks_repair = old == "0.6.0"
+    wait_for_steps(fleet, {"upgrade-nodes": ["tokyo"]} | ({"allow-restarts": ["austin"]} if lacks_repair else {}))
     # scripts/set-up-controller ends with this command.
     assert "sudo vagus-agent upgrade" in fleet.run_on("austin", "vagus-controller setup")
-    # Release 0.6 runs this upgrade, and prints the notes of the new release's installer.
-    assert ALLOW_RESTARTS in fleet.run_on("tokyo", "vagus-agent upgrade")
+    # The old release runs this upgrade, and prints the notes of the new release's installer.
+    notes = fleet.run_on("tokyo", "vagus-agent upgrade")
     assert_running(fleet, austin=NEW, tokyo=NEW)
-    wait_for_steps(fleet, {"allow-restarts": ["austin", "tokyo"]})
-    assert ALLOW_RESTARTS in fleet.run_on("austin", "vagusctl upgrade")
-    fleet.run_on("tokyo", ALLOW_RESTARTS.removeprefix("sudo "))
-    fleet.run_on("austin", "vagus-agent setup --no-repair-tailscale")
+    if lacks_repair:
+        assert ALLOW_RESTARTS in notes
+        wait_for_steps(fleet, {"allow-restarts": ["austin", "tokyo"]})
+        assert ALLOW_RESTARTS in fleet.run_on("austin", "vagusctl upgrade")
+        fleet.run_on("tokyo", ALLOW_RESTARTS.removeprefix("sudo "))
+        fleet.run_on("austin", "vagus-agent setup --no-repair-tailscale")
     wait_for_steps(fleet, {})
     step, _ = doc_commands.steps("reference/upgrade-notes.md", "From 0.5 to 0.6", ("on each node", "on the node"))
     for name in fleet.hosts:
@@ -136,16 +145,17 @@ def test_upgraded_fleet_keeps_its_data_and_still_fails_over(fleet: JoinedFleet) 
         assert set(state.split()) == {"ActiveState=active", "NRestarts=0"}
 
 
-def test_rollback_keeps_the_data_stored_before_and_after_the_upgrade(fleet: JoinedFleet) -> None:
+def test_rollback_keeps_the_data_stored_before_and_after_the_upgrade(fleet: JoinedFleet, old: str) -> None:
     add_user(fleet, "kenji")
     fleet.run_on("austin", "vagusctl upgrade --dismiss few-peers")
     before = stored_data(fleet)
 
     fleet.run_on("tokyo", "vagus-agent rollback")
-    assert_running(fleet, austin=NEW, tokyo=OLD)
-    assert fleet.run_on("tokyo", "find /etc/systemd /run -name 'vagus-repair*'") == ""
+    assert_running(fleet, austin=NEW, tokyo=old)
+    if old == "0.6.0":
+        assert fleet.run_on("tokyo", "find /etc/systemd /run -name 'vagus-repair*'") == ""
     fleet.run_on("austin", "vagus-agent rollback")
-    assert_running(fleet, austin=OLD, tokyo=OLD)
+    assert_running(fleet, austin=old, tokyo=old)
 
     assert_kept(fleet, before)
     fail_over_and_back(fleet)
