@@ -179,8 +179,11 @@ def test_rollback_and_second_upgrade_keep_everything(
         usage.move_traffic(api, nodes)
         usage.order_upgrades(api, nodes)
         usage.answer_incidents(api)
-        usage.remove_node(api)
+        usage.replace_node(api)
         until(lambda: controller.log.count("is running for fleet") > 1, "the controller has restarted", every_s=0.1)
+        wait_until_leading(controller, api)
+        usage.remove_node(api)
+        until(lambda: controller.log.count("is running for fleet") > 2, "the controller has restarted", every_s=0.1)
         wait_until_leading(controller, api)
         assert not api.unused(), f"add {api.unused()} to tests/contract/rollback/usage.py; {RULE}"
         until(lambda: "gone" not in str([api.get("/mutes"), api.get("/health-rules")]), "the node's rules are gone")
@@ -205,6 +208,7 @@ def test_rollback_and_second_upgrade_keep_everything(
         assert channel(api, "ops")["last_sent_at"] > rolled_back_at
         assert channel(api, "changed")["state"] == "works"
         assert read_settings(api) == settings
+        assert api.send("PATCH", "/nodes/invited")["label"] == "Küche"
         assert not list(controller.folder.glob("*.damaged"))
         assert api.get("/join-lines") == join_lines
         assert_fleet_is_kept(controller, api, history, secrets)

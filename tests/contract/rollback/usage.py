@@ -28,8 +28,8 @@ def join_nodes(api: ApiRecorder, nodes: ScriptedNodes) -> None:
     api.send("POST", "/joining", name="c", again=True, monitored=False, allow_upgrades=True)
     api.send("POST", "/joining/b/failover", enabled=True)
     for name in ("invited", "gone", "Old card"):
-        api.send("POST", "/joining", name=name)
-    api.send("PATCH", "/nodes/invited", label="Küche", site="home")
+        api.send("POST", "/joining", name=name, site=SITES["c"])
+    api.send("PATCH", "/nodes/invited", label="Küche", site=SITES["c"])
     api.send("PATCH", "/nodes/old-card", label="")
     api.send("POST", "/join-lines", count=5, expires_in_s=_DAY_S, site="home", allow_upgrades=True)
     api.send("DELETE", f"/join-lines/{api.send('POST', '/join-lines', count=1)['id']}")
@@ -38,12 +38,16 @@ def join_nodes(api: ApiRecorder, nodes: ScriptedNodes) -> None:
     api.send("DELETE", "/guide")
 
 
+def replace_node(api: ApiRecorder) -> None:
+    """The controller then restarts."""
+    api.send("PUT", "/health-rules", scope="node", target="old-card", name="/mnt/old", action="ignore")
+    api.send("POST", "/nodes/old-card/replace", by="c")
+
+
 def remove_node(api: ApiRecorder) -> None:
     """Remove a node that has rules. The controller then restarts."""
     api.send("PUT", "/health-rules", scope="node", target="gone", name="power", action="ignore")
     api.send("POST", "/mutes", scope="node", target="gone", for_s=_DAY_S)
-    api.send("PUT", "/health-rules", scope="node", target="old-card", name="/mnt/old", action="ignore")
-    api.send("POST", "/nodes/old-card/replace", by="c")
     api.send("DELETE", "/joining/gone")
 
 
