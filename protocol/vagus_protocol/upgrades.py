@@ -7,6 +7,9 @@ The node sends HTTPS requests to the same port that new nodes use to join the fl
 
 `Status` and `UpgradeAnswer` are both signed with the node's key. The node puts a new nonce into each `Status`, and the
 answer must repeat that nonce. An old answer therefore cannot be replayed.
+
+An idle node keeps the connection open after the answer, and nothing more is sent on it. The controller closes the
+connection when it has an order, and the node then asks again. TCP keepalives tell each end that the other is there.
 """
 
 from __future__ import annotations
@@ -27,6 +30,8 @@ DEFAULT_PORT: Final = 8119
 # confirmation, it returns to the previous release.
 TRIAL_S: Final = 300.0
 MAX_TEXT: Final = 1000
+# An idle node asks again after this many seconds, even if its connection is still open.
+WAIT_S: Final = 1800.0
 
 Token = Annotated[str, Meta(max_length=64, pattern=r"^[0-9A-Za-z.+!]*\Z")]
 Text = Annotated[str, Meta(max_length=MAX_TEXT)]
@@ -64,6 +69,8 @@ class Status(Struct, frozen=True, kw_only=True):
 
     nonce: Token
     state: State | None = None
+    # Whether the node can wait on the open connection. Since 0.8.
+    can_wait: bool = False
 
 
 class UpgradeAnswer(Struct, frozen=True, kw_only=True):
@@ -77,6 +84,8 @@ class UpgradeAnswer(Struct, frozen=True, kw_only=True):
     version: Token = ""
     digest: Token = ""
     order: Order | None = None
+    # Whether the controller keeps the connection open until it has an order. Since 0.8.
+    may_wait: bool = False
 
 
 M = TypeVar("M", Status, UpgradeAnswer)

@@ -1,4 +1,4 @@
-"""Implements vagus-upgrade.service, which polls the controller for orders (signed upgrade instructions).
+"""Implements vagus-upgrade.service, which asks the controller for orders (signed upgrade instructions).
 
 The service runs only if the node's owner allows remote upgrades. A newly installed release is "on trial" until a second
 order confirms the release. If no order arrives for `TRIAL_S` seconds during the trial, the node rolls back by itself.
@@ -7,6 +7,7 @@ So the node recovers without an operator when a release disconnects the node, or
 
 from __future__ import annotations
 
+import random
 import time
 from collections.abc import Callable
 from concurrent.futures import Future, ThreadPoolExecutor
@@ -17,10 +18,13 @@ from vagus_agent.upgrade import UpgradeError
 from vagus_agent.upgrade.installation import Installation
 from vagus_agent.upgrade.source import ReleaseSource
 from vagus_protocol import __version__
-from vagus_protocol.upgrades import MAX_TEXT, TRIAL_S, Order, State, UpgradeAnswer
+from vagus_protocol.upgrades import MAX_TEXT, TRIAL_S, WAIT_S, Order, State, UpgradeAnswer
 from vagus_runtime.settings import ConfigError
 
+# The minimum seconds between two requests of an idle node. Controllers before 0.8 need a request this often.
 _IDLE_S: Final = 10.0
+# After this many failed requests, the controller is not merely restarting, and the pause grows to `_RETRY_S` seconds.
+_QUICK_RETRIES, _RETRY_S = 10, 30.0
 _BUSY_S: Final = 1.0
 _CONTROLLER_CONFIG: Final = Path("/etc/vagus/controller.toml")
 _EXPIRED: Final = Order(id="expired", action="rollback")
@@ -57,6 +61,8 @@ class OrderPoller:
         self._work: tuple[Order, Future[str]] | None = None
         self._step = self._done = self._error = self._last_poll_error = ""
         self._ordered_at = now
+        self._reported = State()
+        self._failures = 0
 
     def run(self) -> None:
         """Poll the controller until an upgrade or rollback has finished. systemd then restarts this service.
@@ -65,7 +71,21 @@ class OrderPoller:
         code is known to work, so a rollback stays possible. After the restart, the service runs the new release.
         """
         while (busy := self.poll(time.monotonic())) or self._installation.active == __version__:
-            time.sleep(_BUSY_S if busy else _IDLE_S)
+            if busy:
+                time.sleep(_BUSY_S)
+            else:
+                self.wait()
+
+    def wait(self) -> None:
+        """Block until an idle node should ask again: the controller has an order, or the installation has changed."""
+        if self._source is None:
+            # All nodes lose a restarting controller at the same moment, and must not return together.
+            time.sleep(random.uniform(0.5, 1.0) * (_IDLE_S if self._failures <= _QUICK_RETRIES else _RETRY_S))
+            return
+        time.sleep(_IDLE_S)
+        for _ in range(round(WAIT_S / _IDLE_S) - 1):
+            if self._state() != self._reported or self._source.wait(_IDLE_S):
+                return
 
     def poll(self, now: float) -> bool:
         """Ask the controller once, and start any upgrade order that is due.
@@ -91,8 +111,8 @@ class OrderPoller:
             self._work = todo, self._worker.submit(self._execute, todo, self._source, answer)
         return order is not None or on_trial or self._work is not None
 
-    def _query(self) -> UpgradeAnswer | None:
-        state = State(
+    def _state(self) -> State:
+        return State(
             active=self._installation.active,
             previous=self._installation.previous,
             on_trial=self._installation.on_trial,
@@ -101,15 +121,19 @@ class OrderPoller:
             done=self._done,
             error=self._error[:MAX_TEXT],
         )
+
+    def _query(self) -> UpgradeAnswer | None:
+        self._reported = self._state()
         try:
             self._source = self._source or self._connect()
-            answer = self._source.query(state)
+            answer = self._source.query(self._reported)
         except (UpgradeError, ConfigError) as error:
             if str(error) != self._last_poll_error:
                 self._log(str(error))
             self._source, self._last_poll_error = None, str(error)
+            self._failures += 1
             return None
-        self._last_poll_error = ""
+        self._last_poll_error, self._failures = "", 0
         return answer
 
     def _execute(self, order: Order, source: ReleaseSource | None, answer: UpgradeAnswer | None) -> str:

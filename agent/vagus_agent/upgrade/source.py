@@ -5,7 +5,10 @@ from __future__ import annotations
 import hashlib
 import http.client
 import secrets
+import select
+import socket
 import ssl
+from contextlib import closing
 from pathlib import Path
 from typing import Final
 from urllib.parse import quote, urlsplit
@@ -17,9 +20,12 @@ from vagus_protocol import upgrades
 from vagus_protocol.codec import Rejected
 from vagus_protocol.upgrades import DEFAULT_PORT, State, Status, UpgradeAnswer
 from vagus_runtime import tls
+from vagus_runtime.keepalive import keep_alive
 from vagus_runtime.text import UnusableFile
 
 _TIMEOUT_S: Final = 20.0
+# A waiting node notices a rebooted controller after the first number of seconds, and a dead line after the second.
+_KEEPALIVE_S, _SILENCE_S = 30, 60
 _MAX_ANSWER_BYTES: Final = 1 << 16
 _MAX_FILE_BYTES: Final = 1 << 28
 
@@ -55,12 +61,18 @@ class ReleaseSource:
         # controller's address on the backup network instead, so the name cannot be checked. The signature on each
         # answer authenticates the controller.
         self._tls.check_hostname = False
+        self._idle_socket: socket.socket | None = None
 
     def query(self, state: State | None = None) -> UpgradeAnswer:
+        """Ask for the release, and with a `state` for an order. If the answer allows it, call `wait` next."""
+        self.close()
         failures = []
+        can_wait = state is not None and not (state.on_trial or state.step)
         for address in self._addresses:
+            status = Status(nonce=secrets.token_hex(16), state=state, can_wait=can_wait)
             try:
-                answer = self._query_address(address, Status(nonce=secrets.token_hex(16), state=state))
+                with closing(self._new_connection(address)) as connection:
+                    answer = self._query_address(connection, status)
             except UpgradeError as error:
                 failures.append(str(error))
             else:
@@ -68,26 +80,41 @@ class ReleaseSource:
                 return answer
         raise UpgradeError(f"no answer from a controller: {'; '.join(failures)}")
 
-    def _query_address(self, address: tuple[str, int], status: Status) -> UpgradeAnswer:
-        payload = self._request(address, "", upgrades.seal(status, self._key), _MAX_ANSWER_BYTES)
+    def wait(self, timeout_s: float) -> bool:
+        """Wait until the connection of the last query ends, and return whether it has ended."""
+        return self._idle_socket is None or bool(select.select([self._idle_socket], [], [], timeout_s)[0])
+
+    def close(self) -> None:
+        if self._idle_socket is not None:
+            self._idle_socket.close()
+            self._idle_socket = None
+
+    def _query_address(self, connection: http.client.HTTPSConnection, status: Status) -> UpgradeAnswer:
+        payload = self._request(connection, "", upgrades.seal(status, self._key), _MAX_ANSWER_BYTES)
         answer = upgrades.open_sealed(payload, UpgradeAnswer, self._key)
         if isinstance(answer, Rejected):
-            raise UpgradeError(f"{address[0]}: {answer.reason}")
+            raise UpgradeError(f"{connection.host}: {answer.reason}")
         if answer.nonce != status.nonce:
-            raise UpgradeError(f"{address[0]}: the answer belongs to another request")
+            raise UpgradeError(f"{connection.host}: the answer belongs to another request")
+        if answer.may_wait and connection.sock is not None:
+            keep_alive(connection.sock, _KEEPALIVE_S, _SILENCE_S)
+            self._idle_socket, connection.sock = connection.sock, None
         return answer
 
     def fetch(self, name: str, sha256: str) -> bytes:
         """Download a release file from the controller that answered last, and verify its checksum."""
         path = f"/{upgrades.download_token(self._key)}/{quote(name)}"
-        content = self._request(self._addresses[0], path, None, _MAX_FILE_BYTES)
+        with closing(self._new_connection(self._addresses[0])) as connection:
+            content = self._request(connection, path, None, _MAX_FILE_BYTES)
         if hashlib.sha256(content).hexdigest() != sha256:
             raise UpgradeError(f"{name} of the controller's release is damaged, or has just changed: try again")
         return content
 
-    def _request(self, address: tuple[str, int], path: str, body: bytes | None, max_bytes: int) -> bytes:
-        label = f"{address[0]} port {address[1]}"
-        connection = http.client.HTTPSConnection(*address, timeout=_TIMEOUT_S, context=self._tls)
+    def _new_connection(self, address: tuple[str, int]) -> http.client.HTTPSConnection:
+        return http.client.HTTPSConnection(*address, timeout=_TIMEOUT_S, context=self._tls)
+
+    def _request(self, connection: http.client.HTTPSConnection, path: str, body: bytes | None, max_bytes: int) -> bytes:
+        label = f"{connection.host} port {connection.port}"
         try:
             connection.request("GET" if body is None else "POST", f"/{upgrades.PATH}/{self._node}{path}", body)
             response = connection.getresponse()
@@ -96,8 +123,6 @@ class ReleaseSource:
             raise UpgradeError(f"{label}: {tls.clock_hint(error) or tls.reason(error)}") from None
         except (OSError, http.client.HTTPException, UnicodeError) as error:
             raise UpgradeError(f"{label}: {getattr(error, 'strerror', None) or error}") from None
-        finally:
-            connection.close()
         if response.status == 404:
             raise UpgradeError(f"{label}: this controller is older than 0.3; upgrade it first")
         if response.status != 200:

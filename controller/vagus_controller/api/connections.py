@@ -55,6 +55,7 @@ class HttpConnection:
         self.source = socket.inet_pton(client.family, host.partition("%")[0])[:8]
         self.authenticated = False
         self.large = False
+        self.transport: asyncio.Transport | None = None
         self.start_request()
 
     def start_request(self) -> None:
@@ -68,8 +69,13 @@ def mark_authenticated(scope: Any) -> None:
     An authenticated connection has no time limit, so streams and downloads can run for a long time. A full server
     normally drops unauthenticated connections first.
     """
-    if connection := scope.get("state", {}).get(_STATE_KEY):
+    if connection := connection_of(scope):
         connection.authenticated = True
+
+
+def connection_of(scope: Any) -> HttpConnection | None:
+    connection: HttpConnection | None = scope.get("state", {}).get(_STATE_KEY)
+    return connection
 
 
 def track_requests(application: Any) -> Any:
@@ -88,6 +94,7 @@ class _CountingProtocol(H11Protocol):
 
     def connection_made(self, transport: asyncio.Transport) -> None:  # type: ignore[override]
         transport.set_write_buffer_limits(_WRITE_BUFFER_BYTES)
+        self.app_state[_STATE_KEY].transport = transport
         super().connection_made(transport)
 
     def data_received(self, data: bytes) -> None:

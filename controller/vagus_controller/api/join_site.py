@@ -23,9 +23,11 @@ from time import monotonic
 from typing import IO, Any, Final
 
 import msgspec
+from msgspec.structs import replace
 
-from vagus_controller.api.connections import mark_authenticated
+from vagus_controller.api.connections import connection_of, mark_authenticated
 from vagus_controller.api.encoding import encoding_error
+from vagus_controller.api.idle_connections import IdleConnections
 from vagus_controller.api.serving import listen, serve_until_cancelled
 from vagus_controller.config import JoinConfig
 from vagus_controller.joining.joiner import Claim, Joiner
@@ -56,6 +58,7 @@ class JoinSite:
         self._joiner = joiner
         self._shared = shared
         self._upgrades = upgrades or Upgrades()
+        self.idle = IdleConnections(self._upgrades)
         # The client's address for each running download.
         self._downloads: list[str] = []
 
@@ -64,7 +67,11 @@ class JoinSite:
             return
         secret, _, subpath = scope["path"].strip("/").partition("/")
         try:
-            status, content = await self._handle(scope, secret, subpath, await _read_body(receive))
+            body = await _read_body(receive)
+            if secret == UPGRADE_PATH and scope["method"] == "POST" and not encoding_error(scope, body):
+                await self._answer_status(scope, subpath.partition("/")[0], body, send)
+                return
+            status, content = await self._handle(scope, secret, subpath, body)
         except Refused as refusal:
             status, content = 409, str(refusal).encode()
         except OSError as error:
@@ -100,7 +107,7 @@ class JoinSite:
             return 400, problem.encode()
         method = scope["method"]
         if secret == UPGRADE_PATH:
-            return 200, await self._handle_upgrade(scope, subpath, body)
+            return 200, await self._upgrade_file(subpath)
         if self._shared is not None and self._shared.has(secret):
             return await _handle_shared(self._shared, scope, secret, subpath, body)
         if method == "GET" and subpath == "":
@@ -120,11 +127,20 @@ class JoinSite:
             return 200, self._joiner.claim(secret, claim, client, is_local=is_local)
         return 404, b"nothing is served here"
 
-    async def _handle_upgrade(self, scope: Any, subpath: str, body: bytes) -> bytes | IO[bytes]:
+    async def _answer_status(self, scope: Any, node: str, body: bytes, send: Callable[..., Any]) -> None:
+        status = self._upgrades.receive_status(node, body, monotonic())
+        offer = await asyncio.to_thread(self._upgrades.offer)
+        connection = connection_of(scope) if self._upgrades.may_wait(node, status, monotonic()) else None
+        is_held = connection is not None and self.idle.hold(node, connection.socket)
+        answer = self._upgrades.answer(node, replace(status, can_wait=is_held), offer, monotonic())
+        await _start_response(send, 200, len(answer))
+        await send({"type": "http.response.body", "body": answer})
+        if is_held and connection is not None and connection.transport is not None:
+            # Free the TLS session without telling the node. The kernel already has the short answer.
+            connection.transport.abort()
+
+    async def _upgrade_file(self, subpath: str) -> IO[bytes]:
         node, _, rest = subpath.partition("/")
-        if scope["method"] == "POST":
-            status = self._upgrades.receive_status(node, body, monotonic())
-            return self._upgrades.answer(node, status, await asyncio.to_thread(self._upgrades.offer), monotonic())
         token, _, name = rest.partition("/")
         self._upgrades.check_token(node, token)
         return await asyncio.to_thread(lambda: _open(self._upgrades.file(name)))
@@ -213,11 +229,12 @@ async def serve_joining(
         if await asyncio.to_thread(Path(join.certificate_file).exists):
             break
         await asyncio.sleep(_CERTIFICATE_POLL_S)
+    site = JoinSite(joiner, upgrades, shared)
     await serve_until_cancelled(
-        JoinSite(joiner, upgrades, shared),
+        site,
         listen("new nodes", "join", join.host, join.port),
         max_connections=_MAX_CONNECTIONS,
-        before_shutdown=lambda: None,
+        before_shutdown=site.idle.close_all,
         lifespan="off",
         ssl_certfile=join.certificate_file,
     )

@@ -1,6 +1,6 @@
 """Offers the current release to the nodes, and passes upgrade orders on to them.
 
-An order is an instruction for one node: upgrade, keep the new release, or roll back. Nodes poll the controller for
+An order is an instruction for one node: upgrade, keep the new release, or roll back. Nodes ask the controller for
 their orders; `vagus_protocol/upgrades.py` defines the messages.
 
 Orders are kept only in memory, and expire unless `vagusctl upgrade` keeps repeating them. An interrupted rollout
@@ -60,9 +60,11 @@ class Upgrades:
         self._fleet_key = fleet_key
         self._names = names
         self._record = record
-        # The controller learns that a node accepts upgrades only when the node polls, which happens every 10 s. The
-        # list of such nodes is therefore considered complete 15 s after startup.
-        self._complete_at = now + 15.0
+        # The controller learns that a node accepts upgrades only when the node asks. A node that has lost its
+        # controller does so within 30 s.
+        self._complete_at = now + 35.0
+        # The nodes that wait on an open connection, each with the function that makes it ask again.
+        self._idle: dict[str, Callable[[], object]] = {}
         self._states: dict[str, tuple[State, float]] = {}
         self._returned_at: dict[str, float] = {}
         self._orders: dict[str, tuple[Order, float]] = {}
@@ -96,15 +98,36 @@ class Upgrades:
         if isinstance(status, Rejected):
             raise Refused(_UNKNOWN_NODE_ERROR)
         if status.state is not None:
-            if node not in self._states or now - self._states[node][1] >= STATE_TTL_S:
+            if not self._is_present(node, now):
                 self._returned_at[node] = now
             self._states[node] = status.state, now
             self.backlog.on_state(node, status.state)
         return status
 
+    def may_wait(self, node: str, status: Status, now: float) -> bool:
+        return status.can_wait and status.state is not None and self._pending_order(node, now) is None
+
+    def on_idle(self, node: str, wake: Callable[[], object]) -> None:
+        self._idle[node] = wake
+
+    def on_idle_ended(self, node: str, now: float, *, is_broken: bool) -> None:
+        """Note the end of a node's wait. Unless its connection broke, the node was there until now."""
+        del self._idle[node]
+        if not is_broken:
+            self._states[node] = self._states[node][0], now
+
+    def _is_present(self, node: str, now: float) -> bool:
+        return node in self._idle or (node in self._states and now - self._states[node][1] < STATE_TTL_S)
+
     def answer(self, node: str, status: Status, offer: OfferedRelease, now: float) -> bytes:
         order = self._pending_order(node, now) if status.state is not None else None
-        answer = UpgradeAnswer(nonce=status.nonce, version=offer.version, digest=offer.digest, order=order)
+        answer = UpgradeAnswer(
+            nonce=status.nonce,
+            version=offer.version,
+            digest=offer.digest,
+            order=order,
+            may_wait=self.may_wait(node, status, now),
+        )
         return upgrades.seal(answer, self._node_key(node))
 
     def _node_key(self, node: str) -> bytes:
@@ -115,8 +138,10 @@ class Upgrades:
     # --- Requests from operators -------------------------------------------------------------------------------------
 
     def view(self, offer: OfferedRelease, now: float) -> UpgradesView:
-        recent = sorted((name, state) for name, (state, at) in self._states.items() if now - at < STATE_TTL_S)
-        nodes = tuple(FollowerView(name=name, state=state) for name, state in recent)
+        names = sorted(self._names())
+        nodes = tuple(
+            FollowerView(name=name, state=self._states[name][0]) for name in names if self._is_present(name, now)
+        )
         return UpgradesView(
             version=offer.version,
             nodes=nodes,
@@ -136,6 +161,8 @@ class Upgrades:
             self._record(who, "upgrade", node, f"ordered: {order.action}; it has {self._states[node][0].active}")
         self._orders[node] = order, now
         self.backlog.on_order(node, order)
+        if wake := self._idle.get(node):
+            wake()
 
     def wait_for(self, nodes: Collection[str], version: str, who: str) -> None:
         """Upgrade these nodes to `version` when they return. Raises `Refused` for an unknown node."""
@@ -156,7 +183,7 @@ class Upgrades:
         """Return the waiting nodes that are back. None is due during a rollout."""
         if any(self._pending_order(node, now) for node in self._orders):
             return []
-        polling = (node for node, (_, at) in self._states.items() if now - at < STATE_TTL_S)
+        polling = (node for node in self._states if self._is_present(node, now))
         return self.backlog.take_due(
             version, {node for node in polling if now - self._returned_at[node] >= SETTLE_S}, now
         )

@@ -7,10 +7,11 @@ import hashlib
 import subprocess
 import threading
 import time
+from types import SimpleNamespace
 
 import pytest
 
-from vagus_agent.upgrade import UpgradeError
+from vagus_agent.upgrade import UpgradeError, remote
 from vagus_agent.upgrade.installation import Installation
 from vagus_agent.upgrade.source import ReleaseSource, parse_address
 from vagus_controller.api.join_site import serve_joining
@@ -19,7 +20,7 @@ from vagus_controller.upgrade.orders import Upgrades
 from vagus_lab.polling import DEFAULT_TIMEOUT_S, until
 from vagus_lab.ports import free_port, is_listening
 from vagus_protocol.signing import node_key, probe_key
-from vagus_protocol.upgrades import Order, State, UpgradeAnswer
+from vagus_protocol.upgrades import WAIT_S, Order, State, UpgradeAnswer
 
 KEY = b"k" * 32
 ORDER = Order(id="1", action="upgrade")
@@ -55,6 +56,8 @@ class UpgradeServer:
         (folder / "release/SHA256SUMS").write_text("00  release.json\n")
         self.authority = create_certificate(folder / "join.pem")
         self.upgrades = Upgrades(folder / "release", KEY, lambda: {"tokyo", "berlin"})
+        self.sources = []
+        self.stop = threading.Event()
 
     def source(self, node="tokyo", key_of="", authority=None):
         keys = self.folder / "keys.toml"
@@ -62,7 +65,11 @@ class UpgradeServer:
         keys.chmod(0o600)
         text = SETTINGS.format(node=node, folder=self.folder, authority=authority or self.authority)
         (self.folder / "agent.toml").write_text(text)
-        return ReleaseSource(self.folder / "agent.toml", f"127.0.0.1:{self.port}")
+        self.sources.append(ReleaseSource(self.folder / "agent.toml", f"127.0.0.1:{self.port}"))
+        return self.sources[-1]
+
+    def present(self, after_s):
+        return [node.name for node in self.upgrades.view(self.upgrades.offer(), time.monotonic() + after_s).nodes]
 
 
 @pytest.fixture
@@ -70,11 +77,10 @@ def upgrade_server(tmp_path):
     site = UpgradeServer(tmp_path)
     listener = {"host": "127.0.0.1", "port": site.port, "certificate_file": str(site.authority)}
     join = JoinConfig(address="austin", service_networks=(), backup_networks=(), **listener)
-    stop = threading.Event()
 
     async def serve():
         task = asyncio.ensure_future(serve_joining(None, join, site.upgrades))
-        await asyncio.to_thread(stop.wait)
+        await asyncio.to_thread(site.stop.wait)
         task.cancel()
         await asyncio.wait([task])
 
@@ -82,7 +88,9 @@ def upgrade_server(tmp_path):
     thread.start()
     until(lambda: is_listening(site.port), "the site answers")
     yield site
-    stop.set()
+    for source in site.sources:
+        source.close()
+    site.stop.set()
     thread.join(DEFAULT_TIMEOUT_S)
 
 
@@ -101,6 +109,43 @@ def test_only_the_node_that_should_upgrade_receives_the_upgrade_request(upgrade_
     assert tokyo.query(State()).order is None
     upgrade_server.upgrades.order("tokyo", ORDER, "ann", time.monotonic())
     assert [tokyo.query(State()).order, tokyo.query().order, berlin.query(State()).order] == [ORDER, None, None]
+
+
+def test_an_idle_node_waits_until_it_has_an_order_or_the_controller_stops(upgrade_server):
+    tokyo, berlin = upgrade_server.source(), upgrade_server.source("berlin")
+    assert [source.query(State()).may_wait for source in (tokyo, berlin)] == [True, True]
+    assert not tokyo.wait(0.1)
+    upgrade_server.upgrades.order("tokyo", ORDER, "ann", time.monotonic())
+    assert (tokyo.wait(DEFAULT_TIMEOUT_S), berlin.wait(0)) == (True, False)
+    answer = tokyo.query(State())
+    assert (answer.order, answer.may_wait) == (ORDER, False)
+    upgrade_server.stop.set()
+    assert berlin.wait(DEFAULT_TIMEOUT_S)
+
+
+def test_an_idle_node_is_listed_for_as_long_as_its_connection_is_open(upgrade_server):
+    source = upgrade_server.source()
+    for _ in range(3):
+        source.query(State())
+    assert upgrade_server.present(after_s=WAIT_S) == ["tokyo"]
+    source.close()
+    until(lambda: not upgrade_server.present(after_s=WAIT_S), "the node has gone")
+
+
+@pytest.mark.parametrize(("event", "expected_s"), [("none", WAIT_S), ("upgraded by hand", 10), ("no waiting", 10)])
+def test_pause_between_the_requests_of_an_idle_node(upgrade_server, monkeypatch, event, expected_s):
+    source, pauses = upgrade_server.source(), []
+    monkeypatch.setattr(remote, "time", SimpleNamespace(sleep=pauses.append))
+    monkeypatch.setattr(source, "wait", lambda seconds: ReleaseSource.wait(source, 0) or pauses.append(seconds))
+    if event == "no waiting":
+        monkeypatch.setattr(upgrade_server.upgrades, "may_wait", lambda *_: False)
+    poller = remote.OrderPoller(lambda: source, Installation(print, upgrade_server.folder), print, 0)
+    assert not poller.poll(0)
+    if event == "upgraded by hand":
+        (upgrade_server.folder / "releases/10.0").mkdir(parents=True)
+        (upgrade_server.folder / "current").symlink_to("releases/10.0")
+    poller.wait()
+    assert sum(pauses) == expected_s
 
 
 @pytest.mark.parametrize(("node", "key_of"), [("tokyo", "berlin"), ("removed", "removed")])
