@@ -8,8 +8,8 @@ alerts are turned off, because all hosts see the load of this machine. Keep the 
 
 The baseline is prometheus-node-exporter, scraped every 15 s in the same run. Figures are medians over the nodes in
 homes. A wake-up is a voluntary context switch. Traffic counts both directions, with tunnel and Ethernet headers.
-wireguard-go runs only on nodes whose kernel has no WireGuard. The controller's memory is read again after the web page
-has been used.
+wireguard-go runs only on nodes whose kernel has no WireGuard. The controller has a webhook channel, which has delivered
+a notification. Its memory is read again after the web page has been used.
 
 `bench/footprint containers` measures what it costs to watch 30 containers instead, and has its own options.
 """
@@ -33,12 +33,13 @@ from usage import DAY_S, KINDS, WIRE, Usage, backup_daemon, count_traffic, read_
 from vagus_lab.fleet import SHARED_KERNEL, fleet, until
 from vagus_lab.harness import HostSpec
 from vagus_lab.harness.homes import HomesLab
-from vagus_lab.harness.hosts import LabHost
+from vagus_lab.harness.hosts import HERE, LabHost
 from vagus_lab.tailscale.cluster import ClusterLab
 from vagus_lab.tailscale.reference import HOMES, K3S_TIMERS
 
 _SCRAPE_S: Final = 15.0
 _EXPORTER_PORT: Final = 9100
+_WEBHOOK_PORT: Final = 8300
 _START_S: Final = 240.0
 # Tailscale pings a peer for 45 s after the last packet, so a new tailnet is quiet only after that time.
 _TAILSCALE_QUIET_S: Final = 50.0
@@ -110,6 +111,7 @@ def _measure_vagus(lab: HomesLab, workers: Sequence[LabHost], options: argparse.
     lab.start_controller()
     lab.start_agents()
     until(lambda: _is_ready(lab), "both paths of every pair work", _START_S, every_s=3)
+    _deliver_notification(lab)
     groups = {
         "agent": [lab.process(host.name, "agent").pid for host in workers],
         "agent with etcd": [lab.process(host.name, "agent").pid for host in lab.with_role("etcd")],
@@ -140,6 +142,18 @@ def _measure_vagus(lab: HomesLab, workers: Sequence[LabHost], options: argparse.
         "mb_per_day": mb_per_day,
         "controller_mb_after_page": read_usage(groups["controller"][0]).resident_mb,
     }
+
+
+def _deliver_notification(lab: HomesLab) -> None:
+    """Add and test a channel, as every owner does. The controller loads its notification library only then."""
+    [host] = lab.with_role("controller")
+    host.python(HERE / "webhook.py", _WEBHOOK_PORT, lab.dir / "webhook.jsonl", name="webhook")
+    lab.api("/api/v1/notifications", method="POST", body={"name": "phone", "url": f"json://127.0.0.1:{_WEBHOOK_PORT}"})
+    until(
+        lambda: lab.api("/api/v1/notifications/test", method="POST", body={"channel": "phone"})["delivered"],
+        "a test notification is delivered",
+        every_s=3,
+    )
 
 
 def _is_ready(lab: HomesLab) -> bool:
