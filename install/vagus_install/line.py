@@ -93,11 +93,12 @@ def main(parameters: Mapping[str, Any]) -> int:
     os.umask(0o022)
     try:
         preflight(system, confirm)
+        before = existing_settings(system)
         software = f"vagus {PARAMETERS['version']}"
         changes = line_text.node_changes(
             PARAMETERS["node"], monitor_only=PARAMETERS["monitor_only"], keep=PARAMETERS["keep"]
         )
-        if PARAMETERS["monitor_only"] and settings.tunnels(existing_settings(system) or {}):
+        if PARAMETERS["monitor_only"] and settings.tunnels(before or {}):
             changes[-1] = "remove the backup, and vagus' routes and nftables tables"
         if "--allow-upgrades" in options:
             changes.append("allow remote upgrades, which gives the controller root on this machine")
@@ -136,7 +137,10 @@ def main(parameters: Mapping[str, Any]) -> int:
     except KeyboardInterrupt:
         sys.stderr.write("\nvagus: interrupted: run the same line again\n")
         return 130
-    summary = line_text.summary(PARAMETERS, tomllib.loads(spec.settings)["addresses"], state)
+    was_monitored = None if before is None else monitoring.is_monitor_only(before)
+    summary = line_text.summary(
+        PARAMETERS, tomllib.loads(spec.settings)["addresses"], state, was_monitored=was_monitored
+    )
     for text in line_text.problems(state) if "--quiet" in options else ("", *summary):
         echo(text)
     return 0

@@ -26,8 +26,17 @@ def node_changes(node: str, *, monitor_only: bool, keep: bool) -> list[str]:
     ]
 
 
-def summary(parameters: Mapping[str, Any], addresses: Sequence[str], state: Mapping[str, Any]) -> Iterator[str]:
-    """Yield the last lines of the output. `state` is the controller's answer about the node's paths."""
+def summary(
+    parameters: Mapping[str, Any],
+    addresses: Sequence[str],
+    state: Mapping[str, Any],
+    *,
+    was_monitored: bool | None = None,
+) -> Iterator[str]:
+    """Yield the last lines of the output.
+
+    `state` is the controller's answer about the node's paths. `was_monitored` is None if the machine was not a node.
+    """
     name, kind = parameters["node"], "its Tailscale" if parameters["keep"] else "the service"
     yield f"This machine is node {name} of fleet {parameters['fleet']}, with {kind} address {' and '.join(addresses)}."
     if state["others"]:
@@ -37,9 +46,17 @@ def summary(parameters: Mapping[str, Any], addresses: Sequence[str], state: Mapp
         yield "vagus only monitors it. `sudo vagus-agent doctor` checks the installation."
     else:
         yield "`sudo vagus-agent doctor` shows anything that would block a failover."
-    yield (
-        f"To undo this: `sudo vagusctl nodes remove {name}` on the controller, then `sudo vagus-agent uninstall` here."
-    )
+    if was_monitored in (None, parameters["monitor_only"]):
+        purpose = "undo this" if was_monitored is None else "remove it"
+        yield (
+            f"To {purpose}: `sudo vagusctl nodes remove {name}` on the controller, "
+            "then `sudo vagus-agent uninstall` here."
+        )
+    else:
+        command = (
+            f"sudo vagusctl nodes failover off {name}" if was_monitored else f"sudo vagusctl nodes failover on {name}"
+        )
+        yield f"To undo this: `{command}` on the controller, then paste its line here."
 
 
 def problems(state: Mapping[str, Any]) -> Iterator[str]:
