@@ -22,6 +22,7 @@ MODULES: Final = (
                 "consent",
                 "repair",
                 "workloads",
+                "apparmor",
                 "node",
                 "remove",
                 "leftovers",

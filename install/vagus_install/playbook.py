@@ -7,7 +7,7 @@ import sys
 from collections.abc import Mapping
 from typing import Any
 
-from vagus_install import leftovers, node, plans, remove, repair, survey
+from vagus_install import apparmor, leftovers, node, plans, remove, repair, survey
 from vagus_install.apply import InstallRun
 from vagus_install.machine import (
     CONTROLLER,
@@ -54,6 +54,7 @@ def run_task(run: InstallRun, task: Mapping[str, Any]) -> list[str]:
             ControllerSpec(**description), shipped, HostFacts(survey.supports_backoff(run.system))
         )
         run.apply(plan, restart=[CONTROLLER] * task["restart"])
-    else:
-        run.apply(plans.broker_plan(BrokerSpec(**description)))
-    return []
+        return []
+    notes = apparmor.allow_broker(run)
+    run.apply(plans.broker_plan(BrokerSpec(**description)))
+    return notes

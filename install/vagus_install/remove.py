@@ -12,7 +12,7 @@ from collections.abc import Collection, Iterator
 from pathlib import Path
 from typing import Final, Literal
 
-from vagus_install import monitoring, outside, plans, record, repair, survey, workloads
+from vagus_install import apparmor, monitoring, outside, plans, record, repair, survey, workloads
 from vagus_install.apply import InstallChange, InstallRun
 from vagus_install.machine import (
     ACCESS,
@@ -61,6 +61,7 @@ def remove(
     if "broker" in roles:
         _remove_units(run, "vagus-broker-save", BROKER)
         _remove_service(run, BROKER)
+        notes += apparmor.remove_rules(run)
     notes += _undo_external(run, everything=remove_shared) if "node" in roles else []
     if remove_shared:
         _remove_shared(run)

@@ -876,6 +876,7 @@ class ServiceManager:
     def switch_to(self, version: str) -> None:
         """Update the unit files, and restart the services that do not run `version` yet."""
         renewed = self._update_units(version)
+        self._update_apparmor(version)
         self._systemctl("daemon-reload")
         if "vagus-broker.service" in renewed and self._state("vagus-broker")[0] == "active":
             self._restart("vagus-broker")
@@ -893,6 +894,18 @@ class ServiceManager:
         # have started this installer. In that case the service restarts itself afterwards.
         if self._state("vagus-upgrade")[0] == "failed":
             self._systemctl("restart", "vagus-upgrade")
+
+    def _update_apparmor(self, version: str) -> None:
+        """Let the broker use its folders under AppArmor. Releases before 0.8 lack the module for this."""
+        release = self.tree.path(version)
+        is_needed = (self.units / "vagus-broker.service").is_file() and (self.units / "../../apparmor.d").is_dir()
+        if is_needed and any(release.glob("lib/python3*/site-packages/vagus_install/apparmor.py")):
+            result = _run([str(release / "bin/python"), "-I", "-m", "vagus_install.apparmor"], release)
+            self.notes += result.stdout.splitlines()
+            if result.returncode != 0:
+                self.notes += [
+                    f"cannot add the broker's AppArmor rules: {end}" for end in result.stderr.splitlines()[-1:]
+                ]
 
     def _update_units(self, version: str) -> list[str]:
         """Replace the unit files with those of `version`, and return the names of the replaced files.

@@ -33,7 +33,7 @@ VM_TIMEOUT_S: Final = 600.0
 _PACKAGES: Final = (
     *("linux-image-cloud-amd64", "systemd-sysv", "udev", "python3"),
     *("iproute2", "procps", "nftables", "conntrack", "wireguard-tools", "iputils-ping"),
-    *("dbus", "mosquitto", "mdadm", "e2fsprogs", "btrfs-progs", "mergerfs", "openssl", "sudo"),
+    *("dbus", "mosquitto", "mdadm", "e2fsprogs", "btrfs-progs", "mergerfs", "openssl", "sudo", "apparmor"),
 )
 _SET_UP: Final = """\
 useradd --system vagus-agent

@@ -22,7 +22,7 @@ from vagus_controller.maintenance.tar_reader import TarMember
 from vagus_controller.models.records import Refused
 from vagus_controller.recovery.catalog import all_files
 from vagus_controller.settings.loader import ConfigError, load, read_fleet_key
-from vagus_install import authority, consent, plans, record, survey
+from vagus_install import apparmor, authority, consent, plans, record, survey
 from vagus_install.apply import InstallRun
 from vagus_install.machine import BROKER, CONTROLLER, BrokerSpec, ControllerSpec, HostFacts
 from vagus_install.system import LocalSystem
@@ -264,6 +264,8 @@ def _start_services(plan: RestorePlan, release: Path, echo: Printer) -> None:
     # Ansible or the user manages this broker's keys, so only the systemd units are installed.
     run, shipped = InstallRun(system, echo=echo), system.shipped()
     if plan.has_file("broker/mosquitto.conf"):
+        for note in apparmor.allow_broker(run):
+            echo(f"To do: {note}")
         run.apply(plans.broker_plan(BrokerSpec(unit=shipped[f"{BROKER}.service"])))
     run.apply(
         plans.controller_plan(

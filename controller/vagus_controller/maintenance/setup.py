@@ -13,7 +13,7 @@ from vagus_controller.config import Config
 from vagus_controller.joining.provision import Printer, is_managed_by_ansible, provision
 from vagus_controller.maintenance import own_address, page_access
 from vagus_controller.settings.loader import load
-from vagus_install import consent, mosquitto, outside, plans, survey
+from vagus_install import apparmor, consent, mosquitto, outside, plans, survey
 from vagus_install.apply import InstallRun
 from vagus_install.machine import (
     BROKER,
@@ -65,6 +65,8 @@ def set_up(
     broker = plans.broker_plan(BrokerSpec(settings=mosquitto.settings(port=port), unit=shipped[f"{BROKER}.service"]))
     run.apply(broker._replace(units=()), wait=BROKER)
     provision(config, settings.parent, brokers, echo if join is None or config.nodes else lambda _: None)
+    for note in apparmor.allow_broker(run):
+        echo(f"To do: {note}")
     run.apply(broker, reload=[BROKER])
     for note in _open_firewall(run, config, port, confirm):
         echo(f"To do: {note}")

@@ -14,7 +14,7 @@ from vagus_controller.joining.settings import INTERFACE
 from vagus_controller.maintenance import first_node, live, machine, own_address, page_access, setup, setup_text
 from vagus_controller.maintenance.fleet_settings import FleetOptions, changed_settings, needs_new_nodes, new_settings
 from vagus_controller.settings.loader import load
-from vagus_install import consent, survey
+from vagus_install import apparmor, consent, survey
 from vagus_install.apply import InstallRun
 from vagus_install.machine import AGENT_TOML, InstallError
 from vagus_install.system import LocalSystem
@@ -59,7 +59,8 @@ def run(answers: SetupAnswers, brokers: Sequence[str], release: Path, settings: 
     is_new = plan.before is None
     if is_new or answers.fleet:
         setup.check_release(release)
-    echo(setup_text.changes(plan.before, plan.after, plan.node, plan.stale_node))
+    has_apparmor = bool(apparmor.profiles(system))
+    echo(setup_text.changes(plan.before, plan.after, plan.node, plan.stale_node, has_apparmor=has_apparmor))
     _save(InstallRun(system), plan, settings)
 
     def confirm_tailnet(question: str) -> bool:

@@ -19,7 +19,7 @@ controller; `sudo vagusctl links` shows the result. On a node with ufw or firewa
 run `sudo vagus-agent setup` to let the backup through."""
 
 
-def changes(before: Config | None, after: Config, node: str, stale_node: str) -> str:
+def changes(before: Config | None, after: Config, node: str, stale_node: str, *, has_apparmor: bool = False) -> str:
     """List what setup will do. `node` is the name under which this machine joins, or ""."""
     old, join = before.join if before else None, after.join
     items = [f"remove node {stale_node}, which an earlier setup left unfinished"] if stale_node else []
@@ -30,6 +30,8 @@ def changes(before: Config | None, after: Config, node: str, stale_node: str) ->
         ]
     else:
         items.append("update the broker and restart the controller; the history stays")
+    if has_apparmor:
+        items.append("allow mosquitto to use the broker's folders, in /etc/apparmor.d/local")
     if old is not None and join is not None:
         if old.address != join.address:
             items.append(f"change the controller's address from {old.address} to {join.address}")

@@ -104,6 +104,8 @@ class FakeSystem(LocalSystem):
                 self.path(f"{UNITS}/multi-user.target.wants/{unit}").unlink(missing_ok=True)
             case ["systemctl", "restart" | "reload", _]:
                 assert unit in self.active
+            case ["apparmor_parser", *_, profile]:
+                assert self.path(profile).exists()
             case ["useradd", *_, user]:
                 self.users.add(user)
             case ["userdel", user]:

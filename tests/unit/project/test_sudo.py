@@ -19,6 +19,7 @@ NEEDS_ROOT = (
     r"(?:chmod|chown|chgrp) \S+ [/…]|sed -i|tee (?:-a )?/|(?:useradd|usermod) -",
     r"nft (?:-|list|insert|add|delete|flush)|ip[6…]?tables -|firewall-cmd -|conntrack -",
     r"ufw (?:allow|route|prepend|delete|status|reload|…)",
+    r"scripts/set-up-controller (?:-|myfleet)",
     r"ip …?(?:link set|(?:addr|route|rule) (?:add|del))|wg (?:set|show)|wg-quick (?:up|down)|\./install-release",
     r"sysctl (?:-|\w+\.)|modprobe [-a-z…]|(?:timedatectl|hostnamectl) set-",
     r"(?:smartctl|mdadm|fsck|e2fsck|tune2fs|dumpe2fs|swapon|lvs|blkid|ethtool|umount) [-/…]|mount (?:-|/)",
@@ -27,7 +28,7 @@ NEEDS_ROOT = (
     r"vagus-agent (?:doctor|routes|setup|discover|enforce-access|uninstall|upgrade|rollback|bug-report|check-config)",
     r"vagus-controller (?:setup|provision|uninstall|users|backup|restore|standby|rotate-keys|node-keys|bug-report)",
     r"vagus-controller (?:report|check-config)|vagus-agent tunnel|/opt/vagus/install-release -",
-    r"(?:cat|nano|mkdir -p|rm -r?f|truncate -s 0) /(?:etc|var/lib)/|install -m|tar -x -C / -f",
+    r"(?:cat|nano|mkdir -p|rm -r?f|truncate -s 0) /(?:etc|var/lib)/|apparmor_parser -|install -m|tar -x -C / -f",
     r"vagusctl (?!does|needs|[a-z ]*--help)[a-z]",  # only root may read the controller's own token
 )
 WITHOUT_SUDO = re.compile(rf"(?<![\w/.-])(?<!sudo )(?:{'|'.join(NEEDS_ROOT)})")
