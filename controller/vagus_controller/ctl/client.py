@@ -169,7 +169,7 @@ class ApiClient:
         if response.status_code == 404 and message.startswith(_UNKNOWN_ROUTE_PREFIX):
             raise UnknownRoute(
                 f"the controller at {self._url} has no route {response.url.path}: is it older than this vagusctl "
-                "(sudo vagusctl status shows its version)? Otherwise check the name"
+                "(`sudo vagusctl status` shows its version)? Otherwise check the name"
             )
         raise CtlError(message, EXIT_FORBIDDEN if response.status_code == 403 else EXIT_FAILED)
 

@@ -433,7 +433,7 @@ def switchover(
 ) -> None:
     """Move traffic to another path by hand.
 
-    The traffic stays there until you run `sudo vagusctl failback` or `sudo vagusctl switchover --home`. If you
+    The traffic stays there until you use `sudo vagusctl failback` or `sudo vagusctl switchover --home`. If you
     select several pairs, one moves first, and the others follow when its new path works. Pairs whose current path is
     down move at once.
     """

@@ -40,7 +40,7 @@ COMMENT = re.compile(r"^ *(?://|/?\*).*", re.MULTILINE)
 NOT_ADVICE = {
     # vagus runs these commands itself, as root.
     "agent/vagus_agent/diagnostics/bug_report.py": ("wg show", "nft --terse list ruleset"),
-    "ansible/plugins/vagus_inventory/hosts.py": ("modprobe -n -q",),
+    "ansible/plugins/vagus_inventory/hosts.py": ("modprobe -n -q", "cat /var/lib"),
     "controller/vagus_controller/maintenance/keys.py": ("systemctl restart vagus-agent", "systemctl start"),
     "install/vagus_install/node.py": ("^vagus-agent routes clear$",),
     "install/vagus_install/remove.py": ("^vagus-agent routes clear$", "`vagus-agent routes clear` failed"),

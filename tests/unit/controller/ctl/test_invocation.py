@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 from pathlib import Path
 
 import pytest
@@ -27,7 +28,7 @@ def test_hints_and_examples_repeat_how_vagusctl_was_run(
     options: str, environment: dict[str, str], program: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     (tmp_path / "sudo").touch(0o755)
-    monkeypatch.setattr("vagus_controller.ctl.main._load_token", lambda _: "secret")
+    monkeypatch.setattr(sys.modules["vagus_controller.ctl.main"], "_load_token", lambda _: "secret")
     monkeypatch.setattr(ApiClient, "request", lambda *_, **__: b"[]")
     unset = dict.fromkeys(("SUDO_USER", "VAGUS_URL", "VAGUS_TOKEN", "COLUMNS"))
     runner = CliRunner(env={**unset, "PATH": str(tmp_path), **environment})
