@@ -6,7 +6,9 @@ import logging
 import re
 import socket
 import sys
+import tempfile
 import threading
+from contextlib import suppress
 from pathlib import Path
 from typing import Any, Final
 
@@ -39,6 +41,17 @@ _TEMPLATE_IS_ID: Final = {
 _API_URL_FILE: Final = re.compile(r".*/channels/[^/]+-[0-9a-f]{8}")
 # The Apprise schemes that post JSON to a plain webhook.
 _WEBHOOK_SCHEMES: Final = {"http": "json", "https": "jsons"}
+# Apprise's module for each scheme that the page's forms use. Any other scheme loads all plugins, at a cost of 18 MB.
+_PLUGINS: Final = {
+    "ntfy": "ntfy",
+    "ntfys": "ntfy",
+    "tgram": "telegram",
+    "discord": "discord",
+    "mailto": "email",
+    "mailtos": "email",
+    "json": "custom_json",
+    "jsons": "custom_json",
+}
 _SERVICES_PAGE: Final = "https://github.com/caronc/apprise/wiki"
 _NOTIFY_TYPES: Final = {
     Severity.OK: "success",
@@ -145,7 +158,7 @@ def channel_url(channel: Channel) -> str:
 
 def create_service(url: str, timeout_s: float = TIMEOUT_S) -> Any:
     """Return the Apprise service for `url`. Raises `ConfigError`, whose message reveals only the URL's scheme."""
-    # Import Apprise lazily, so that a controller without channels saves half a second and 20 MB of memory.
+    # Import Apprise lazily, so that a controller without channels starts sooner and uses less memory.
     from apprise import Apprise, NotificationManager
 
     apprise_tls.allow_plain_cas()
@@ -161,9 +174,10 @@ def create_service(url: str, timeout_s: float = TIMEOUT_S) -> Any:
                 f"{webhook}://. For a service such as Slack, Discord or ntfy, use its URL from {_SERVICES_PAGE}"
             ]
         )
+    arguments = _plugin_arguments(url)
     if scheme.lower() not in manager.schemas():  # type: ignore[no-untyped-call]
         raise ConfigError([f"{scheme[:20]!r} is not a service that Apprise supports: expected {example}"])
-    service = Apprise.instantiate(url, suppress_exceptions=True) if _plugin_arguments(url) else None
+    service = Apprise.instantiate(url, suppress_exceptions=True) if arguments else None
     if service is None:
         templates = [template.replace("{schema}", scheme) for template in manager[scheme.lower()].templates[:3]]
         raise ConfigError([f"is not a complete {scheme} URL: expected {' or '.join(templates)}"])
@@ -202,11 +216,26 @@ def _plugin_arguments(url: str) -> dict[str, Any]:
     logger.addFilter(_captured)
     # Apprise logs some SMTP errors only at this level.
     logger.setLevel(logging.DEBUG)
+    _load_plugins(url.partition("://")[0].lower())
     try:
         return url_to_dict(url) or {}  # type: ignore[no-untyped-call]
     except Exception:
         # Each plugin has its own URL parser, so any exception is possible.
         return {}
+
+
+def _load_plugins(scheme: str) -> None:
+    """Load only the plugin for `scheme` if possible, and otherwise all of Apprise's plugins."""
+    from apprise import NotificationManager
+
+    manager: Any = NotificationManager()  # type: ignore[no-untyped-call]
+    if scheme in _PLUGINS and not (manager and scheme in manager):
+        # Apprise imports those of its own plugins whose names it finds in the folder.
+        with suppress(OSError), tempfile.TemporaryDirectory(prefix="vagus-") as folder:
+            Path(folder, _PLUGINS[scheme]).touch()
+            manager.load_modules(path=folder)
+    if scheme not in manager:
+        manager.load_modules()
 
 
 def redact(text: str, url: str) -> str:

@@ -49,6 +49,7 @@ def test_long_notification_arrives_as_one_message(
     webhook: WebhookReceiver, monkeypatch: pytest.MonkeyPatch, url: str, field: str, size: Any, limit: int, name: str
 ) -> None:
     for scheme in ("tgram", "discord"):
+        apprise.NotificationManager().load_modules()
         monkeypatch.setattr(apprise.NotificationManager()[scheme], "notify_url", webhook.http_url)
     channel = Channel(name="ops", url=url.replace("HOST", f"127.0.0.1:{webhook.server.server_port}"))
     notification = Notification(
@@ -64,6 +65,7 @@ def test_long_notification_arrives_as_one_message(
 
 def test_message_is_within_the_limits_that_apprise_knows_for_each_service() -> None:
     checked = 0
+    apprise.NotificationManager().load_modules()
     for plugin in apprise.NotificationManager().plugins():
         # Each plugin needs other credentials, so copy its limits to a bare service. A few depend on the credentials.
         names = ("body_maxlen", "title_maxlen", "body_max_line_count", "notify_format")

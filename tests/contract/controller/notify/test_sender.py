@@ -7,6 +7,8 @@ import email.policy
 import html
 import re
 import socket
+import subprocess
+import sys
 from concurrent.futures import ThreadPoolExecutor
 from itertools import takewhile
 from pathlib import Path
@@ -42,6 +44,7 @@ def send(url: str) -> None:
 def chat(webhook: WebhookReceiver, monkeypatch: pytest.MonkeyPatch) -> WebhookReceiver:
     """Redirect the chat services that have fixed addresses to the local webhook."""
     for scheme, setting in (("tgram", "notify_url"), ("discord", "notify_url"), ("slack", "webhook_url")):
+        apprise.NotificationManager().load_modules()
         monkeypatch.setattr(apprise.NotificationManager()[scheme], setting, webhook.http_url)
     webhook.reply = b"ok"
     return webhook
@@ -162,3 +165,19 @@ def test_only_urls_from_the_settings_file_may_read_local_files(chat: WebhookRece
     assert not chat.request_count
     send(url)
     assert chat.received[0]["content"] == "from the template"
+
+
+@pytest.mark.slow
+def test_common_services_load_only_their_own_plugins_and_others_still_work() -> None:
+    common = [TELEGRAM, DISCORD, "ntfys://topic", "mailtos://me:secret@example.org", "JSON://127.0.0.1"]
+    script = f"""
+import apprise
+from vagus_controller.notify.sender import create_service
+for url in {[*common, SLACK, TELEGRAM]}:
+    create_service(url)
+    print(len(apprise.NotificationManager()))
+"""
+    result = subprocess.run([sys.executable, "-c", script], capture_output=True, text=True, check=True)
+    counts = list(map(int, result.stdout.split()))
+    assert (counts[:5], result.stderr) == ([1, 2, 3, 4, 5], "")
+    assert counts[5] > 100
