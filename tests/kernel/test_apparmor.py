@@ -65,7 +65,7 @@ def test_confined_broker_works_after_installing_and_upgrading_and_uninstalling_u
         # An earlier release wrote no rules. install-release adds them by running the module.
         machine.write(LOCAL, OWN_RULE)
         machine.run("apparmor_parser -r /etc/apparmor.d/mosquitto && systemctl restart vagus-broker")
-        wait_for(machine, "journalctl -u vagus-broker | grep -q 'Unable to open config file'")
+        wait_for(machine, "journalctl -u vagus-broker | grep -q Error.*mosquitto.conf")
         assert machine.run("cd /opt/vagus/current/bin && python3 -m vagus_install.apparmor") == ""
         wait_for(machine, LISTENS)
 
