@@ -32,5 +32,5 @@ def test_hints_and_examples_repeat_how_vagusctl_was_run(
     monkeypatch.setattr(ApiClient, "request", lambda *_, **__: b"[]")
     unset = dict.fromkeys(("SUDO_USER", "VAGUS_URL", "VAGUS_TOKEN", "COLUMNS"))
     runner = CliRunner(env={**unset, "PATH": str(tmp_path), **environment})
-    assert f"run `{program} drill PAIR`" in runner.invoke(app, f"{options} drills").output
+    assert f"run `{program} tokens create NAME`" in runner.invoke(app, f"{options} tokens").output
     assert f"\n  {program} upgrade --dry-run\n" in runner.invoke(app, f"{options} upgrade --help").output
