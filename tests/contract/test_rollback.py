@@ -208,7 +208,7 @@ def test_rollback_and_second_upgrade_keep_everything(
         assert channel(api, "ops")["last_sent_at"] > rolled_back_at
         assert channel(api, "changed")["state"] == "works"
         assert read_settings(api) == settings
-        assert api.send("PATCH", "/nodes/invited")["label"] == "Küche"
+        assert api.send("PATCH", "/nodes/invited", site=SITES["c"])["label"] == "Küche"
         assert not list(controller.folder.glob("*.damaged"))
         assert api.get("/join-lines") == join_lines
         assert_fleet_is_kept(controller, api, history, secrets)
