@@ -24,7 +24,7 @@ from contract.controller_process import JOIN_SETTINGS, ControllerProcess
 from contract.recordings import differences
 from contract.rollback import open_incidents, stored_types, usage
 from contract.rollback.api_recorder import ApiRecorder
-from contract.rollback.scripted_nodes import ScriptedNodes
+from contract.rollback.scripted_nodes import SITES, ScriptedNodes
 from contract.stored.record import sign_in
 from contract.webhook_receiver import WebhookReceiver
 from sources import REPOSITORY

@@ -24,6 +24,7 @@ from vagus_controller.core.fleet.fleet import Fleet, Pair
 from vagus_controller.core.fleet.node import LinkSeen
 from vagus_controller.core.fleet.pair import parse_pair
 from vagus_controller.models.durations import seconds
+from vagus_controller.models.labels import node_label
 from vagus_controller.models.phrases import format_ms, path_name
 from vagus_controller.models.views import CheckView
 
@@ -86,7 +87,7 @@ def _path_checks(
     link, trial = candidate
     pair, path, name = link.pair, link.path, path_name(link.path)
     for node, peer in (pair, pair[::-1]):
-        yield _info(f"{path} at {node}", _describe_report(node, name, fleet.link(node, peer, path), now))
+        yield _info(f"{path} at {node}", _describe_report(node_label(node), name, fleet.link(node, peer, path), now))
     why = unproven(candidate)
     yield _check(f"{path} proven", why and f"{name} is not proven, because {why}", f"{name} is proven from both ends")
     yield _check(f"{path} alive", headline(link) if link.unusable else "", f"{name} has no confirmed failure")
