@@ -120,7 +120,10 @@ class AccessManager:
         self._sessions_file = compatible_file(sessions_file(self._directory), VERSION)
         self._accounts = Accounts()
         self._tokens: dict[str, Token] = {}
-        self._sessions = SessionStore(http.session_idle_s, http.session_s)
+        # Users must not get around limits that the owner has shortened.
+        usual = HttpConfig()
+        self.may_stay = http.session_idle_s >= usual.session_idle_s and http.session_s >= usual.session_s
+        self._sessions = SessionStore(http.session_idle_s, http.session_s, may_stay=self.may_stay)
         self._passwords = PasswordPool()
         self._throttle = SignInThrottle()
         self._failures = FailedSignIns()
@@ -352,10 +355,7 @@ class AccessManager:
         session = self._sessions.find(key, self._clock())
         if session is None:
             return None
-        role: Role | None = session.role if session.under == self._oidc_policy != "" else None
-        if session.origin == "password":
-            user = self._accounts.find_user(session.user)
-            role = user.role if user is not None and user.serial == session.under else None
+        role = self._session_role(session)
         if role is None:
             self._sessions.end(key)
             return None
@@ -363,9 +363,18 @@ class AccessManager:
             name=session.user, role=role, origin=session.origin, via="session", actor=session.user, session_key=key
         )
 
+    def _session_role(self, session: BrowserSession) -> Role | None:
+        """Return the session's current role, or None if its user or credentials have changed."""
+        if session.origin != "password":
+            return session.role if session.under == self._oidc_policy != "" else None
+        user = self._accounts.find_user(session.user)
+        return user.role if user is not None and user.serial == session.under else None
+
     # --- Signing in and out ------------------------------------------------------------------------------------------
 
-    async def sign_in(self, name: str, password: str, address: str, device: str) -> SignInSecrets:
+    async def sign_in(
+        self, name: str, password: str, address: str, device: str, *, browser: str = "", stays: bool = False
+    ) -> SignInSecrets:
         """Check a user's password and start a session. Raises `WrongCredentials`, `TooManyAttempts` or `HasherBusy`."""
         self._reload_if_changed()
         user = self._accounts.find_user(name)
@@ -392,16 +401,33 @@ class AccessManager:
             device = secrets.token_urlsafe(32)
         self._sessions.remember_device(digest(f"{name}\0{device}"), name, self._clock())
         return SignInSecrets(
-            session=self._start_session(name, "password", user.serial, user.role, address), device=device
+            session=self._start_session(
+                name, "password", user.serial, user.role, address, browser=browser, stays=stays
+            ),
+            device=device,
         )
 
-    def sign_in_oidc(self, name: str, role: Role, address: str) -> SignInSecrets:
+    def sign_in_oidc(self, name: str, role: Role, address: str, browser: str = "") -> SignInSecrets:
         """Start a session for a user whom the OpenID provider has authenticated."""
-        return SignInSecrets(session=self._start_session(name, "oidc", self._oidc_policy, role, address))
+        return SignInSecrets(
+            session=self._start_session(name, "oidc", self._oidc_policy, role, address, browser=browser)
+        )
 
-    def _start_session(self, name: str, origin: Origin, under: str, role: Role, address: str) -> str:
+    def _start_session(
+        self, name: str, origin: Origin, under: str, role: Role, address: str, *, browser: str, stays: bool = False
+    ) -> str:
         secret, now = secrets.token_urlsafe(32), self._clock()
-        session = BrowserSession(user=name, origin=origin, under=under, role=role, made_at=now, used_at=now)
+        session = BrowserSession(
+            user=name,
+            origin=origin,
+            under=under,
+            role=role,
+            made_at=now,
+            used_at=now,
+            stays=stays,
+            browser=browser,
+            address=address,
+        )
         self._sessions.add(digest(secret), session)
         self._save_requested.set()
         method = "with OpenID Connect" if origin == "oidc" else "with a password"
@@ -417,6 +443,24 @@ class AccessManager:
         self._save_requested.set()
         if session is not None:
             self._audit(session.user, "sign-out", f"user {session.user}", "requested on the page")
+
+    def sessions(self, caller: Identity) -> dict[str, BrowserSession]:
+        """Return the valid sessions by key: all of them for an operator, and otherwise the caller's own."""
+        self._reload_if_changed()
+        self._sessions.end_expired(self._clock())
+        return {
+            key: session
+            for key, session in self._sessions.state.sessions.items()
+            if self._session_role(session) is not None
+            and (caller.role == "operator" or (session.origin, session.user) == (caller.origin, caller.name))
+        }
+
+    def revoke_session(self, caller: Identity, key: str) -> None:
+        """Sign a device out. Raises `KeyError` if the session does not exist or the caller may not see it."""
+        session = self.sessions(caller)[key]
+        self._sessions.end(key)
+        self._save_requested.set()
+        self._audit(caller.actor, "sign-out", f"user {session.user}", f"signed out {session.browser or 'a browser'}")
 
     async def _rehash(self, user: User, password: str) -> None:
         """Rehash a user's password with the current parameters, without ending any session.

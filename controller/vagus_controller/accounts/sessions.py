@@ -17,6 +17,10 @@ MAX_SESSIONS: Final = 2000
 MAX_SESSIONS_PER_USER: Final = 40
 # Minimum seconds between updates of the time of last use. Without this limit, every request would cause a disk write.
 TOUCH_INTERVAL_S: Final = 60.0
+# The lifetime of a session with "Stay signed in". Browsers keep a cookie for at most 400 days.
+STAY_S: Final = 365 * 86_400
+# Such a session has no idle limit, so its time of last use is only for display.
+_STAY_TOUCH_INTERVAL_S: Final = 6 * 3600.0
 
 
 class BrowserSession(Struct, kw_only=True):
@@ -35,6 +39,11 @@ class BrowserSession(Struct, kw_only=True):
     role: Role
     made_at: float
     used_at: float
+    # Whether the user chose "Stay signed in". Release 0.7 ignores this, and applies the usual limits.
+    stays: bool = False
+    # The browser's name and address at sign-in, by which the user recognises the device.
+    browser: str = ""
+    address: str = ""
 
 
 class KnownDevice(Struct, kw_only=True):
@@ -61,7 +70,10 @@ T = TypeVar("T", BrowserSession, KnownDevice)
 
 
 class SessionStore:
-    def __init__(self, idle_s: float, max_age_s: float, state: SessionState | None = None) -> None:
+    def __init__(
+        self, idle_s: float, max_age_s: float, state: SessionState | None = None, *, may_stay: bool = True
+    ) -> None:
+        self.may_stay = may_stay
         self._idle_s = idle_s
         self._max_age_s = max_age_s
         self.state = state or SessionState()
@@ -84,7 +96,7 @@ class SessionStore:
         if self._is_expired(session, now):
             self.end(key)
             return None
-        if now - session.used_at >= TOUCH_INTERVAL_S:
+        if now - session.used_at >= (_STAY_TOUCH_INTERVAL_S if self.stays(session) else TOUCH_INTERVAL_S):
             session.used_at = now
             self.dirty = True
         return session
@@ -99,7 +111,12 @@ class SessionStore:
             if self._is_expired(self.state.sessions[key], now):
                 self.end(key)
 
+    def stays(self, session: BrowserSession) -> bool:
+        return session.stays and self.may_stay
+
     def _is_expired(self, session: BrowserSession, now: float) -> bool:
+        if self.stays(session):
+            return now - session.made_at > STAY_S
         return now - session.used_at > self._idle_s or now - session.made_at > self._max_age_s
 
     def shift_times(self, offset_s: float) -> None:
@@ -136,11 +153,15 @@ def _evict_oldest(table: dict[str, T], max_total: int, max_per_user: int, key: s
     """Remove the least recently used entries until `table` is within both limits.
 
     First, `max_per_user` is applied to the user who owns the entry `key`. Then `max_total` is applied to all entries.
+    Sessions that stay signed in go last, because they are expected to be idle for long.
     """
+
+    def priority(candidate: str) -> tuple[bool, bool, float]:
+        entry = table[candidate]
+        return candidate == key, isinstance(entry, BrowserSession) and entry.stays, entry.used_at
+
     user_keys = [candidate for candidate in table if table[candidate].user == table[key].user]
     for keys, limit in ((user_keys, max_per_user), ([*table], max_total)):
         for _ in range(len(keys) - limit):
-            oldest = min(
-                (candidate for candidate in keys if candidate in table), key=lambda candidate: table[candidate].used_at
-            )
+            oldest = min((candidate for candidate in keys if candidate in table), key=priority)
             table.pop(oldest)

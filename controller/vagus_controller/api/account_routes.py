@@ -1,4 +1,4 @@
-"""Routes for managing accounts: /api/v1/me, /tokens and /users."""
+"""Routes for managing accounts: /api/v1/me, /sessions, /tokens and /users."""
 
 from __future__ import annotations
 
@@ -46,6 +46,23 @@ class UserView(View, frozen=True, kw_only=True):
     name: str
     role: Role
     made_at: float
+
+
+class SessionView(View, frozen=True, kw_only=True):
+    """A signed-in browser. `id` is a hash of its cookie, and cannot be used to sign in.
+
+    `browser` and `address` are from the sign-in, and are "" if that was before release 0.8. `stays` is whether the user
+    chose "Stay signed in"; `used_at` is then accurate to six hours. `is_current` marks the session of this request.
+    """
+
+    id: str
+    user: str
+    browser: str
+    address: str
+    stays: bool
+    is_current: bool
+    made_at: float
+    used_at: float
 
 
 class TokenView(View, frozen=True, kw_only=True):
@@ -125,6 +142,37 @@ def account_routes(access: AccessManager) -> tuple[HTTPRouteHandler, ...]:
             )
         await access.change_own_password(caller, data.old, data.new, client_address(request))
 
+    @get("/sessions", sync_to_thread=False, summary="Your signed-in devices; operators see all", tags=["accounts"])
+    def sessions(request: ApiRequest) -> list[SessionView]:
+        caller = get_identity(request)
+        views = (
+            SessionView(
+                id=key,
+                user=session.user,
+                browser=session.browser,
+                address=session.address,
+                stays=session.stays and access.may_stay,
+                is_current=key == caller.session_key,
+                made_at=session.made_at,
+                used_at=session.used_at,
+            )
+            for key, session in access.sessions(caller).items()
+        )
+        return sorted(views, key=lambda view: (not view.is_current, -view.used_at))
+
+    @delete(
+        "/sessions/{session_id:str}",
+        sync_to_thread=False,
+        opt={"viewer": True},
+        summary="Sign a device out",
+        tags=["accounts"],
+    )
+    def end_session(request: ApiRequest, session_id: FromPath[str]) -> None:
+        try:
+            access.revoke_session(require_manager(request), session_id)
+        except KeyError:
+            raise NotFoundException(detail="that device is not signed in; see GET /sessions") from None
+
     @get("/tokens", sync_to_thread=False, summary="Your API tokens; operators see all tokens", tags=["accounts"])
     def tokens(request: ApiRequest) -> list[TokenView]:
         return [_token_view(token, used_at) for token, used_at in access.tokens(get_identity(request))]
@@ -173,7 +221,7 @@ def account_routes(access: AccessManager) -> tuple[HTTPRouteHandler, ...]:
         except KeyError:
             raise _user_not_found(name) from None
 
-    return (me, password, tokens, make_token, revoke, users, make_user, change_user, remove_user)
+    return (me, password, sessions, end_session, tokens, make_token, revoke, users, make_user, change_user, remove_user)
 
 
 def _user_not_found(name: str) -> NotFoundException:

@@ -22,6 +22,7 @@ from litestar.exceptions import HTTPException
 from litestar.types import ASGIApp, Receive, Scope, Send
 
 from vagus_controller.accounts.access import AccessManager, Identity
+from vagus_controller.accounts.browsers import browser_name
 from vagus_controller.accounts.files import MIN_TOKEN_LENGTH, token_file
 from vagus_controller.api.connections import mark_authenticated
 from vagus_controller.storage.state_file import FileCondition
@@ -139,6 +140,10 @@ def client_address(request: ApiRequest) -> str:
     """Return the client's address. For IPv6, return the /64 network, because one customer usually owns a whole /64."""
     host = request.client.host if request.client is not None else "?"
     return ":".join(host.split("%")[0].split(":")[:4]) + "::/64" if host.count(":") > 1 else host
+
+
+def client_browser(request: ApiRequest) -> str:
+    return browser_name(request.headers.get("user-agent", ""))
 
 
 def get_identity(request: ApiRequest) -> Identity:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import html
+from functools import partial
 from typing import Final
 from urllib.parse import quote
 
@@ -19,12 +20,14 @@ from vagus_controller.accounts.access import (
     WrongCredentials,
 )
 from vagus_controller.accounts.passwords import HasherBusy
+from vagus_controller.accounts.sessions import STAY_S
 from vagus_controller.api import auth
 from vagus_controller.api.auth import ApiRequest, SiteOrigin
 from vagus_controller.api.page import render_template
 
 _MAX_FIELD_LENGTH: Final = 300
 _EXPIRED_NOTE: Final = '<p class="note" role="status">Your session has expired. Sign in again to continue.</p>'
+_STAY_CHOICE: Final = '<label class="check"><input type="checkbox" name="stay"{}> Stay signed in on this device</label>'
 
 
 def is_local_path(path: str) -> bool:
@@ -33,12 +36,19 @@ def is_local_path(path: str) -> bool:
 
 
 def render_login_form(
-    error_text: str = "", status_code: int = 200, *, oidc: str = "", next_path: str = "", expired: bool = False
+    error_text: str = "",
+    status_code: int = 200,
+    *,
+    oidc: str = "",
+    next_path: str = "",
+    expired: bool = False,
+    may_stay: bool = False,
+    stays: bool = False,
 ) -> Response[str]:
     """Render the sign-in page.
 
     `oidc` is the OpenID provider's name, or "" if there is none. `next_path` is the path to open after signing in.
-    `expired` shows a note that the session has expired.
+    `expired` shows a note that the session has expired. `may_stay` offers "Stay signed in", and `stays` ticks it.
     """
     next_path = next_path if is_local_path(next_path) else ""
     query = f"?next={quote(next_path, safe='')}" if next_path else ""
@@ -50,6 +60,7 @@ def render_login_form(
         if expired
         else "",
         oidc=f'<a class="button" href="/login/oidc{query}">Sign in with {html.escape(oidc)}</a>' if oidc else "",
+        stay=_STAY_CHOICE.format(" checked" if stays else "") if may_stay else "",
         next=html.escape(next_path),
     )
     return Response(text, media_type="text/html", status_code=status_code)
@@ -86,7 +97,9 @@ def login_routes(access: AccessManager, site: SiteOrigin, session_s: float, oidc
     @get("/login", include_in_schema=False, sync_to_thread=False, opt={"public": True})
     def login_form(request: ApiRequest) -> Response[str]:
         query = request.query_params
-        return render_login_form(oidc=oidc, next_path=query.get("next", ""), expired="over" in query)
+        return render_login_form(
+            oidc=oidc, next_path=query.get("next", ""), expired="over" in query, may_stay=access.may_stay
+        )
 
     @post("/login", include_in_schema=False, opt={"public": True})
     async def login(request: ApiRequest) -> Response[str]:
@@ -94,24 +107,33 @@ def login_routes(access: AccessManager, site: SiteOrigin, session_s: float, oidc
         fields = await request.form()
         name, password, next_path = (_field_text(fields.get(key)) for key in ("user", "password", "next"))
         device = auth.get_cookie(request.headers, auth.DEVICE_COOKIE)
+        stays = access.may_stay and "stay" in fields
+        form_again = partial(render_login_form, oidc=oidc, next_path=next_path, may_stay=access.may_stay, stays=stays)
         try:
-            secrets = await access.sign_in(name.strip(), password, auth.client_address(request), device)
+            secrets = await access.sign_in(
+                name.strip(),
+                password,
+                auth.client_address(request),
+                device,
+                browser=auth.client_browser(request),
+                stays=stays,
+            )
         except AccountsUnreadable:
             error_text = (
                 "Sign-in failed. The controller's accounts.json is damaged or unreadable, so your account may be "
                 "missing. On the controller, `sudo vagusctl incidents` shows what to do."
             )
-            return render_login_form(error_text, 403, oidc=oidc, next_path=next_path)
+            return form_again(error_text, 403)
         except WrongCredentials as error:
             error_text = f"Wrong username or password. {error}".strip()
-            return render_login_form(error_text, 403, oidc=oidc, next_path=next_path)
+            return form_again(error_text, 403)
         except TooManyAttempts as error:
-            response = render_login_form(f"{error}.".capitalize(), 429, oidc=oidc, next_path=next_path)
+            response = form_again(f"{error}.".capitalize(), 429)
             response.headers["Retry-After"] = str(error.wait_s)
             return response
         except HasherBusy:
-            return render_login_form("Too many sign-ins at once: try again.", 503, oidc=oidc, next_path=next_path)
-        return signed_in_response(access, site, request, secrets, next_path, session_s)
+            return form_again("Too many sign-ins at once: try again.", 503)
+        return signed_in_response(access, site, request, secrets, next_path, STAY_S if stays else session_s)
 
     @post("/logout", include_in_schema=False, sync_to_thread=False, opt={"public": True})
     def logout(request: ApiRequest) -> Response[str]:

@@ -293,7 +293,7 @@ def oidc_routes(
                 access,
                 site,
                 request,
-                access.sign_in_oidc(name, role, auth.client_address(request)),
+                access.sign_in_oidc(name, role, auth.client_address(request), auth.client_browser(request)),
                 next_path,
                 session_s,
             )

@@ -60,6 +60,8 @@ def add_accounts(api: ApiRecorder) -> dict[str, str]:
     api.send("PUT", f"/users/{USER[0]}", role="operator", password=first_password)
     page = {"Cookie": f"{SESSION_COOKIE}={sign_in(api.url, USER[0], first_password)}", PAGE_HEADER: "1"}
     api.send("POST", "/me/password", page, old=first_password, new=USER[1])
+    sign_in(api.url, *USER)
+    api.send("DELETE", f"/sessions/{api.send('GET', '/sessions', page)[-1]['id']}")
     api.send("DELETE", f"/tokens/{api.send('POST', '/tokens', name='revoked')['token']['id']}")
     token = api.send("POST", "/tokens", name="deploy", role="operator", expires_in_s=_DAY_S)["secret"]
     return {"session": page["Cookie"], "token": token}

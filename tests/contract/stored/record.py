@@ -176,7 +176,7 @@ def sign_in(url: str, user: str, password: str) -> str:
     """Sign in and return the session cookie's value."""
     cookies = http.cookiejar.CookieJar()
     browser = urllib.request.build_opener(urllib.request.HTTPCookieProcessor(cookies))
-    form = urllib.parse.urlencode({"user": user, "password": password, "next": "/account"}).encode()
+    form = urllib.parse.urlencode({"user": user, "password": password, "next": "/account", "stay": "on"}).encode()
     with contextlib.suppress(urllib.error.HTTPError):
         browser.open(f"{url}/login", form, timeout=10).close()
     return next(cookie.value or "" for cookie in cookies if cookie.path == "/")

@@ -1,4 +1,4 @@
-// The account page: who I am, my password, API tokens, and for operators the users.
+// The account page: who I am, my password, signed-in devices, API tokens, and for operators the users.
 
 import { call } from './api.js';
 import { ask } from './dialog.js';
@@ -44,6 +44,21 @@ function table(heads, rows) {
 
 const button = (action, name, words, whom = name) => h('button', { type: 'button', 'data-action': action, 'data-name': name, 'aria-label': `${words}: ${whom}` }, words);
 
+async function drawDevices() {
+  const sessions = await attempt(() => call('GET', '/sessions'));
+  const row = (one) => {
+    const name = one.browser || 'Browser';
+    return [
+      [name, one.stays && [' ', h('span.chip', {}, 'stays signed in')], h('span.muted.below', {}, one.address)],
+      one.user,
+      day(one.made_at),
+      day(one.used_at),
+      one.is_current ? h('span.tag', {}, 'this device') : button('signOut', one.id, 'Sign out', `${name} of ${one.user}`),
+    ];
+  };
+  replaceChildren(place('device-list'), table(['Device', 'User', 'Since', 'Last used', ''], sessions.map(row)));
+}
+
 async function drawTokens() {
   const tokens = await attempt(() => call('GET', '/tokens'));
   const row = (one) => [
@@ -80,17 +95,18 @@ const sure = (title, words, confirm, act) => ask({ title, consequence: [words], 
 const user = (name) => `/users/${encodeURIComponent(name)}`;
 const role = (name, to) => () => call('PUT', user(name), { role: to }).then(drawUsers);
 const actions = {
+  signOut: (id) => sure('Sign this device out', 'It loses access at once.', 'Sign out', () => call('DELETE', `/sessions/${encodeURIComponent(id)}`).then(drawDevices)),
   revoke: (id) => sure('Revoke this token', 'Programs that use it lose access immediately.', 'Revoke', () => call('DELETE', `/tokens/${encodeURIComponent(id)}`).then(drawTokens)),
   viewer: (name) => sure(`Make ${name} a viewer`, 'Viewers see everything and cannot change anything. This applies at once.', 'Make viewer', role(name, 'viewer')),
   operator: (name) => sure(`Make ${name} an operator`, 'An operator can move the fleet’s traffic and change users.', 'Make operator', role(name, 'operator')),
-  remove: (name) => sure(`Remove ${name}`, 'Their sessions and API tokens end at once.', 'Remove', () => call('DELETE', user(name)).then(drawUsers).then(drawTokens)),
+  remove: (name) => sure(`Remove ${name}`, 'Their sessions and API tokens end at once.', 'Remove', () => call('DELETE', user(name)).then(drawUsers).then(drawTokens).then(drawDevices)),
   password(name) {
     const input = h('input', { type: 'password', autocomplete: 'new-password', minlength: 10, maxlength: 200, required: true });
     ask({
       title: `New password for ${name}`,
       consequence: ['Their sessions end at once.', h('label', {}, 'New password, 10 characters or more ', input)],
       confirm: 'Set password',
-      act: () => call('PUT', user(name), { password: input.value }).then(drawUsers),
+      act: () => call('PUT', user(name), { password: input.value }).then(drawUsers).then(drawDevices),
     });
   },
 };
@@ -123,6 +139,7 @@ function onSubmit(id, send) {
 
 onSubmit('password-form', async (fields) => {
   await call('POST', '/me/password', { old: fields.old.value, new: fields.new.value });
+  await drawDevices();
   return [document.createTextNode('Changed. Your other sessions have ended.')];
 });
 
@@ -151,5 +168,5 @@ show('password', me.has_password);
 show('tokens', true);
 place('token-form').elements.role.options[1].disabled = me.role !== 'operator';
 show('users', me.role === 'operator');
-await drawTokens();
+await Promise.all([drawDevices(), drawTokens()]);
 if (me.role === 'operator') await drawUsers();

@@ -37,7 +37,12 @@ from vagus_runtime.settings import ConfigError
 BEARER = {"Authorization": f"Bearer {TOKEN}"}
 DAY_S = 86_400
 # Write requests that viewers may make, because they affect only the viewer's own account.
-VIEWER_WRITES = {("post", "/api/v1/me/password"), ("post", "/api/v1/tokens"), ("delete", "/api/v1/tokens/{token_id}")}
+VIEWER_WRITES = {
+    ("post", "/api/v1/me/password"),
+    ("post", "/api/v1/tokens"),
+    ("delete", "/api/v1/tokens/{token_id}"),
+    ("delete", "/api/v1/sessions/{session_id}"),
+}
 
 
 @pytest.fixture

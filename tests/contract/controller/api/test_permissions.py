@@ -53,6 +53,7 @@ PERMISSIONS = {
     "put heartbeat": (MANAGERS, {}),
     "delete heartbeat": (MANAGERS, None),
     "post tokens": (PEOPLE, {"name": "more"}),
+    "delete sessions/1": (PEOPLE, None),
     "delete tokens/1": (PEOPLE, None),
     "post me/password": ({"operator"}, {"old": PASSWORD, "new": PASSWORD}),
 }

@@ -280,3 +280,15 @@ def test_number_of_users_and_tokens_is_limited() -> None:
     accounts = Accounts(tokens=tuple(token(f"t{number}") for number in range(model.MAX_TOKENS)))
     with pytest.raises(Refused, match="revoke some"):
         model.add_token(accounts, token("one more"), 0)
+
+
+def test_session_that_stays_is_rarely_saved_and_outlives_many_sign_ins() -> None:
+    sessions, phone = SessionStore(DAY, 7 * DAY), session()
+    phone.stays = True
+    sessions.add("phone", phone)
+    for number in range(100):
+        sessions.add(str(number), session(at=number + 1))
+    sessions.dirty = False
+    assert sessions.find("phone", 5 * HOUR) is phone
+    assert not sessions.dirty
+    assert SessionStore(HOUR, DAY, sessions.state, may_stay=False).find("phone", 5 * HOUR) is None
