@@ -68,7 +68,7 @@ def print_incidents(
     for view, *same in groups:
         more = f"; the same in {count(len(same), 'more incident')}" if same else ""
         what = f"{view.title}{more}" if same else _describe(view)
-        rows.append((str(view.id), _state_cell(view), format_time(view.at), _open_for(view), what))
+        rows.append((str(view.id), _state_cell(view), format_time(_start(view)), _open_for(view), what))
     table(console, columns, rows, "")
     if len(rows) < len(views):
         hint(console, "To list every incident, add --verbose.")
@@ -181,7 +181,7 @@ def _describe_times(view: IncidentView, *, has_start: bool) -> str:
         return ""
     lasted = f"{'has lasted' if view.state == 'open' else 'lasted'} {_open_for(view)}"
     reopened = f" It has reopened {count(view.reopened, 'time')}." if view.reopened else ""
-    return reopened.lstrip() if has_start else f"It began on {format_time(view.at)} UTC, and {lasted}.{reopened}"
+    return reopened.lstrip() if has_start else f"It began on {format_time(_start(view))} UTC, and {lasted}.{reopened}"
 
 
 def _describe_owner(view: IncidentView) -> str:
@@ -224,7 +224,10 @@ def _print_steps(console: Console, view: IncidentView) -> None:
 
 def incident_line(view: IncidentView) -> Text:
     state = "" if view.state == "open" else f", {view.state}"
-    return text(f"{format_time(view.ended_at or view.at)} UTC incident {view.id}{state}: {view.title}", view.severity)
+    return text(
+        f"{format_time(view.ended_at or view.began_at or view.at)} UTC incident {view.id}{state}: {view.title}",
+        view.severity,
+    )
 
 
 def print_channels(console: Console, views: Sequence[ChannelView]) -> None:
@@ -266,9 +269,18 @@ def print_channels(console: Console, views: Sequence[ChannelView]) -> None:
     )
 
 
+def _start(view: IncidentView) -> float:
+    """Return when the cause began. A recurring fault starts with its first occurrence."""
+    if view.recurring:
+        return min((view.at, *(each.at for each in view.occurrences)))
+    return view.began_at or view.at
+
+
 def _open_for(view: IncidentView) -> str:
     """Leave out the time before a reopening, which can be days."""
-    return duration(view.duration_s if view.recurring or view.lasted_s is None else view.lasted_s)
+    if view.began_at is None and view.lasted_s is not None and not view.recurring:
+        return duration(view.lasted_s)
+    return duration(max(view.at + view.duration_s - _start(view), 0.0))
 
 
 def _state_cell(view: IncidentView) -> Text:

@@ -302,7 +302,7 @@ class IncidentBrief(View, frozen=True, kw_only=True):
     `did` describes the automatic action that vagus took, or is "". `troubles` counts the incident's problems that have
     not cleared yet. `causes` counts how many of these problems are causes. The other problems are consequences.
     `blocks_upgrade` is false if the incident holds only faults of a machine that an upgrade cannot affect. It is None
-    if the controller is older than 0.7. `times`, `recurring` and `advice` are as in `IncidentView`.
+    if the controller is older than 0.7. `began_at`, `times`, `recurring` and `advice` are as in `IncidentView`.
     """
 
     id: int
@@ -316,6 +316,7 @@ class IncidentBrief(View, frozen=True, kw_only=True):
     causes: int = 1
     acknowledged_by: str
     blocks_upgrade: bool | None = None
+    began_at: float | None = None
     times: int = 1
     recurring: bool = False
     advice: str = ""
@@ -327,6 +328,9 @@ class IncidentView(View, frozen=True, kw_only=True):
     `at` is the time at which it opened, and `subject` names what is affected, such as a node or a link. `state` is
     "open", "over" (all problems cleared), "resolved" (by an operator, with the reason in `resolution`) or "merged"
     (into the incident `merged_into`).
+
+    `began_at` is the start that people are shown: when the cause began, or began again. It can be minutes before `at`,
+    because some faults must last a while to count. It is None if an older controller wrote the record.
 
     `why` gives the chain of cause and effect, cause first. `doubts` lists what the evidence leaves open, and how to
     find out. `worst` is the highest severity ever reached. `severity` is the highest current severity, or equals
@@ -372,6 +376,7 @@ class IncidentView(View, frozen=True, kw_only=True):
     causes_total: int | None = None
     quorum_lost: bool = False
     lasted_s: float | None = None
+    began_at: float | None = None
     rescued: int = 0
     not_notified: tuple[str, ...] = ()
     stuck_tailscaled: tuple[str, ...] = ()

@@ -5,10 +5,10 @@ import { CauseChart } from './causechart.js';
 import { ask } from './dialog.js';
 import { h, icon, replaceChildren, withCode } from './dom.js';
 import { faultList } from './faultlist.js';
-import { atMost, clock, closed, known, plural, sentence, subjectWords } from './format.js';
+import { atMost, closed, known, plural, sentence, subjectWords } from './format.js';
 import { onRuleClick } from './health.js';
 import { entryBody, when } from './history.js';
-import { causesOf, isMachineFault, machineRows, severityOf, standing, subjectLink, troubleList } from './incidentlines.js';
+import { causesOf, describeStart, isMachineFault, machineRows, severityOf, standing, subjectLink, troubleList } from './incidentlines.js';
 import { incidentTargets, muteButton, muteList, mutesOf, onMuteClick } from './mutes.js';
 import { isDormant, occurrenceList } from './occurrences.js';
 import { MOODS, page } from './shell.js';
@@ -18,10 +18,13 @@ import { toast } from './toast.js';
 
 // Steps about pairs that follow each other within this many seconds belong to one failover.
 const SAME_MOVE_S = 20;
+// Durations and timestamps come from different clocks, which may disagree by this much.
+const CLOCK_SLACK_S = 2;
 const CAUSES_SHOWN = 3;
 const DAY_S = 86400;
 
 const place = (id) => document.getElementById(id);
+const timeOfDay = (at) => new Date(at * 1000).toLocaleTimeString('en-GB');
 const id = Number(location.pathname.split('/')[2]);
 const chart = new CauseChart(place('cause-chart'));
 
@@ -67,8 +70,7 @@ function draw(fleet) {
   replaceChildren(place('occurrences'), ...occurrenceList(incident, heard));
   drawCause(fleet);
   chart.draw(incident, fleet);
-  const groups = groupSteps(incident.timeline).reverse();
-  replaceChildren(place('timeline'), groups.length ? h('ol.history', {}, groups.map((steps, index) => groupLine(steps, groups.length - index, fleet))) : h('p.empty', {}, 'Nothing was recorded.'));
+  replaceChildren(place('timeline'), ...timelineBody(fleet));
   replaceChildren(place('notes'), incident.notes.length ? h('ul.notes', {}, incident.notes.map((note) => h('li', {}, h('p', {}, note.text), h('p.muted.below', {}, `${note.who}, `, when(note.at))))) : h('p.empty', {}, 'No notes yet.'));
   place('note-form').hidden = incident.state !== 'open';
 }
@@ -82,7 +84,7 @@ function standingBody(fleet) {
   // If a machine's fault is the cause, its row has the explanation, the time and the advice.
   const hasCauseRow = incident.troubles.some((one) => one.is_cause && isMachineFault(one));
   const why = hasCauseRow ? '' : explanation();
-  const times = describeTimes(!hasCauseRow && !why.includes(clock(incident.at)), severity);
+  const times = describeTimes(hasCauseRow ? causesOf(incident) > 1 : !why.includes(timeOfDay(incident.began_at ?? incident.at)), severity);
   const rows = machineRows(incident, fleet);
   const faults = fleet.faults.filter(belongsToIncident);
   const pairs = incident.troubles.map(({ subject }) => named(fleet.pairs, subject.split('/')[0])).filter(Boolean);
@@ -110,9 +112,10 @@ function explanation() {
 }
 
 function describeTimes(withStart, severity) {
-  const { at, ended_at: endedAt, reopened, worst } = incident;
+  const { ended_at: endedAt, reopened, worst } = incident;
   return [
-    withStart ? ['The incident was opened at ', when(at), endedAt && [', and ended at ', when(endedAt)], '.'] : endedAt && ['The incident ended at ', when(endedAt), '.'],
+    withStart && [describeStart(incident), '. '],
+    endedAt && ['Ended at ', when(endedAt), '.'],
     reopened > 0 && incident.occurrences.length < 2 && ` It came back ${reopened === 1 ? 'once' : `${reopened} times`}.`,
     worst !== severity && ` Its highest severity was “${known(worst)}”.`,
   ].filter(Boolean);
@@ -164,6 +167,18 @@ function drawCause(fleet) {
         left > 0 && h('p.muted', {}, `${left} more are not listed.`),
       ),
   );
+}
+
+// The steps from before the last reopening are folded, so that their moves are not taken for this outage's.
+function timelineBody(fleet) {
+  const { at, duration_s: durationS, lasted_s: lastedS, reopened, recurring, timeline } = incident;
+  const reopenedAt = (reopened || recurring) && lastedS != null ? at + durationS - lastedS - CLOCK_SLACK_S : -Infinity;
+  const [earlier, latest] = [timeline.filter((step) => step.at < reopenedAt), timeline.filter((step) => step.at >= reopenedAt)];
+  const list = (steps) => h('ol.history', {}, groupSteps(steps).map((group, index) => groupLine(group, index, fleet)).reverse());
+  return [
+    timeline.length ? list(latest) : h('p.empty', {}, 'Nothing was recorded.'),
+    earlier.length > 0 && h('details.consequences', { 'data-key': 'earlier' }, h('summary', {}, 'Before it came back'), list(earlier)),
+  ];
 }
 
 const isAboutPair = (step) => step.subject.includes('--') && (step.kind === 'verdict' || step.kind === 'action');
@@ -277,6 +292,6 @@ function inLocalTime({ why, at }) {
   return why.replace(/\b(\d\d:\d\d:\d\d) UTC\b/g, (_match, time) => {
     const sinceMidnight = Date.parse(`1970-01-01T${time}Z`) / 1000;
     const nearest = sinceMidnight + DAY_S * Math.round((at - sinceMidnight) / DAY_S);
-    return new Date(nearest * 1000).toLocaleTimeString('en-GB');
+    return timeOfDay(nearest);
   });
 }

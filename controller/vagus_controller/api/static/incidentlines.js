@@ -2,6 +2,7 @@
 
 import { since } from './ages.js';
 import { h, icon, withCode } from './dom.js';
+import { remarks } from './faultlist.js';
 import { atMost, closed, duration, known, sentence, subjectWords } from './format.js';
 import { ignoreButton } from './health.js';
 import { when } from './history.js';
@@ -19,9 +20,20 @@ export function subjectLink(subject, fleet) {
   return fleet?.nodes.some((node) => node.name === subject) ? h('a', { href: `/nodes/${encodeURIComponent(subject)}` }, subject) : subject;
 }
 
+// When the incident began. Every list and page shows this one time.
+export function describeStart({ at, began_at: beganAt, recurring, occurrences }) {
+  return recurring && occurrences.length > 1 ? ['Last occurred at ', when(occurrences.at(-1).at)] : ['Began at ', when(beganAt ?? at)];
+}
+
+// A recurring fault counts from its first occurrence. Records from before release 0.8 lack `began_at`.
+function lasted({ at, began_at: beganAt, duration_s: durationS, lasted_s: lastedS, recurring, occurrences }) {
+  const start = recurring ? Math.min(at, occurrences[0]?.at ?? at) : beganAt;
+  return start == null ? lastedS ?? durationS : Math.max(at + durationS - start, 0);
+}
+
 // How it stands: "open for 3 min", "ended after 5 min".
 export function standing(incident, heard) {
-  const lastedS = incident.recurring ? incident.duration_s : incident.lasted_s ?? incident.duration_s;
+  const lastedS = lasted(incident);
   if (incident.state === 'open') return ['open for ', since(lastedS, heard)];
   if (incident.state === 'merged') return ['part of ', h('a', { href: incidentUrl(incident.merged_into) }, `incident ${incident.merged_into}`)];
   const after = ` after ${duration(lastedS)}`;
@@ -47,13 +59,11 @@ function line(one, heard) {
     h(
       'div',
       {},
-      h('p', {}, one.state !== 'open' && h('span.muted', {}, 'Closed: '), h('a.title', { href: incidentUrl(one.id) }, withCode(closed(sentence(one.title, one.subject)))), ' ', h('span.muted', {}, `#${one.id} · ${isDormant(one) ? severity : known(one.worst)} · `, ...standing(one, heard))),
+      h('p', {}, one.state !== 'open' && h('span.muted', {}, 'Closed: '), h('a.title', { href: incidentUrl(one.id) }, withCode(closed(sentence(one.title, one.subject))))),
+      h('p', {}, remarks([`#${one.id}`, isDormant(one) ? severity : known(one.worst), describeStart(one), standing(one, heard)])),
       h(
         'p.muted',
         {},
-        'Began at ',
-        when(one.at),
-        '. ',
         isDormant(one) && 'The last occurrence has ended. ',
         one.did && withCode(`${closed(sentence(one.did))} `),
         one.acknowledged_by && one.state === 'open' && `${one.acknowledged_by} is on it.`,
@@ -80,7 +90,7 @@ export function machineRows(incident, fleet) {
       // The page's heading already names the cause.
       title: one.title !== incident.title && !(incident.recurring && one.is_cause) ? one.title : faults.length > 1 ? 'Cause' : '',
       facts: [
-        describeStart(one, incident),
+        one.is_cause && causesOf(incident) === 1 ? describeStart(incident) : describeOwnStart(one, incident),
         isIgnored ? 'ignored' : isOver && incident.state === 'open' && !isDormant(incident) && 'ended',
         node && one.is_cause && h('a', { href: `/nodes/${encodeURIComponent(node.name)}` }, `Show ${node.name}`),
       ],
@@ -92,11 +102,10 @@ export function machineRows(incident, fleet) {
 }
 
 // `since_s` counts up to the moment at which the record was made, which is known only while the incident is open.
-function describeStart(one, { state, at, duration_s: durationS, troubles, occurrences }) {
-  if (one.is_cause && occurrences.length > 1) return ['Last occurred at ', when(occurrences.at(-1).at)];
-  if (state === 'open') return [one.is_cause ? 'Began at ' : 'Followed at ', when(at + durationS - one.since_s)];
+function describeOwnStart(one, { state, at, duration_s: durationS, troubles }) {
+  if (state === 'open') return [one.is_cause ? 'Since ' : 'Followed at ', when(at + durationS - one.since_s)];
   const laterS = troubles.find((other) => other.is_cause)?.since_s - one.since_s;
-  return !one.is_cause && laterS >= 1 ? `Followed ${duration(laterS)} later` : ['Reported at ', when(at)];
+  return !one.is_cause && laterS >= 1 && `Followed ${duration(laterS)} later`;
 }
 
 // No icon is worse than `limit`: a link that is down counts as critical on its own, even if its traffic has moved.

@@ -22,8 +22,8 @@ export function occurrenceList({ occurrences, times }, heard) {
   ];
 }
 
-/** Return the periods that a chart shades for an incident. @param {Api.IncidentView} incident @param {string} words */
-export function incidentSpans({ at, ended_at: endedAt, worst, occurrences }, words) {
-  if (occurrences.length < 2) return [{ from: at, until: endedAt, severity: worst, words }];
+/** Return the periods that a chart marks for an incident. @param {Api.IncidentView} incident @param {string} words */
+export function incidentSpans({ at, began_at: beganAt, ended_at: endedAt, worst, occurrences }, words) {
+  if (occurrences.length < 2) return [{ from: Math.min(at, beganAt ?? at), until: endedAt, severity: worst, words }];
   return occurrences.map((one) => ({ from: one.at, until: one.ongoing ? null : one.at + one.lasted_s, severity: one.severity, words }));
 }

@@ -801,6 +801,7 @@ class Correlation:
                 self.scopes.mark_explained(trouble)
                 self._move(trouble, target, at)
         self.drop(source)
+        opened_at = min(target.record.at, source.record.at)
         target.opened = min(target.opened, source.opened)
         target.since = min(target.since, source.since)
         target.moved |= source.moved
@@ -816,6 +817,8 @@ class Correlation:
                 IncidentEvent.MERGED, at, source.record.worst, who=str(source.record.id), detail=source.record.title
             )
             self.merged.append((source, target))
+        # `at` and `opened` must be the same moment, because all times of day are derived from them.
+        target.record.at = opened_at
 
 
 def _active_causes(incident: Incident) -> list[Trouble]:

@@ -69,6 +69,9 @@ class IncidentRecord(msgspec.Struct, kw_only=True):
     cause: IncidentCause
     state: IncidentState = "open"
     at: float = 0.0
+    # When the cause began, as `why` and `peak_why` state it.
+    began_at: float | None = None
+    peak_began_at: float | None = None
     ended_at: float | None = None
     worst: Severity = Severity.OK
     title: str = ""
@@ -122,7 +125,9 @@ class IncidentRecord(msgspec.Struct, kw_only=True):
 
 def shift_timestamps(record: T, by_s: float, since: float = 0.0) -> T:
     """Return a copy of `record` with `by_s` seconds added to every timestamp that is at or after `since`."""
-    times = {name: getattr(record, name) for name in ("at", "ended_at", "acknowledged_at")}
+    times = {
+        name: getattr(record, name, None) for name in ("at", "began_at", "peak_began_at", "ended_at", "acknowledged_at")
+    }
     changes: dict[str, Any] = {name: at + by_s for name, at in times.items() if at is not None and at >= since}
     for name in ("timeline", "notes"):
         lines = getattr(record, name)
@@ -303,6 +308,11 @@ class Incident:
         if active and len(active) >= self.record.peak[2]:
             self._peak_extent = self._extent(active) - 1
 
+    def _explain(self, troubles: list[Trouble]) -> None:
+        self.record.why = text.cause_chain(self.cause, troubles, self.is_cause, self._format_time, self._size)
+        if roots := list(filter(self.is_cause, troubles)):
+            self.record.began_at = self._wall_time(text.cause_start(self.cause, roots))
+
     def refresh(self, fleet: Fleet, scopes: Scopes) -> None:
         """Update the incident's severity, title and explanation."""
         self._size = scopes.size(self.cause) or sum(map(self.is_cause, self.troubles.values()))
@@ -320,7 +330,7 @@ class Incident:
             if self.record.id and troubles and not (self.record.title and self.record.peak_title):
                 self._choose_title_state(troubles)
                 self.record.title = self.record.peak_title = self._title(troubles, whole=True)
-                self.record.why = text.cause_chain(self.cause, troubles, self.is_cause, self._format_time, self._size)
+                self._explain(troubles)
             if self.record.id:
                 self.record.worst = max(self.record.worst, self.severity, key=SEVERITY_ORDER.index)
             if self.is_open:
@@ -341,7 +351,7 @@ class Incident:
             if not record.why or all(trouble.verdict is not None for trouble in active):
                 # After a restart, the detectors have not yet reported on the restored problems (`verdict` is None).
                 # Keep the saved explanation until they have reported on all of them.
-                record.why = text.cause_chain(self.cause, active, self.is_cause, self._format_time, self._size)
+                self._explain(active)
                 record.doubts = text.doubts(fleet, self.cause, active, self.is_cause)
                 self._oom_killed = self._tailscale_killed_on(fleet)
                 if self._oom_killed:
@@ -360,7 +370,7 @@ class Incident:
             extent = self._extent(active)
             spread = height[:2] == record.peak[:2] and extent > self._peak_extent
             if renamed or explained or spread or (bool(causes), *height) > (record.peak[1] > 0, *record.peak):
-                self._peak_extent = extent
+                self._peak_extent, record.peak_began_at = extent, record.began_at
                 record.peak, record.peak_title = height, self._title(active if causes else [], whole=True)
                 record.peak_why, record.peak_doubts, record.peak_called = record.why, record.doubts, record.called
 
@@ -414,6 +424,7 @@ class Incident:
         record = self.record
         record.title, record.why = record.peak_title or record.title, record.peak_why or record.why
         record.doubts, record.called = record.peak_doubts, record.peak_called or record.called
+        record.began_at = record.peak_began_at or record.began_at
         self.changed = True
 
     def take_over(self, other: Incident) -> None:
@@ -440,7 +451,7 @@ class Incident:
             record.spike_causes, record.timeline = previous.spike_causes, previous.timeline[-_FIRST_STEPS:]
             return
         record.at, self.opened = previous.at, past.opened
-        record.timeline, record.worst, record.rescued = previous.timeline, previous.worst, previous.rescued
+        record.timeline, record.worst = previous.timeline, previous.worst
         record.recurring = record.recurring or (past.is_open and previous.recurring)
         if previous.state != "resolved":
             self.inherit_acknowledgement(past)
@@ -612,6 +623,7 @@ class Incident:
         return IncidentView(
             id=record.id,
             at=record.at,
+            began_at=record.began_at,
             subject=record.cause.subject,
             title=self._shown_title(),
             severity=self.severity if record.state == "open" else record.worst,
@@ -712,6 +724,7 @@ class Incident:
             title=self._shown_title(),
             severity=self.severity,
             at=record.at,
+            began_at=record.began_at,
             age_s=max(now - self.opened, 0.0),
             cause=record.cause.view(record.called),
             did=record.did,

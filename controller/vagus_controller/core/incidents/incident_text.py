@@ -414,7 +414,7 @@ def cause_chain(
     clauses = []
     if roots := [trouble for trouble in troubles if is_cause(trouble)]:
         root, detail = _describe_root(cause, roots, size)
-        clauses += [root, f"this began at {clock(_cause_start(cause, roots))} UTC", detail]
+        clauses += [root, f"this began at {clock(cause_start(cause, roots))} UTC", detail]
     # Leave out two kinds of problem for a dead node. Its high load is out of date, because the load was measured before
     # the node died. And it is obvious that the node's pairs cannot fail over.
     down = {trouble.key[1] for trouble in troubles if trouble.key[0] == "liveness"}
@@ -438,7 +438,7 @@ def tailscale_oom(nodes: Iterable[str]) -> str:
     return f"tailscaled on {join_limited(node_labels(nodes))} was {OOM_KILLED}"
 
 
-def _cause_start(cause: IncidentCause, roots: list[Trouble]) -> float:
+def cause_start(cause: IncidentCause, roots: list[Trouble]) -> float:
     """Return the time at which the root cause began. `roots` holds the problems that make up the root cause.
 
     The result is normally the start of the earliest problem. For an outage of all paths, the result is the time at

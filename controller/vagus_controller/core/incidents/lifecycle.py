@@ -465,6 +465,7 @@ class Incidents:
         elif record.state == "resolved" and incident.is_worse_than_resolved():
             incident.reopen()
             incident.since = now
+            incident.moved = {pair for pair in incident.moved if not self._is_on_primary(pair)}
             incident.add_event(IncidentEvent.GREW, at, incident.severity)
         if record.id and quiet_s is not None and quiet_s >= HOLD_S and not self._awaits_successor(incident):
             self._correlation.drop(incident)
@@ -727,11 +728,18 @@ class Incidents:
                         trial += 1
                     elif pair not in stuck:
                         moved_by_path[intent.path] = moved_by_path.get(intent.path, 0) + 1
-            elif pair in incident.moved:
+            elif pair in incident.moved and not self._has_failed_again(incident, pair):
                 back += 1
         incident.awaiting = awaiting_approval
         cannot_move = len(stuck - awaiting_approval) if incident.cause.kind != "liveness" else 0
         return timeline_text.response(ResponseCounts(moved_by_path, trial, back, cannot_move, len(awaiting_approval)))
+
+    def _has_failed_again(self, incident: Incident, pair: Pair) -> bool:
+        """Return whether the pair's path has an ongoing problem that began after the pair's last move."""
+        if (intent := self._failover.intents.get(pair)) is None:
+            return False
+        trouble = incident.troubles.get(("link", f"{'--'.join(pair)}/{intent.path}"))
+        return trouble is not None and trouble.ended_at is None and trouble.active_since > intent.since
 
     # --- operator actions --------------------------------------------------------------------------------------------
 
