@@ -8,7 +8,7 @@ from pathlib import Path
 import httpx
 from playwright.sync_api import BrowserContext, Page, expect
 
-from accounts_under_test import VIEWER, VIEWER_PASSWORD
+from accounts_under_test import PASSWORD, VIEWER, VIEWER_PASSWORD
 from browser.axe import serious_violations
 from browser.site_harness import FakeOperator, SiteHarness
 from contract.fake_oidc import FakeOidcProvider, oidc_settings
@@ -107,3 +107,38 @@ def test_account_and_login_pages_have_no_serious_accessibility_violations(page: 
     page.goto(site.url + "/login")
     page.get_by_text("No password?").click()
     assert serious_violations(page) == []
+
+
+def test_device_stays_signed_in_until_it_is_signed_out(page: Page, context: BrowserContext, site: SiteHarness) -> None:
+    phone = context.new_page()
+    phone.goto(f"{site.url}/login")
+    phone.get_by_label("User").fill("operator")
+    phone.get_by_label("Password").fill(PASSWORD)
+    phone.get_by_label("Stay signed in").check()
+    phone.get_by_role("button", name="Sign in").click()
+    phone.wait_for_url(f"{site.url}/")
+    phone.goto(f"data:text/html,<a href='{site.url}/incidents'>An alert in another app</a>")
+    phone.get_by_role("link").click()
+    expect(phone.get_by_role("heading", level=1)).to_have_text("Incidents")
+
+    site.open(page, "/account")
+    row = page.get_by_role("row").filter(has_text="stays signed in")
+    row.get_by_role("button", name="Sign out: Chrome on Linux").click()
+    page.get_by_role("dialog").get_by_role("button", name="Sign out").click()
+    expect(row).to_have_count(0)
+    assert context.request.get(f"{site.url}/api/v1/me").status == 401
+
+
+def test_invalid_field_says_what_to_enter_and_can_be_corrected(page: Page, site: SiteHarness) -> None:
+    for path in ("/settings", "/account"):
+        site.open(page, path)
+        expect(page.locator("[pattern]:not([data-format])")).to_have_count(0)
+    form = page.locator("#user-form")
+    name = form.get_by_label("Name")
+    form.get_by_label("Initial password").fill(PASSWORD)
+    name.fill("Ana B")
+    name.press("Enter")
+    assert "lower-case" in name.evaluate("field => field.validationMessage")
+    name.fill("ana.b")
+    name.press("Enter")
+    expect(form).to_contain_text("ana.b can sign in now")

@@ -68,7 +68,8 @@ def test_muted_node_fails_over_and_is_reported_when_the_mute_ends(home: GalleryS
 
     phone.goto("/")
     expect(phone.locator("#pauses")).to_contain_text(f"node {NODE} are muted")
-    phone.locator("#incidents a").tap()
+    expect(phone.locator("#incidents-card")).to_be_hidden()
+    phone.get_by_role("link", name="Incident 1").tap()
     expect(phone.locator("#standing")).to_contain_text("because of a mute")
     expect(phone.locator("#cause-chart canvas")).to_have_count(2)
     phone.get_by_role("button", name="Unmute").tap()

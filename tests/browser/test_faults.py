@@ -118,6 +118,32 @@ def test_many_faults_of_one_node_do_not_hide_the_fault_of_another(home: GalleryS
     assert names.evaluate_all(BROKEN) == []
 
 
+def test_command_is_one_tap_away_and_is_copied_on_plain_http(home: GallerySite, phone: Page) -> None:
+    # Browsers treat loopback as secure. On any other HTTP address, they leave this object out.
+    phone.add_init_script("delete Navigator.prototype.clipboard")
+    for path, part in (("/", "#headline"), ("/nodes/berlin-1", "#standing")):
+        phone.goto(home.url + path)
+        fold = phone.locator(part).get_by_text("What to do").first
+        expect(fold).to_be_in_viewport()
+        expect(phone.locator(f"{part} code:visible")).to_have_count(0)
+        fold.click()
+        phone.get_by_role("button", name="Copy the command").click()
+        expect(phone.locator("#toasts")).to_have_text("Copied.")
+    field = phone.locator("#limits input").first
+    field.press("Control+V")
+    expect(field).to_have_value("sudo journalctl -eu pihole-FTL.service --no-pager")
+
+
+def test_incident_has_the_same_start_everywhere(home: GallerySite, phone: Page) -> None:
+    phone.goto(f"{home.url}/incidents")
+    row = phone.locator("#open li", has_text="smartmontools")
+    start = row.locator("time").get_attribute("datetime") or ""
+    row.get_by_role("link").click()
+    expect(phone.locator(".fault-head time")).to_have_attribute("datetime", start)
+    assert f"began at {start[11:19]} UTC" in phone.request.get(f"{home.url}/api/v1/incidents/1").json()["why"]
+    assert start[11:19] in run_vagusctl("incidents", home.url)
+
+
 def test_node_page_shows_its_own_advice_for_a_shared_fault(page: Page, site: SiteHarness) -> None:
     advice = {OSAKA: f"Reduce load on {OSAKA}.", BERLIN: f"Reduce load on {BERLIN}."}
     fault = FaultView(

@@ -160,11 +160,21 @@ def test_html_in_incident_text_is_escaped(page: Page, site: SiteHarness) -> None
         assert page.locator("body img:not(.mark), body script").count() == 0
 
 
+# The topmost row of a canvas with the colour of a warning or a critical incident, or 0 if there is none.
+FIRST_RED_ROW = """(canvas) => {
+    const { data } = canvas.getContext('2d').getImageData(0, 0, canvas.width, canvas.height);
+    const index = data.findIndex((red, at) => at % 4 === 0 && data[at + 3] > 20 && red > data[at + 2] + 100);
+    return Math.ceil(index / 4 / canvas.width);
+}"""
+
+
 def test_incidents_are_marked_in_the_charts_of_the_affected_node(page: Page, site: SiteHarness) -> None:
     site.open(page, f"/nodes/{OSAKA}")
     expect(page.locator("#incidents")).to_contain_text("Overlay of pi-osaka is dead.")
     plot = page.get_by_role("region", name="Load per core", exact=True).locator(".u-over")
     box = bounding_box(plot)
+    canvas = page.get_by_role("region", name="Load per core", exact=True).locator("canvas")
+    assert canvas.evaluate(FIRST_RED_ROW) > box["y"] + box["height"] - bounding_box(canvas)["y"]
     plot.hover(position={"x": box["width"] - 2, "y": box["height"] / 2})
     expect(page.get_by_role("region", name="Load per core", exact=True).locator(".chart-told")).to_contain_text(
         "overlay of pi-osaka is dead"

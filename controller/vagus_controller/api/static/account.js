@@ -1,6 +1,7 @@
 // The account page: who I am, my password, signed-in devices, API tokens, and for operators the users.
 
 import { call } from './api.js';
+import { copyButton } from './commands.js';
 import { ask } from './dialog.js';
 import { h, replaceChildren } from './dom.js';
 import { page } from './shell.js';
@@ -151,7 +152,7 @@ onSubmit('token-form', async (fields) => {
     expires_in_s: days === '' ? null : Number(days) * 86400,
   });
   await drawTokens();
-  return [document.createTextNode('Copy it now, it is shown only once:'), h('code.secret', { tabindex: 0 }, made.secret)];
+  return [document.createTextNode('Copy it now, it is shown only once:'), h('code.secret', { tabindex: 0 }, made.secret), copyButton(made.secret, 'Copy the token')];
 });
 
 onSubmit('user-form', async (fields) => {

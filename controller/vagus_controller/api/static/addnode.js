@@ -1,6 +1,7 @@
 // Adding a node: a name, and then the line that is pasted on the machine. And removing one that was added so.
 
 import { call } from './api.js';
+import { copy } from './clipboard.js';
 import { ask } from './dialog.js';
 import { h } from './dom.js';
 import { manyMachinesButton } from './joinlines.js';
@@ -81,13 +82,7 @@ function told(made, effect = 'The node appears here a few seconds later.') {
     consequence: [line, `${effect} This line is shown only once.`],
     confirm: 'Copy and close',
     async act() {
-      getSelection().selectAllChildren(line);
-      try {
-        await navigator.clipboard.writeText(made.line);
-      } catch {
-        // Without TLS, browsers have no clipboard for pages.
-        if (!document.execCommand('copy')) throw new Error('This browser blocks clipboard access. Select the line and copy it.');
-      }
+      if (!(await copy(made.line))) throw new Error('This browser blocks clipboard access. Select the line and copy it.');
     },
   });
 }

@@ -1,10 +1,10 @@
-// Figures over time, drawn by uPlot: means as lines within bands from lowest to highest, gaps where nothing is known, what
-// happened drawn in. Below each stand its figures, in words and numbers.
+// Figures over time, drawn by uPlot: means as lines within bands from lowest to highest, gaps where nothing is known. Incidents
+// and moves get labelled lanes below the time axis. Below each stand its figures, in words and numbers.
 //
 // The colours are those of the legend's swatches, so they follow the appearance; see chart.css.
 
 import { h, icon, replaceChildren, withCode } from './dom.js';
-import { ABSENT, clock } from './format.js';
+import { ABSENT, clock, rank } from './format.js';
 import { ticks } from './ticks.js';
 import uPlot from './vendor/uPlot.esm.js';
 
@@ -17,7 +17,9 @@ const NEAR = 7;
 // The space between the value axis' labels and the plot, and the axis' least width, in CSS pixels. Charts with short
 // labels get the same width, so that they line up.
 const AXIS_GAP = 8;
-const LEAST_AXIS_WIDTH = 48;
+const LEAST_AXIS_WIDTH = 56;
+// The height of a lane below the time axis, in sixteenths of a rem. chart.css makes room for it.
+const LANE = 16;
 const LEAST_TOP = { __proto__: null, share: 0.04, s: 0.01, 'B/s': 1024 };
 
 const seen = (value) => value !== null && value !== undefined;
@@ -134,7 +136,9 @@ export class Chart {
   }
 
   #draw() {
-    const shape = JSON.stringify([this.#series.map((one) => [one.name, one.colour, one.dash, Boolean(one.low)]), [...this.#hidden]]);
+    const lanes = this.#lanes().length;
+    this.surface.style.setProperty('--lanes', lanes);
+    const shape = JSON.stringify([lanes, this.#series.map((one) => [one.name, one.colour, one.dash, Boolean(one.low)]), [...this.#hidden]]);
     const data = this.#data();
     if (this.#plot && shape === this.#shape) {
       this.#plot.setData(data);
@@ -190,7 +194,7 @@ export class Chart {
       bands,
       legend: { show: false },
       // Half of the last time's words, which stand at the edge.
-      padding: [10, 26 * scale, 0, 0],
+      padding: [10, 26 * scale, this.#lanes().length * LANE * scale, 0],
       scales: {
         x: { time: true, range: () => [this.#given.from, this.#given.until] },
         y: { range: (_, least, most) => this.#range(least, most) },
@@ -201,8 +205,7 @@ export class Chart {
       ],
       cursor: { sync: { key: 'time', filters: { pub: (type) => type === 'mousemove' || type === 'mouseleave' } }, points: { show: false }, y: false, drag: { x: this.chosen !== null, y: false, setScale: false } },
       hooks: {
-        drawClear: [(plot) => this.#drawSpans(plot)],
-        draw: [(plot) => this.#drawMarks(plot)],
+        draw: [(plot) => this.#drawStrips(plot), (plot) => this.#drawLanes(plot, scale * devicePixelRatio, style)],
         setCursor: [(plot) => this.#moved(plot)],
         setSelect: [(plot) => this.#select(plot)],
       },
@@ -230,26 +233,37 @@ export class Chart {
 
   // --- what happened -------------------------------------------------------------------------------------------------
 
-  #drawSpans(plot) {
+  // Return [label, periods] for each lane that has something to show.
+  #lanes() {
+    const { from, until, spans = [], marks = [] } = this.#given;
+    const shown = (periods) => periods.filter((one) => one.from <= until && (one.until ?? until) >= from);
+    const moves = marks.map(({ at, severity }) => ({ from: at, until: at, severity }));
+    return [['Incident', shown(spans)], ['Move', shown(moves)]].filter(([, periods]) => periods.length);
+  }
+
+  #drawLanes(plot, pixel, style) {
     const { ctx, bbox } = plot;
-    const { from, until, spans = [] } = this.#given;
+    const { from, until } = this.#given;
     ctx.save();
-    for (const span of spans) {
-      if (span.from > until || (span.until ?? until) < from) continue;
-      const left = plot.valToPos(Math.max(span.from, from), 'x', true);
-      const width = Math.max(plot.valToPos(Math.min(span.until ?? until, until), 'x', true) - left, 2 * devicePixelRatio);
-      const colour = colourOf(span.severity);
-      ctx.fillStyle = faint(colour, 0.1);
-      ctx.fillRect(left, bbox.top, width, bbox.height);
-      ctx.fillStyle = colour;
-      ctx.fillRect(left, bbox.top, width, 3 * devicePixelRatio);
-    }
+    Object.assign(ctx, { font: `${11 * pixel}px ${style.fontFamily}`, textAlign: 'right', textBaseline: 'middle' });
+    this.#lanes().forEach(([label, periods], index, lanes) => {
+      const middle = Math.round(ctx.canvas.height - (lanes.length - index - 0.5) * LANE * pixel);
+      ctx.fillStyle = style.color;
+      ctx.fillText(label, bbox.left - AXIS_GAP * devicePixelRatio, middle);
+      ctx.fillStyle = style.borderTopColor;
+      ctx.fillRect(bbox.left, middle - 3 * pixel, bbox.width, 6 * pixel);
+      for (const period of periods.sort((a, b) => rank(a.severity) - rank(b.severity))) {
+        const [left, right] = [Math.max(period.from, from), Math.min(period.until ?? until, until)].map((at) => plot.valToPos(at, 'x', true));
+        ctx.fillStyle = colourOf(period.severity);
+        ctx.fillRect(left, middle - 3 * pixel, Math.max(right - left, 4 * pixel), 6 * pixel);
+      }
+    });
     ctx.restore();
   }
 
-  #drawMarks(plot) {
+  #drawStrips(plot) {
     const { ctx, bbox } = plot;
-    const { from, until, at, step, marks = [], strips = [] } = this.#given;
+    const { at, step, strips = [] } = this.#given;
     const pixel = devicePixelRatio;
     ctx.save();
     strips.forEach((strip, index) => {
@@ -261,26 +275,6 @@ export class Chart {
         ctx.fillRect(left, top, Math.max(plot.valToPos(at[slot] + step, 'x', true) - left, pixel), 5 * pixel);
       });
     });
-    for (const mark of marks) {
-      if (mark.at < from || mark.at > until) continue;
-      const x = Math.round(plot.valToPos(mark.at, 'x', true));
-      ctx.strokeStyle = colourOf(mark.severity);
-      ctx.fillStyle = ctx.strokeStyle;
-      ctx.lineWidth = pixel;
-      ctx.setLineDash([4 * pixel, 3 * pixel]);
-      ctx.beginPath();
-      ctx.moveTo(x, bbox.top);
-      ctx.lineTo(x, bbox.top + bbox.height);
-      ctx.stroke();
-      const half = 5 * pixel;
-      ctx.beginPath();
-      ctx.moveTo(x, bbox.top - half);
-      ctx.lineTo(x + half, bbox.top);
-      ctx.lineTo(x, bbox.top + half);
-      ctx.lineTo(x - half, bbox.top);
-      ctx.closePath();
-      ctx.fill();
-    }
     ctx.restore();
   }
 

@@ -54,7 +54,7 @@ function item(step, isNext) {
     step.done ? 'li.done' : 'li',
     { 'data-step': step.code, 'aria-current': isNext && 'step' },
     h('p.status-line', {}, step.done ? icon('ok', 'ok') : icon('unknown'), control(step)),
-    h('p.muted', {}, step.done ? 'Done.' : withCode(step.text)),
+    step.done ? h('p.sr', {}, 'Done.') : isNext && h('p.muted', {}, withCode(step.text)),
   );
 }
 

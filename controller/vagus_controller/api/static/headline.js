@@ -1,6 +1,7 @@
 // Draws the top of the fleet page: the worst fault with its advice, then one row for each other fault.
 
 import { since } from './ages.js';
+import { foldedAdvice, phone, withCommands } from './commands.js';
 import { h, icon, redraw, withCode } from './dom.js';
 import { faultFacts, remarks } from './faultlist.js';
 import { acknowledgedBy, details, healthFaultOf, inOrder, isLastKnown, machineOf } from './faults.js';
@@ -30,11 +31,12 @@ export function drawHeadline(target, fleet) {
   const signature = JSON.stringify(faults, (key, value) => (key === 'since_s' && value !== null ? Math.round(fleet.heard / 5000 - value / 5) : value));
   const extras = faults.map((fault) => [acknowledgedBy(fleet, fault), Object.values(ruleButtonOf(fleet, fault)?.dataset ?? {})]).join();
   const ignored = fleet.nodes.flatMap((node) => node.ignored_faults.map((fault) => ({ node, fault })));
-  redraw(target, [severity, fleet.summary, signature, extras, empty, ignored.map(({ fault }) => [fault.title, fault.rule]).join()], () => {
+  redraw(target, [phone.matches, severity, fleet.summary, signature, extras, empty, ignored.map(({ fault }) => [fault.title, fault.rule]).join()], () => {
     const others = otherRows(fleet, faults);
     const folded = others.slice(MOST_ROWS, MOST_ROWS + MOST_FOLDED);
     const rest = countFaults(others.slice(MOST_ROWS + MOST_FOLDED));
     const advice = first?.advice || empty || (severity === 'ok' ? '' : 'nothing.');
+    const remedy = foldedAdvice(advice);
     const who = first && acknowledgedBy(fleet, first);
     return [
       icon(severity, severity, 36),
@@ -47,10 +49,11 @@ export function drawHeadline(target, fleet) {
           'p.advice',
           {},
           h(`span.mood.${severity}`, {}, Reflect.get(MOODS, severity), severity !== 'info' && first?.since_s != null && [' for ', since(first.since_s, fleet.heard, 'duration')]),
-          advice && [' ', h('strong', {}, 'What to do: '), withCode(advice)],
+          advice && !remedy && h('span.next-step', {}, ' ', h('strong', {}, 'What to do: '), withCommands(advice)),
           who && h('span.muted', {}, ` ${who} is on it.`),
           first && [faultLink(first), ' ', ruleButtonOf(fleet, first)],
         ),
+        remedy,
         others.length > 0 && h('ul.faults', {}, others.slice(0, MOST_ROWS)),
         others.length > MOST_ROWS && h('details.more-faults', { 'data-key': 'more' }, h('summary', {}, plural(countFaults(others.slice(MOST_ROWS)), 'more fault')), h('ul.faults', {}, folded), rest > 0 && h('a', { href: '/incidents' }, `${rest} more under Incidents`)),
         ignored.length > 0 && ignoredList(ignored),
@@ -94,6 +97,8 @@ function otherRows(fleet, faults) {
       return fault === same[1] ? [h('li', { 'data-key': node, 'data-faults': same.length - 1 }, sign, more)] : [];
     }
     const facts = remarks(faultFacts(fleet, fault, fleet.heard, details(fault)));
-    return [h('li', { 'data-key': `${fault.kind} ${fault.title}` }, sign, h('p', {}, h('strong', {}, withCode(closed(fault.text))), ' ', !isLastKnown(fleet, fault) && withCode(fault.advice), ' ', facts, ' ', ruleButtonOf(fleet, fault)))];
+    const advice = isLastKnown(fleet, fault) ? '' : fault.advice;
+    const remedy = foldedAdvice(advice);
+    return [h('li', { 'data-key': `${fault.kind} ${fault.title}` }, sign, h('p', {}, h('strong', {}, withCode(closed(fault.text))), ' ', !remedy && withCommands(advice), ' ', facts, ' ', ruleButtonOf(fleet, fault), remedy))];
   });
 }

@@ -2,7 +2,8 @@
 
 import * as api from './api.js';
 import { ask } from './dialog.js';
-import { h, icon, withCode } from './dom.js';
+import { withAdvice } from './commands.js';
+import { h, icon } from './dom.js';
 import { bytes, known, plural, sentence, share, worst } from './format.js';
 import { sameName, where } from './forms.js';
 import { level } from './machine.js';
@@ -34,7 +35,7 @@ export function ruleButton(kind, node, name, { subject = name, title } = {}) {
 export const ignoreButton = (node, fault) => fault.rule && ruleButton(node.ignored.includes(fault.rule) ? 'unignore' : 'ignore', node.name, fault.rule, fault);
 
 /** @param {string} severity @param {string} words @param {Element} button */
-const row = (severity, words, button) => h('li', { 'data-key': words }, icon(severity, severity, 14), h('span.grow', {}, withCode(words)), button);
+const row = (severity, words, button) => h('li', { 'data-key': words }, icon(severity, severity, 14), h('span.grow', {}, withAdvice(words)), button);
 
 /** @param {string} title @param {Element[]} rows */
 const group = (title, rows) => rows.length > 0 && h('div', { 'data-key': title }, h('h3', {}, title), h('ul.list.rules', {}, rows));
@@ -57,7 +58,7 @@ export function healthBody(node, agent) {
   const units = describeUnits(node, node.report.units);
   return [
     disks.length > 0 && h('dl.of', {}, disks.map((disk) => level(disk.mount, disk.used, `${share(disk.used)} used, ${bytes(disk.free_bytes)} free`, diskSeverity(node, disk.mount)))),
-    units && h('p.muted', {}, withCode(units)),
+    units && h('p.muted', {}, withAdvice(units)),
     group('Ignore rules', node.ignored.map((name) => row('info', sentence(node.coverage[name] ?? name), ruleButton('unignore', node.name, name)))),
     group('Required services', node.required.map((name) => row(isActive(name) ? 'ok' : agent?.services ? 'warning' : 'unknown', name, ruleButton('unrequire', node.name, name)))),
   ];

@@ -1,5 +1,6 @@
 // Lines of history: events and decisions.
 
+import { withAdvice } from './commands.js';
 import { h, icon, withCode } from './dom.js';
 import { clock, closed, known, plural, sentence, subjectWords } from './format.js';
 
@@ -21,9 +22,12 @@ export function eventsList(entries, about = '', period = '') {
 }
 
 // The subject of a line, beside or above its text. `note` follows the text in a muted colour.
-export function entryBody(subject, words, note) {
-  return h('span.entry', {}, subject && [h('strong', {}, subject), ' '], h('span', {}, withCode(words), note && h('span.muted', {}, withCode(` ${note}`))));
+export function entryBody(subject, words, note, render = withAdvice) {
+  return h('span.entry', {}, subject && [h('strong', {}, subject), ' '], h('span', {}, render(words), note && h('span.muted', {}, withCode(` ${note}`))));
 }
+
+// The same as the heading of a folded entry, which cannot contain buttons.
+export const entrySummary = (subject, words, note) => h('summary', {}, entryBody(subject, words, note, withCode));
 
 function eventLine(entry) {
   const severity = known(entry.severity);
@@ -92,16 +96,16 @@ function runLine(run) {
     { 'data-key': `run ${run.at(-1).id}` },
     when(newest.at),
     h('span.chip', {}, actionLabel(newest.action)),
-    h('details.expands', {}, h('summary', {}, entryBody(title, words, decidedBy(newest))), ledgerList(run)),
+    h('details.expands', {}, entrySummary(title, words, decidedBy(newest)), ledgerList(run)),
   );
 }
 
 function ledgerLine(entry) {
   const outcome = entry.outcome !== 'done' && closed(sentence(entry.outcome, entry.subject));
   const note = [outcome, decidedBy(entry)].filter(Boolean).join(' ');
-  const body = entryBody(aboutFleet(entry) ? subjectWords(entry.subject) : entry.subject, closed(entry.action === 'pause' ? `Automatic moves were paused. Reason: ${entry.reason}` : sentence(entry.summary || entry.reason, entry.subject)), note);
+  const body = (entry.evidence.length ? entrySummary : entryBody)(aboutFleet(entry) ? subjectWords(entry.subject) : entry.subject, closed(entry.action === 'pause' ? `Automatic moves were paused. Reason: ${entry.reason}` : sentence(entry.summary || entry.reason, entry.subject)), note);
   const evidence = entry.evidence.length > 0 && h('ul.evidence', {}, entry.evidence.map((line) => h('li', {}, withCode(line))));
-  return h('li', { 'data-key': entry.id }, when(entry.at), h('span.chip', {}, actionLabel(entry.action)), evidence ? h('details.expands', {}, h('summary', {}, body), evidence) : body);
+  return h('li', { 'data-key': entry.id }, when(entry.at), h('span.chip', {}, actionLabel(entry.action)), evidence ? h('details.expands', {}, body, evidence) : body);
 }
 
 export function when(at) {

@@ -2,12 +2,14 @@
 
 import * as api from './api.js';
 import { CauseChart } from './causechart.js';
+import { copy } from './clipboard.js';
+import { withAdvice, withCommands } from './commands.js';
 import { ask } from './dialog.js';
 import { h, icon, replaceChildren, withCode } from './dom.js';
 import { faultList } from './faultlist.js';
 import { atMost, closed, known, plural, sentence, subjectWords } from './format.js';
 import { onRuleClick } from './health.js';
-import { entryBody, when } from './history.js';
+import { entryBody, entrySummary, when } from './history.js';
 import { causesOf, describeStart, isMachineFault, machineRows, severityOf, standing, subjectLink, troubleList } from './incidentlines.js';
 import { incidentTargets, muteButton, muteList, mutesOf, onMuteClick } from './mutes.js';
 import { isDormant, occurrenceList } from './occurrences.js';
@@ -90,15 +92,15 @@ function standingBody(fleet) {
   const pairs = incident.troubles.map(({ subject }) => named(fleet.pairs, subject.split('/')[0])).filter(Boolean);
   return [
     h('p.state-line', {}, icon(severity, severity, 24), h('span', {}, open ? `${MOODS[severity]}, ${first}` : sentence(first), ...rest)),
-    isDormant(incident) && h('p', { 'data-key': 'dormant' }, 'The last occurrence has ended, but the fault keeps returning, so the incident stays open.'),
-    why && (isDormant(incident) ? labelled('At the time', withCode(why)) : h('p', {}, withCode(why))),
-    deeds.length > 0 && h('p', { 'data-key': 'did' }, withCode(deeds.join(' '))),
+    isDormant(incident) && h('p', { 'data-key': 'dormant' }, 'The fault is absent now, but keeps returning.'),
+    why && (isDormant(incident) ? labelled('At the time', withCommands(why)) : h('p', {}, withCommands(why))),
+    deeds.length > 0 && h('p', { 'data-key': 'did' }, withAdvice(deeds.join(' '))),
     open && whatToDo(advice(faults, rows)),
     faultList(rows),
     open && whatIsNext(pairs, faults),
-    ...(incident.doubts ?? []).map((doubt) => h('p', {}, withCode(closed(`vagus cannot tell ${doubt}`)))),
+    ...(incident.doubts ?? []).map((doubt) => h('p', {}, withAdvice(closed(`vagus cannot tell ${doubt}`)))),
     open && muteList(mutesOf(fleet, incidentTargets(incident, fleet))),
-    ...(incident.not_notified ?? []).map((reason) => h('p.muted', {}, withCode(reason))),
+    ...(incident.not_notified ?? []).map((reason) => h('p.muted', {}, withAdvice(reason))),
     incident.acknowledged_by && h('p', {}, h('strong', {}, `${incident.acknowledged_by} ${open ? 'is' : 'was'} on it`), incident.acknowledged_at ? [' since ', when(incident.acknowledged_at)] : '', '.'),
     incident.resolution && labelled('Resolved', closed(sentence(incident.resolution))),
     times.length > 0 && h('p.muted', { 'data-key': 'times' }, times),
@@ -202,7 +204,7 @@ function groupLine(steps, key, fleet) {
   const pairs = new Set(steps.map((step) => step.subject.split('/')[0]));
   const title = `${subjectWords(main.subject)}${pairs.size > 1 ? ` and ${plural(pairs.size - 1, 'more pair')}` : ''}`;
   const rows = h('ol.history', {}, steps.map((step, index) => stepLine(step, index, fleet)));
-  return h('li', { 'data-key': key }, when(steps[0].at), stepIcon(main), h('details.expands', {}, h('summary', {}, entryBody(title, stepText(main))), rows));
+  return h('li', { 'data-key': key }, when(steps[0].at), stepIcon(main), h('details.expands', {}, entrySummary(title, stepText(main)), rows));
 }
 
 const stepText = (step) => closed(sentence(step.text, step.subject));
@@ -231,7 +233,7 @@ const commands = {
   acknowledge() {
     ask({
       title: 'Acknowledge',
-      consequence: ['This shows others that you are working on the incident, and stops its notifications, also when the fault repeats. You are notified again if it gets worse. The incident stays open until the problem clears or someone resolves it.'],
+      consequence: ['Others see that you are on it. Its notifications stop, even for repeats, unless it gets worse.'],
       confirm: 'Acknowledge',
       act: async () => take(await api.acknowledge(id)),
     });
@@ -260,12 +262,8 @@ const commands = {
     });
   },
   async link() {
-    try {
-      await navigator.clipboard.writeText(location.href);
-      toast('Link copied. Opening it requires a sign-in.');
-    } catch {
-      toast(`Link: ${location.href}`, 'info');
-    }
+    if (await copy(location.href)) toast('Link copied. Opening it requires a sign-in.');
+    else toast(`Link: ${location.href}`, 'info');
   },
 };
 

@@ -136,7 +136,7 @@ function pairRow(pair, paths) {
 }
 
 function pathCell(pair, path, name) {
-  if (!path) return h('td', { role: 'cell', 'data-label': pathLabel(name) }, h('span.muted', {}, 'none'));
+  if (!path) return h('td.no-path', { role: 'cell' }, h('span.muted', { 'aria-hidden': 'true' }, ABSENT), h('span.sr', {}, 'not set up'));
   const { rtt, loss } = figures(path);
   const severity = path.severity;
   const carriers = senders(pair, path.path);

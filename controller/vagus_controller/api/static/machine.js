@@ -1,7 +1,8 @@
 // What a node's machine and agent report now, part by part. What a machine lacks is shown as absent.
 
 import { since } from './ages.js';
-import { h, icon, withCode } from './dom.js';
+import { withAdvice } from './commands.js';
+import { h, icon } from './dom.js';
 import { ABSENT, bytes, celsius, closed, duration, joinAnd, known, number, plural, sentence, share, text } from './format.js';
 import { reading, SENSORS } from './metrics.js';
 import { pathLabel } from './pathlabels.js';
@@ -133,9 +134,9 @@ export function overlayBody(fleet, node) {
 }
 
 function etcdBody(fleet, node, etcd) {
-  if (etcd.absence === 'unasked') return [h('p.note.unknown', {}, icon('unknown', 'unknown', 16), h('span', {}, 'The state of the etcd member is unknown. ', withCode(closed(sentence(etcd.reason ?? '')))))];
+  if (etcd.absence === 'unasked') return [h('p.note.unknown', {}, icon('unknown', 'unknown', 16), h('span', {}, 'The state of the etcd member is unknown. ', withAdvice(closed(sentence(etcd.reason ?? '')))))];
   const severity = known(fleet.quorum.members.find((member) => member.node === node.name)?.severity);
-  if (!etcd.answering) return [h(`p.note.${severity}`, {}, icon(severity, severity, 16), h('span', {}, 'The etcd member does not answer. ', withCode(closed(sentence(etcd.reason ?? '')))))];
+  if (!etcd.answering) return [h(`p.note.${severity}`, {}, icon(severity, severity, 16), h('span', {}, 'The etcd member does not answer. ', withAdvice(closed(sentence(etcd.reason ?? '')))))];
   const learner = etcd.learner ? 'learner' : 'voter';
   const leads = fleet.quorum.leader === node.name;
   return [
@@ -157,7 +158,7 @@ function etcdBody(fleet, node, etcd) {
 
 function tailscaleBody(tailscale, node) {
   if (!tailscale) return [none('The agent reports nothing about Tailscale.')];
-  if (tailscale.error) return [h('p.note.warning', {}, icon('warning', 'warning', 16), h('span', {}, withCode(closed(tailscale.error))))];
+  if (tailscale.error) return [h('p.note.warning', {}, icon('warning', 'warning', 16), h('span', {}, withAdvice(closed(tailscale.error))))];
   const left = tailscale.key_expires_s;
   return [
     h(

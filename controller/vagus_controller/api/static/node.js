@@ -4,7 +4,8 @@ import { failoverButton, learn, removeButton } from './addnode.js';
 import { agentBody, machineBody, overlayBody, servicesBody } from './machine.js';
 import { since } from './ages.js';
 import * as api from './api.js';
-import { h, icon, replaceChildren, withCode } from './dom.js';
+import { withAdvice } from './commands.js';
+import { h, icon, replaceChildren } from './dom.js';
 import { adviceFor, faultList, nodeRows } from './faultlist.js';
 import { covers, isLinkFault, machineOf } from './faults.js';
 import { bytes, closed, duration, known, plural, text, worst } from './format.js';
@@ -160,7 +161,7 @@ function standing(fleet, node, pairs, { own, related }, rows) {
     faultList(rows),
     h('p', { 'data-key': 'traffic' }, fleet.observer.state === 'blind' ? `The state of ${name} is unknown.` : describe(node, pairs, own)),
     whatIsNext(pairs, [...own, ...related].filter((fault) => adviceFor(name, fault))),
-    remarks.length > 0 && h('ul.troubles', { 'data-key': 'notes' }, remarks.map(([one, words]) => h('li', {}, icon(one, one, 14), h('span', {}, withCode(words))))),
+    remarks.length > 0 && h('ul.troubles', { 'data-key': 'notes' }, remarks.map(([one, words]) => h('li', {}, icon(one, one, 14), h('span', {}, withAdvice(words))))),
   ];
 }
 

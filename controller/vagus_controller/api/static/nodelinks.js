@@ -1,6 +1,7 @@
 // The links of a node: each peer, the path that its traffic takes, what was wanted, and every path's state.
 
-import { h, icon, withCode } from './dom.js';
+import { withAdvice } from './commands.js';
+import { h, icon } from './dom.js';
 import { ABSENT, closed, duration, rank, sentence, share, stateLabel } from './format.js';
 import { nodeUrl } from './nodes.js';
 import { pairUrl, roundTrip, standing } from './pairs.js';
@@ -58,7 +59,7 @@ function pathLine(node, path, end) {
     'li',
     { 'data-key': path.path },
     icon(link?.state ?? 'unknown', severity, 14),
-    h('span', {}, h('strong', {}, pathLabel(path.path)), link ? ` ${stateLabel(link.state)} ` : ' ', h('span.muted', {}, facts), link?.obstacle && h('span.warn-text.below', {}, withCode(closed(sentence(link.obstacle))))),
+    h('span', {}, h('strong', {}, pathLabel(path.path)), link ? ` ${stateLabel(link.state)} ` : ' ', h('span.muted', {}, facts), link?.obstacle && h('span.warn-text.below', {}, withAdvice(closed(sentence(link.obstacle))))),
   );
 }
 

@@ -1,7 +1,8 @@
 // The table of nodes: state, load, memory, disk and temperature; on request, all that a machine reports.
 
 import { since } from './ages.js';
-import { h, icon, withCode } from './dom.js';
+import { withAdvice } from './commands.js';
+import { h, icon } from './dom.js';
 import { ABSENT, bytes, celsius, closed, known, number, plural, rank, sentence, share, SMALL_FLEET, text } from './format.js';
 import { matches } from './pairs.js';
 import { isShownBySite, OTHER_NODES, siteNames } from './sites.js';
@@ -131,7 +132,7 @@ function state(node) {
   );
 }
 
-const note = (severity, line) => h('li', {}, icon(severity, severity, 14), h('span', {}, withCode(line)));
+const note = (severity, line) => h('li', {}, icon(severity, severity, 14), h('span', {}, withAdvice(line)));
 
 // [severity, sentence] per thing that is wrong with the node, except what faults of these `kinds` say already.
 export function notes(node, kinds = []) {

@@ -12,12 +12,10 @@ import { unreportedNodes } from './unreported.js';
 
 const MOST_INCIDENTS = 5;
 
-// Return the open incidents, except those of machine faults and dormant ones: the headline says all there is to say about these.
+// Return the open incidents that the headline does not name. A fault that several nodes share links to only one incident.
 export function unlistedIncidents({ incidents, faults }) {
-  const listed = faults.filter(({ kind, dormant }) => kind === 'machine' || dormant);
-  const ids = new Set(listed.map(({ incident }) => incident));
-  const sharing = new Set(listed.flatMap(({ nodes }) => (nodes.length > 1 ? nodes : [])));
-  return incidents.filter(({ id, cause }) => !ids.has(id) && !(cause.kind === 'machine' && sharing.has(cause.target)));
+  const isNamed = ({ id, cause }) => faults.some(({ incident, kind, nodes }) => incident === id || (kind === cause.kind && nodes.length > 1 && cause.scope === 'node' && nodes.includes(cause.target)));
+  return incidents.filter((incident) => !isNamed(incident));
 }
 
 // Open incidents, the worst first.

@@ -2,7 +2,8 @@
 
 import { since } from './ages.js';
 import * as api from './api.js';
-import { h, icon, replaceChildren, withCode } from './dom.js';
+import { withAdvice } from './commands.js';
+import { h, icon, replaceChildren } from './dom.js';
 import { covers } from './faults.js';
 import { ABSENT, closed, duration, plural, sentence, share, text } from './format.js';
 import { moveButtons, onMoveClick } from './moves.js';
@@ -99,7 +100,7 @@ function standingBody(fleet, pair) {
   const fault = needsAttention(pair) && fleet.faults.find((one) => covers(one, pair, sitesOf(fleet, pair)));
   return [
     h('p.state-line', {}, icon(pair.cut_off ? severity : shape, severity, 22), h('span', {}, words), h('span.muted.for', {}, 'for ', since(standingAge(pair), pair.heard))),
-    h('p', {}, withCode(summary.text), fault && faultLink(fault)),
+    h('p', {}, withAdvice(summary.text), fault && faultLink(fault)),
     // The pair may be safe while the cause, such as Tailscale on one node, still needs fixing.
     whatToDo(summary.advice || fault?.advice),
     whatIsNext([pair], fault && !summary.advice ? [fault] : []),
@@ -113,7 +114,7 @@ function routingFacts(fleet, pair) {
   return [
     h('p', {}, pair.assigned && `The pair is assigned to ${pathName(pair.assigned)} ${ORIGINS[pair.origin]}. `, actual),
     pair.origin !== 'default' && pair.reason && labelled('Reason', closed(pair.reason)),
-    pair.copies && h('p', { 'data-key': 'copies' }, withCode(pair.copies.text), pair.copies.rescued > 0 && ` Since the agents started, copies carried ${plural(pair.copies.rescued, 'packet')} that would have been lost.`),
+    pair.copies && h('p', { 'data-key': 'copies' }, withAdvice(pair.copies.text), pair.copies.rescued > 0 && ` Since the agents started, copies carried ${plural(pair.copies.rescued, 'packet')} that would have been lost.`),
   ];
 }
 
@@ -147,7 +148,7 @@ function pathCard(pair, path) {
     h('p.state-line', {}, icon(pathShape(path), severity, 20), h('span', {}, sentence(pathState(path))), h('span.muted.for', {}, 'for ', since(stateAge(path), pair.heard))),
     pathFacts(path),
     // A path that is down needs no second explanation of why it is not proven.
-    !path.proven && !path.unusable ? h('p.note.warning', {}, icon('warning', 'warning', 16), h('span', {}, withCode(notProven(path)))) : h('p', {}, path.proven && path.verdict.severity === 'ok' ? 'Test packets get through in both directions, so this path is proven.' : withCode(closed(sentence(path.verdict.reason)))),
+    !path.proven && !path.unusable ? h('p.note.warning', {}, icon('warning', 'warning', 16), h('span', {}, withAdvice(notProven(path)))) : h('p', {}, path.proven && path.verdict.severity === 'ok' ? 'Test packets get through in both directions, so this path is proven.' : withAdvice(closed(sentence(path.verdict.reason)))),
     h(
       'details.fold',
       { 'data-key': 'measurements' },
@@ -160,7 +161,7 @@ function pathCard(pair, path) {
       ),
       path.idle_interval_s > 1 && h('p.muted.below', {}, `This ${path.metered ? 'metered ' : ''}path is probed every ${duration(path.idle_interval_s)} while idle, so detecting a cut can take that much longer.`),
       // The evidence has their reasons.
-      path.ends.map((end) => [!proof && end.link?.reason, end.link?.obstacle].filter(Boolean).map((words) => h('p.muted.below', {}, withCode(`${end.node}: ${closed(words)}`)))),
+      path.ends.map((end) => [!proof && end.link?.reason, end.link?.obstacle].filter(Boolean).map((words) => h('p.muted.below', {}, withAdvice(`${end.node}: ${closed(words)}`)))),
       proof,
     ),
   );
@@ -192,7 +193,7 @@ function drawWhy() {
   if (!why) return;
   const checks = why.checks.map((check) => {
     const [shape, severity, words] = CHECKS[check.result] ?? CHECKS.info;
-    return h('li', {}, icon(shape, severity, 16), h('p', {}, words && h('span.sr', {}, `${words}: `), withCode(closed(sentence(check.text)))));
+    return h('li', {}, icon(shape, severity, 16), h('p', {}, words && h('span.sr', {}, `${words}: `), withAdvice(closed(sentence(check.text)))));
   });
   replaceChildren(place('checks'), checks.length ? h('ol.checks', {}, checks) : h('p.empty', {}, 'This pair has only one path, so there is nothing to decide.'));
 }

@@ -1,7 +1,8 @@
 // The quorum card: is etcd able to decide, and how far is it from not being able to.
 
 import { since } from './ages.js';
-import { h, icon, redraw, withCode } from './dom.js';
+import { withAdvice } from './commands.js';
+import { h, icon, redraw } from './dom.js';
 import { isGone } from './faults.js';
 import { closed, duration, known, number, plural, sentence, text } from './format.js';
 import { named } from './store.js';
@@ -25,12 +26,12 @@ export function drawQuorum(target, fleet) {
 function card(fleet, slow) {
   const { quorum } = fleet;
   if (!quorum.members.length && !quorum.voters) {
-    return [h('p.state-line', {}, icon('unknown', 'unknown', 20), 'Unknown'), h('p.muted', {}, withCode(closed(sentence(quorum.verdict.reason))))];
+    return [h('p.state-line', {}, icon('unknown', 'unknown', 20), 'Unknown'), h('p.muted', {}, withAdvice(closed(sentence(quorum.verdict.reason))))];
   }
   const severity = known(quorum.severity);
   return [
     h('p.state-line', {}, icon(severity, severity, 22), h('span', {}, sentence(quorum.verdict.state.replaceAll('-', ' ')))),
-    h('p', {}, withCode(closed(sentence(quorum.verdict.reason)))),
+    h('p', {}, withAdvice(closed(sentence(quorum.verdict.reason)))),
     h(`p.note.${known(quorum.margin_severity)}`, {}, margin(quorum)),
     h(
       'dl.facts',

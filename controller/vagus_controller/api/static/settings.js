@@ -4,7 +4,8 @@ import * as api from './api.js';
 import { drawChannels, loadChannels } from './channels.js';
 import { calendar, dayWords, monday } from './calendar.js';
 import { ask } from './dialog.js';
-import { h, icon, replaceChildren, withCode } from './dom.js';
+import { withAdvice } from './commands.js';
+import { h, icon, replaceChildren } from './dom.js';
 import { closed, sentence } from './format.js';
 import { asked, complain, drawTargets, saved, where } from './forms.js';
 import { loadHeartbeat } from './heartbeat.js';
@@ -30,7 +31,7 @@ async function load() {
   try {
     let warnings;
     [windows, versions, warnings] = await Promise.all([api.windows(), api.versions(), api.settingsWarnings(), loadChannels(), loadThresholds(), loadHeartbeat(), loadUpgrades()]);
-    replaceChildren(place('warnings'), warnings.map((one) => h('p.status-line', {}, icon('warning', 'warning', 14), h('span', {}, withCode(closed(sentence(one)))))));
+    replaceChildren(place('warnings'), warnings.map((one) => h('p.status-line', {}, icon('warning', 'warning', 14), h('span', {}, withAdvice(closed(sentence(one)))))));
     place('warnings').hidden = warnings.length === 0;
     trouble = '';
   } catch (error) {
@@ -62,7 +63,7 @@ const windowTable = new Table(place('windows'), {
 
 const isOver = ({ weekly, spans, zone }) => !weekly && spans.every(([, end]) => inUtc(end, zone) * 60 <= serverTime());
 
-const describeChange = ({ summary }) => withCode(closed(sentence(summary)));
+const describeChange = ({ summary }) => withAdvice(closed(sentence(summary)));
 
 const versionTable = new Table(place('versions'), {
   label: 'Changes',

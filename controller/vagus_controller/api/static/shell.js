@@ -2,11 +2,13 @@
 
 import * as api from './api.js';
 import { since } from './ages.js';
+import { copyButton } from './commands.js';
 import { h, icon, redraw, replaceChildren } from './dom.js';
 import { closed, known, sentence } from './format.js';
 import './menu.js';
 import './notifier.js';
 import { begin, drawNow, drawSoon, follow, store, stream } from './store.js';
+import './validation.js';
 
 export const MOODS = {
   __proto__: null,
@@ -137,7 +139,7 @@ function tunnelAdvice() {
   const { tunnelCommand, tunnelUrl, lanUrl } = place('banners').dataset;
   const link = (/** @type {string | undefined} */ url) => h('a', { href: url + location.pathname + location.search }, url);
   if (lanUrl) return ['If Tailscale is down, open ', link(lanUrl), ' on the controller’s network.'];
-  return ['If Tailscale is down, run ', h('code', {}, tunnelCommand), ' and open ', link(tunnelUrl), '.'];
+  return ['If Tailscale is down, run ', h('code', {}, tunnelCommand), copyButton(tunnelCommand, 'Copy the command'), ' and open ', link(tunnelUrl), '.'];
 }
 
 // Not read aloud again every second: it is hidden from screen readers, the words around it are not.

@@ -1,5 +1,6 @@
 // The lines at the top of a page: what is happening, what the user should do, and what vagus does next.
 
+import { foldedAdvice, withCommands } from './commands.js';
 import { h, withCode } from './dom.js';
 import { details } from './faults.js';
 import { closed, rank } from './format.js';
@@ -14,7 +15,7 @@ const MAX_FAULTS = 3;
 export const labelled = (label, ...content) => h('p', { 'data-key': label }, h('strong', {}, `${label}: `), ...content);
 
 /** @param {string | undefined} advice empty if the user need not act */
-export const whatToDo = (advice) => (advice ? labelled('What to do', withCode(advice)) : null);
+export const whatToDo = (advice) => (advice ? foldedAdvice(advice) || labelled('What to do', withCommands(advice)) : null);
 
 /**
  * Return a link to the page that has more on a fault, with a space before it.
@@ -36,7 +37,7 @@ export function faultLines(faults) {
   return [
     main && h('p', {}, withCode(closed(main.text)), faultLink(main)),
     whatToDo(main?.advice),
-    ...others.map((fault) => h('p', {}, h('strong', {}, withCode(closed(fault.text))), ' ', fault.advice !== main.advice && withCode(fault.advice), faultLink(fault))),
+    ...others.map((fault) => h('p', {}, h('strong', {}, withCode(closed(fault.text))), ' ', fault.advice !== main.advice && (foldedAdvice(fault.advice) || withCommands(fault.advice)), faultLink(fault))),
   ];
 }
 

@@ -2,7 +2,8 @@
 // All sentences come from the controller.
 
 import { call } from './api.js';
-import { h, icon, redraw, withCode } from './dom.js';
+import { foldedAdvice, withAdvice } from './commands.js';
+import { h, icon, redraw } from './dom.js';
 import { ABSENT, plural, rank, SMALL_FLEET } from './format.js';
 import { CLUSTER_NOTES } from './metrics.js';
 import { page } from './shell.js';
@@ -43,7 +44,7 @@ async function load() {
 /** @param {Api.RiskView[]} risks */
 function riskList(risks) {
   if (!risks.length) return null;
-  const lines = risks.map((risk) => h('li', {}, icon(risk.severity, risk.severity), h('p', {}, withCode(risk.text), h('span.muted', {}, withCode(risk.remedy)))));
+  const lines = risks.map((risk) => h('li', {}, icon(risk.severity, risk.severity), h('p', {}, withAdvice(risk.text), h('span.muted', {}, foldedAdvice(risk.remedy) || withAdvice(risk.remedy)))));
   return h('ul.risks', {}, lines);
 }
 
@@ -104,11 +105,11 @@ function draw() {
   const hasKubernetes = cluster.nodes.length + cluster.errors.length > 0;
   const hasCluster = hasKubernetes || scenarios.some(({ pods, quorum }) => pods || quorum);
   const shownNotes = notes.filter((note) => hasCluster || !CLUSTER_NOTES.includes(note));
-  redraw(place('notes'), [survival, hasCluster], () => shownNotes.map((note) => h('li', {}, withCode(note))));
+  redraw(place('notes'), [survival, hasCluster], () => shownNotes.map((note) => h('li', {}, withAdvice(note))));
   place('kubernetes-card').hidden = !hasKubernetes;
   redraw(place('kubernetes'), [cluster], () => [
-    h('p.status-line', {}, icon(cluster.severity, cluster.severity), h('span', {}, withCode(cluster.summary))),
-    ...cluster.errors.map((error) => h('p.muted', {}, withCode(error))),
+    h('p.status-line', {}, icon(cluster.severity, cluster.severity), h('span', {}, withAdvice(cluster.summary))),
+    ...cluster.errors.map((error) => h('p.muted', {}, withAdvice(error))),
   ]);
   nodes.show(cluster.nodes);
 }

@@ -3,7 +3,7 @@
 import { call } from './api.js';
 import { h, icon, redraw } from './dom.js';
 import { known } from './format.js';
-import { entryBody, rowList, when } from './history.js';
+import { entryBody, entrySummary, rowList, when } from './history.js';
 import { drawNow, drawSoon } from './store.js';
 
 // A failover sends many events at once, so a reload waits this long for the rest.
@@ -88,14 +88,14 @@ export class Timeline {
  */
 function line(entry, title, expanded) {
   const severity = known(entry.severity);
-  const body = entryBody(title, entry.text, entry.who && !entry.text.startsWith(`${entry.who} `) && `By ${entry.who}.`);
   // A change of the settings has nothing more to show.
   const hasDetails = (entry.ledger.length > 0 && entry.kind !== 'settings') || entry.events.length > 1;
+  const body = (hasDetails ? entrySummary : entryBody)(title, entry.text, entry.who && !entry.text.startsWith(`${entry.who} `) && `By ${entry.who}.`);
   return h(
     'li',
     { 'data-key': entry.key },
     when(entry.at),
     icon(severity === 'ok' ? 'up' : severity, severity, 14),
-    hasDetails ? h('details.expands', { 'data-entry': entry.key, open: expanded }, h('summary', {}, body), expanded && rowList(entry.events, entry.ledger)) : body,
+    hasDetails ? h('details.expands', { 'data-entry': entry.key, open: expanded }, body, expanded && rowList(entry.events, entry.ledger)) : body,
   );
 }

@@ -1,6 +1,7 @@
 // Shows on the fleet page what an upgrade has left to do. The controller decides which steps remain.
 
 import { call } from './api.js';
+import { copyButton, withCommands } from './commands.js';
 import { h, redraw, withCode } from './dom.js';
 import { toast } from './toast.js';
 
@@ -35,8 +36,8 @@ function item({ code, nodes, text, command, alternative }) {
     h(
       'div',
       {},
-      h('p', {}, withCode(text), ' ', h('code.step-command', {}, command)),
-      alternative ? h('p.muted', {}, withCode(alternative)) : null,
+      h('p', {}, withCode(text), ' ', h('code.step-command', {}, command), copyButton(command, 'Copy the command')),
+      alternative ? h('p.muted', {}, withCommands(alternative)) : null,
       isCounted ? h('details', {}, h('summary', {}, 'Which nodes?'), h('p.muted', {}, nodes.join(', '))) : null,
     ),
     h('button', { type: 'button', 'data-dismiss': code, 'data-command': true, title: 'Hide this step until the next upgrade' }, 'Dismiss'),

@@ -469,7 +469,6 @@ class Incident:
         """Take over the queued timeline entries of `other`, which is merged into this incident before it got an ID."""
         for key, steps in other._steps.items():
             self._steps.setdefault(key, []).extend(steps)
-        self.record.at = min(self.record.at, other.record.at)
 
     # --- occurrences -------------------------------------------------------------------------------------------------
 
