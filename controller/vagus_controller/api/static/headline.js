@@ -55,7 +55,7 @@ export function drawHeadline(target, fleet) {
         ),
         remedy,
         others.length > 0 && h('ul.faults', {}, others.slice(0, MOST_ROWS)),
-        others.length > MOST_ROWS && h('details.more-faults', { 'data-key': 'more' }, h('summary', {}, plural(countFaults(others.slice(MOST_ROWS)), 'more fault')), h('ul.faults', {}, folded), rest > 0 && h('a', { href: '/incidents' }, `${rest} more under Incidents`)),
+        others.length > MOST_ROWS && h('details.fold.more-faults', { 'data-key': 'more' }, h('summary', {}, plural(countFaults(others.slice(MOST_ROWS)), 'more fault')), h('ul.faults', {}, folded), rest > 0 && h('a', { href: '/incidents' }, `${rest} more under Incidents`)),
         ignored.length > 0 && ignoredList(ignored),
       ),
     ];
@@ -76,7 +76,7 @@ function ruleButtonOf(fleet, fault) {
 function ignoredList(ignored) {
   const rows = ignored.slice(0, MOST_FOLDED).map(({ node, fault }) => h('li', {}, icon('info', 'info', 16), h('p', {}, h('a', { href: nodeUrl(node.name) }, withCode(sentence(fault.title, node.name))), ' ', ignoreButton(node, fault))));
   const rest = ignored.length - rows.length;
-  return h('details.more-faults', { 'data-key': 'ignored' }, h('summary', {}, plural(ignored.length, 'ignored fault')), h('ul.faults', {}, rows), rest > 0 && h('p.muted', {}, `${rest} more are on their nodes' pages.`));
+  return h('details.fold.more-faults', { 'data-key': 'ignored' }, h('summary', {}, plural(ignored.length, 'ignored fault')), h('ul.faults', {}, rows), rest > 0 && h('p.muted', {}, `${rest} more are on their nodes' pages.`));
 }
 
 /** @param {HTMLElement[]} rows */

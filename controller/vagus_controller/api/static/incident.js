@@ -2,12 +2,11 @@
 
 import * as api from './api.js';
 import { CauseChart } from './causechart.js';
-import { copy } from './clipboard.js';
-import { withAdvice, withCommands } from './commands.js';
+import { copyButton, withAdvice, withCommands } from './commands.js';
 import { ask } from './dialog.js';
 import { h, icon, replaceChildren, withCode } from './dom.js';
 import { faultList } from './faultlist.js';
-import { atMost, closed, known, plural, sentence, subjectWords } from './format.js';
+import { atMost, clock, closed, known, plural, sentence, subjectWords } from './format.js';
 import { onRuleClick } from './health.js';
 import { entryBody, entrySummary, when } from './history.js';
 import { causesOf, describeStart, isMachineFault, machineRows, severityOf, standing, subjectLink, troubleList } from './incidentlines.js';
@@ -26,7 +25,6 @@ const CAUSES_SHOWN = 3;
 const DAY_S = 86400;
 
 const place = (id) => document.getElementById(id);
-const timeOfDay = (at) => new Date(at * 1000).toLocaleTimeString('en-GB');
 const id = Number(location.pathname.split('/')[2]);
 const chart = new CauseChart(place('cause-chart'));
 
@@ -86,7 +84,7 @@ function standingBody(fleet) {
   // If a machine's fault is the cause, its row has the explanation, the time and the advice.
   const hasCauseRow = incident.troubles.some((one) => one.is_cause && isMachineFault(one));
   const why = hasCauseRow ? '' : explanation();
-  const times = describeTimes(hasCauseRow ? causesOf(incident) > 1 : !why.includes(timeOfDay(incident.began_at ?? incident.at)), severity);
+  const times = describeTimes(hasCauseRow ? causesOf(incident) > 1 : !why.includes(clock(incident.began_at ?? incident.at)), severity);
   const rows = machineRows(incident, fleet);
   const faults = fleet.faults.filter(belongsToIncident);
   const pairs = incident.troubles.map(({ subject }) => named(fleet.pairs, subject.split('/')[0])).filter(Boolean);
@@ -95,7 +93,7 @@ function standingBody(fleet) {
     isDormant(incident) && h('p', { 'data-key': 'dormant' }, 'The fault is absent now, but keeps returning.'),
     why && (isDormant(incident) ? labelled('At the time', withCommands(why)) : h('p', {}, withCommands(why))),
     deeds.length > 0 && h('p', { 'data-key': 'did' }, withAdvice(deeds.join(' '))),
-    open && whatToDo(advice(faults, rows)),
+    open && whatToDo(withoutRepeats(advice(faults, rows), why)),
     faultList(rows),
     open && whatIsNext(pairs, faults),
     ...(incident.doubts ?? []).map((doubt) => h('p', {}, withAdvice(closed(`vagus cannot tell ${doubt}`)))),
@@ -127,6 +125,9 @@ function describeTimes(withStart, severity) {
 function belongsToIncident(fault) {
   return fault.incident === id || (fault.kind === 'quorum' && incident.quorum_lost) || (fault.kind === 'controller' && incident.cause.kind === 'controller');
 }
+
+// Advice quotes findings that the explanation above it may already give.
+const withoutRepeats = (text, shown) => text.split(/(?<=\.) /).filter((part) => !shown.includes(part)).join(' ');
 
 // Return the advice that the `rows` of the machine faults do not already give.
 function advice(faults, rows) {
@@ -222,11 +223,10 @@ function stepLine(step, key, fleet) {
 // --- what a person may say -------------------------------------------------------------------------------------------------
 
 function actions(fleet) {
-  const button = (key, words, primary) => h(primary ? 'button.primary' : 'button', { type: 'button', 'data-key': key, 'data-action': key, 'data-command': key !== 'link' }, words);
-  const link = button('link', 'Copy the link');
-  if (incident.state !== 'open') return [link];
+  const button = (key, words, primary) => h(primary ? 'button.primary' : 'button', { type: 'button', 'data-key': key, 'data-action': key, 'data-command': true }, words);
+  if (incident.state !== 'open') return [];
   const restart = incident.stuck_tailscaled?.length > 0 && button('restart', 'Restart tailscaled');
-  return [!incident.acknowledged_by && button('acknowledge', 'Acknowledge', true), restart, muteButton(incidentTargets(incident, fleet)), button('resolve', 'Resolve'), link].filter(Boolean);
+  return [!incident.acknowledged_by && button('acknowledge', 'Acknowledge', true), restart, muteButton(incidentTargets(incident, fleet)), button('resolve', 'Resolve')].filter(Boolean);
 }
 
 const commands = {
@@ -261,10 +261,6 @@ const commands = {
       act: async ({ reason }) => take(await api.resolveIncident(id, reason)),
     });
   },
-  async link() {
-    if (await copy(location.href)) toast('Link copied. Opening it requires a sign-in.');
-    else toast(`Link: ${location.href}`, 'info');
-  },
 };
 
 document.addEventListener('click', (event) => commands[event.target.closest('button[data-action]')?.dataset.action]?.());
@@ -283,6 +279,8 @@ place('note-form').addEventListener('submit', async (event) => {
   }
 });
 
+place('number').after(copyButton(location.href, 'Copy the link'));
+
 page({ draw, opened: load, title: () => (incident ? `#${id} ${incident.title}` : `#${id}`) });
 
 // The stored explanation gives the start in UTC, for notifications. Show it in the viewer's zone, like all other times.
@@ -290,6 +288,6 @@ function inLocalTime({ why, at }) {
   return why.replace(/\b(\d\d:\d\d:\d\d) UTC\b/g, (_match, time) => {
     const sinceMidnight = Date.parse(`1970-01-01T${time}Z`) / 1000;
     const nearest = sinceMidnight + DAY_S * Math.round((at - sinceMidnight) / DAY_S);
-    return timeOfDay(nearest);
+    return new Date(nearest * 1000).toLocaleTimeString('en-GB');
   });
 }

@@ -60,7 +60,7 @@ function line(one, heard) {
       'div',
       {},
       h('p', {}, one.state !== 'open' && h('span.muted', {}, 'Closed: '), h('a.title', { href: incidentUrl(one.id) }, withCode(closed(sentence(one.title, one.subject))))),
-      h('p', {}, remarks([`#${one.id}`, isDormant(one) ? severity : known(one.worst), describeStart(one), standing(one, heard)])),
+      h('p', {}, remarks([describeStart(one), standing(one, heard), isDormant(one) ? severity : known(one.worst), `#${one.id}`])),
       h(
         'p.muted',
         {},
