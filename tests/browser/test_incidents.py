@@ -93,7 +93,7 @@ def test_incident_page_shows_how_many_packets_the_copies_carried(page: Page, sit
 def test_operator_can_acknowledge_annotate_and_resolve_incident(page: Page, site: SiteHarness) -> None:
     site.open(page, "/incidents/12")
     page.get_by_role("button", name="Acknowledge").click()
-    expect(page.get_by_role("dialog")).to_contain_text("This shows others that you are working on the incident")
+    expect(page.get_by_role("dialog")).to_contain_text("Others see that you are on it")
     page.get_by_role("dialog").get_by_role("button", name="Acknowledge").click()
     expect(page.locator("#standing")).to_contain_text("operator is on it")
     expect(page.get_by_role("button", name="Acknowledge")).to_have_count(0)

@@ -45,7 +45,8 @@ def test_pages_begin_with_the_advice_and_the_next_step(visitor: Page, failed_ove
     for path in (f"/pairs/{PAIR}", "/nodes/tokyo-1", f"/incidents/{fault.incident}", "/failover"):
         visitor.goto(failed_over.url + path)
         summary = visitor.locator("#standing")
-        advice = summary.locator("p", has_text="What to do:")
+        summary.get_by_text("What to do").click()
+        advice = summary.locator(".remedy p")
         expect(advice.locator("code")).to_have_text(["tailscale status", "sudo vagus-agent doctor"])
         expect(summary.get_by_text("Traffic moves back once")).to_have_count(1)
         expect(summary.get_by_text("Traffic moves back once")).to_be_in_viewport()

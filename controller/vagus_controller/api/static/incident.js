@@ -80,7 +80,7 @@ function standingBody(fleet) {
   const open = incident.state === 'open';
   const [first, ...rest] = standing(incident, heard);
   const did = closed(sentence(incident.did));
-  const deeds = [!incident.why?.includes(did) && did, incident.rescued > 0 && `Copies carried ${plural(incident.rescued, 'packet')} that would have been lost.`, incident.repair].filter(Boolean);
+  const deeds = [!incident.why?.includes(did) && did, incident.rescued > 0 && `Copies carried ${plural(incident.rescued, 'packet')} that would have been lost${incident.reopened ? ', over all outages' : ''}.`, incident.repair].filter(Boolean);
   // If a machine's fault is the cause, its row has the explanation, the time and the advice.
   const hasCauseRow = incident.troubles.some((one) => one.is_cause && isMachineFault(one));
   const why = hasCauseRow ? '' : explanation();

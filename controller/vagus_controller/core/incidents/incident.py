@@ -451,7 +451,7 @@ class Incident:
             record.spike_causes, record.timeline = previous.spike_causes, previous.timeline[-_FIRST_STEPS:]
             return
         record.at, self.opened = previous.at, past.opened
-        record.timeline, record.worst = previous.timeline, previous.worst
+        record.timeline, record.worst, record.rescued = previous.timeline, previous.worst, previous.rescued
         record.recurring = record.recurring or (past.is_open and previous.recurring)
         if previous.state != "resolved":
             self.inherit_acknowledgement(past)
