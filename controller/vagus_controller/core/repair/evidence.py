@@ -7,6 +7,7 @@ from typing import Final
 
 from vagus_controller.core.detect.link.tailnet import fresh_report, is_connected
 from vagus_controller.core.detect.machine.checks.tailscale import current_gaps
+from vagus_controller.core.fleet import monitoring
 from vagus_controller.core.fleet.fleet import Fleet, Pair
 from vagus_protocol.messages import Link, LinkState, Report, RestartOutcome
 from vagus_protocol.tailscale_gaps import justify_restart
@@ -65,6 +66,9 @@ def find_witnesses(fleet: Fleet, report: Report, now: float) -> list[Report] | O
         return []
     path = report.tailscale.path
     peers = [peer for name in fleet.watchers(report.node) if (peer := fresh_report(fleet, name, now)) is not None]
+    if not monitoring.is_peripheral(fleet, report.node):
+        # The cluster judges its own nodes for as long as it can.
+        peers = [peer for peer in peers if not monitoring.is_peripheral(fleet, peer.node)] or peers
     confirming = [peer for peer in peers if _misses(fleet, peer.node, report.node, path)]
     witnesses = [peer for peer in confirming if is_connected(peer.tailscale) and not symptom_of(peer)]
     if _has_forgotten_peers(report) and not is_connected(report.tailscale):

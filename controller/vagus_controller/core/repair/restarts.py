@@ -1,4 +1,6 @@
-"""Orders restarts of tailscaled, one at a time, and follows each one to its result.
+"""Orders restarts of tailscaled, and follows each one to its result.
+
+The cluster and the monitored nodes each have a queue, in which one node restarts at a time.
 
 | state | next state | when |
 | --- | --- | --- |
@@ -8,13 +10,13 @@
 | restarted | did not help | That did not happen in `RECOVERY_S`. |
 
 An order is in the node's `Desired` message only while it is unanswered and its reasons still hold. A controller never
-repeats an order of an earlier leader or run. A withdrawn order still blocks other restarts until it times out, because
+repeats an order of an earlier leader or run. A withdrawn order still blocks its queue until it times out, because
 the node may already be carrying it out.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from itertools import takewhile
 from typing import Final
 
@@ -23,6 +25,7 @@ from vagus_controller.core.detect.machine.checks.tailscale import BROKEN_TAILSCA
 from vagus_controller.core.detect.machine.detector import MachineDetector
 from vagus_controller.core.failover.decision import Situation
 from vagus_controller.core.failover.policy import FailoverPolicy
+from vagus_controller.core.fleet import monitoring
 from vagus_controller.core.fleet.fleet import Fleet
 from vagus_controller.core.fleet.node import RepairNote
 from vagus_controller.core.moves.plans import UNDER_WAY
@@ -83,18 +86,18 @@ class Restarts:
         self._situation = situation
         self._publish = publish
         self._on_result = on_result
-        # Oldest first. Only the last one can be unfinished.
+        # Oldest first. The unfinished ones come last.
         self.attempts: tuple[Attempt, ...] = ()
         # The nodes whose tailscaled has a symptom, and since when the evidence for a restart has held.
         self._suspects: dict[str, float | None] = {}
         self._review_at = 0.0
         # When each tailscaled stopped answering its agent.
         self._silent_since: dict[str, float] = {}
-        # The attempt whose order is in a `Desired` message, and the last one that this controller took out again.
-        self._offered: Attempt | None = None
-        self._withdrawn = ""
-        # The ledger entry of the unfinished attempt, if this controller ordered it.
-        self._entry: LedgerEntry | None = None
+        # By node: the ID of the order in its `Desired` message, and of the last one that this controller took out.
+        self._offered: dict[str, str] = {}
+        self._withdrawn: dict[str, str] = {}
+        # The ledger entry of each node's unfinished attempt, if this controller ordered it.
+        self._entries: dict[str, LedgerEntry] = {}
         self._id_prefix = ""
         self._count = 0
 
@@ -112,7 +115,7 @@ class Restarts:
 
     def note_for(self, node: str, now: float) -> RepairNote | None:
         """Return what the node's machine faults should say about a restart. They outlast the symptom."""
-        if self._running is not None and self._running.node == node:
+        if self._is_restarting(node):
             return self._note(node, None)
         recent = takewhile(lambda each: not each.is_finished or now - each.since < _CLEARING_S, reversed(self.attempts))
         if node not in self._suspects and any(
@@ -122,31 +125,50 @@ class Restarts:
         return self._fleet.repair_notes.get(node)
 
     def start_term(self, session: str, epoch: int) -> None:
-        self._id_prefix, self._offered = f"{session}-{epoch}", None
+        self._id_prefix, self._offered = f"{session}-{epoch}", {}
 
     def adopt(self, attempts: tuple[Attempt, ...]) -> None:
         """Take over the attempts of another leader or an earlier run."""
-        if self._entry is not None:
-            self._outbox.outcome(self._entry, text.HANDED_OVER)
-        self.attempts, self._offered, self._entry = attempts, None, None
+        for entry in self._entries.values():
+            self._outbox.outcome(entry, text.HANDED_OVER)
+        self._offered, self._entries = {}, {}
+        self._store(attempts)
 
     def order_for(self, node: str) -> str:
         """Return the ID of the order that belongs in the node's `Desired` message, or ""."""
-        return self._offered.id if self._offered is not None and self._offered.node == node else ""
+        return self._offered.get(node, "")
 
     def views(self, now: float) -> tuple[RestartView, ...]:
         return tuple(_view(attempt, now) for attempt in reversed(self.attempts))
 
     @property
-    def _running(self) -> Attempt | None:
-        return self.attempts[-1] if self.attempts and not self.attempts[-1].is_finished else None
+    def _running(self) -> list[Attempt]:
+        return list(takewhile(lambda each: not each.is_finished, reversed(self.attempts)))
+
+    def _is_restarting(self, node: str) -> bool:
+        return any(each.node == node for each in self._running)
+
+    def _is_peripheral(self, node: str) -> bool:
+        return monitoring.is_peripheral(self._fleet, node)
+
+    def _ahead_of(self, node: str) -> Attempt | None:
+        """Return the unfinished attempt in the node's queue."""
+        is_peripheral = self._is_peripheral(node)
+        return next((each for each in self._running if self._is_peripheral(each.node) == is_peripheral), None)
+
+    def _store(self, attempts: Iterable[Attempt]) -> None:
+        """Replace `attempts`. If there are too many, forget those of monitored nodes first."""
+        kept = sorted(attempts, key=lambda each: not each.is_finished)
+        while len(kept) > MAX_KEPT:
+            kept.remove(next((each for each in kept if each.is_finished and self._is_peripheral(each.node)), kept[0]))
+        self.attempts = tuple(kept)
 
     # --- ordering ----------------------------------------------------------------------------------------------------
 
     def tick(self, now: float, *, leads: bool) -> None:
-        if leads and self._running is not None:
-            self._follow(self._running, now)
-        if self.attempts and self._running is None and now - self.attempts[0].since >= WINDOW_S:
+        for attempt in self._running if leads else ():
+            self._follow(attempt, now)
+        if self.attempts and self.attempts[0].is_finished and now - self.attempts[0].since >= WINDOW_S:
             self.attempts = self.attempts[1:]
         if self._suspects and now >= self._review_at:
             self._review_at = now + _REVIEW_S
@@ -156,8 +178,8 @@ class Restarts:
         """Order a restart for an operator, who needs no witnesses and is not stopped by a pause."""
         if node not in self._fleet.nodes:
             raise KeyError(node)
-        if self._running is not None:
-            raise Refused(text.busy(self._running.node))
+        if (ahead := self._ahead_of(node)) is not None:
+            raise Refused(text.busy(ahead.node))
         if (hindrance := self._node_hindrance(node, now)) is not None:
             raise Refused(text.cannot_restart(node, hindrance))
         return _view(self._start(node, who, reason.strip() or text.BY_OPERATOR, (), now), now)
@@ -180,8 +202,9 @@ class Restarts:
             self._fleet.repair_notes[node] = self._note(node, hindrance)
             if is_due and since is not None and now - since >= STUCK_S:
                 ready.append((since, node, report))
-        if ready and self._running is None:
-            since, node, report = min(ready, key=lambda each: each[:2])
+        for since, node, report in sorted(ready, key=lambda each: each[:2]):
+            if self._ahead_of(node) is not None:
+                continue
             witnesses = find_witnesses(self._fleet, report, now)
             assert not isinstance(witnesses, Objection)
             evidence = text.evidence(node, [peer.node for peer in witnesses])
@@ -190,7 +213,7 @@ class Restarts:
     def _may_become_due(self, report: Report, situation: Situation, now: float) -> bool:
         """Return whether tailscaled has only just stopped answering, and only evidence is missing for a restart."""
         node, repair = report.node, report.repair
-        if not self._is_undiagnosed(node, now) or (self._running is not None and self._running.node == node):
+        if not self._is_undiagnosed(node, now) or self._is_restarting(node):
             return False
         if repair is None or not (repair.allowed and repair.attempts_left) or repair.refusal:
             return False
@@ -202,7 +225,7 @@ class Restarts:
 
     def _note(self, node: str, hindrance: Hindrance | None) -> RepairNote:
         """Return what the incident should say about a restart of the node's tailscaled."""
-        if self._running is not None and self._running.node == node:
+        if self._is_restarting(node):
             return RepairNote(text.restarting(node), is_planned=True)
         if hindrance is None:
             states = [each.state for each in self.attempts if each.node == node]
@@ -213,11 +236,12 @@ class Restarts:
 
     def _start(self, node: str, who: str, reason: str, evidence: tuple[str, ...], now: float) -> Attempt:
         self._count += 1
-        attempt = self._offered = Attempt(f"{self._id_prefix}-{self._count}", node, who, RestartState.ORDERED, now)
-        self.attempts = (*self.attempts, attempt)[-MAX_KEPT:]
+        attempt = Attempt(f"{self._id_prefix}-{self._count}", node, who, RestartState.ORDERED, now)
+        self._offered[node] = attempt.id
+        self._store((*self.attempts, attempt))
         self._outbox.save()
         self._publish(node, now)
-        self._entry = self._outbox.decision(who, "restart", node, reason, evidence=evidence, outcome=UNDER_WAY)
+        self._entries[node] = self._outbox.decision(who, "restart", node, reason, evidence=evidence, outcome=UNDER_WAY)
         return attempt
 
     # --- reasons not to restart --------------------------------------------------------------------------------------
@@ -291,17 +315,19 @@ class Restarts:
             state = _STATE_AFTER.get(answer.outcome, RestartState.REFUSED)
             self._advance(attempt._replace(answer=answer.outcome, detail=answer.detail), state, now)
         elif waited_s >= ANSWER_S:
-            is_withdrawn = self._withdrawn == attempt.id and report is not None
+            is_withdrawn = self._withdrawn.get(attempt.node) == attempt.id and report is not None
             self._advance(attempt, RestartState.WITHDRAWN if is_withdrawn else RestartState.UNANSWERED, now)
-        elif self._offered is not None and self._is_obsolete(attempt, report, now):
-            self.withdraw(now)
+        elif attempt.node in self._offered and self._is_obsolete(attempt, report, now):
+            self._withdraw(attempt.node, now)
 
     def withdraw(self, now: float) -> None:
-        """Take an unanswered order out of its node's `Desired` message, so that the node cannot act on it later."""
-        attempt, self._offered = self._offered, None
-        if attempt is not None:
-            self._withdrawn = attempt.id
-            self._publish(attempt.node, now)
+        """Take each unanswered order out of its node's `Desired` message, so that the node cannot act on it later."""
+        for node in list(self._offered):
+            self._withdraw(node, now)
+
+    def _withdraw(self, node: str, now: float) -> None:
+        self._withdrawn[node] = self._offered.pop(node)
+        self._publish(node, now)
 
     def _is_obsolete(self, attempt: Attempt, report: Report | None, now: float) -> bool:
         if report is None or self._risk(report, now):
@@ -313,12 +339,13 @@ class Restarts:
 
     def _advance(self, attempt: Attempt, state: RestartState, now: float) -> None:
         attempt = attempt._replace(state=state, since=now)
-        self.attempts, self._offered = (*self.attempts[:-1], attempt), None
+        self._store(attempt if each.id == attempt.id and not each.is_finished else each for each in self.attempts)
+        self._offered.pop(attempt.node, None)
         self._outbox.save()
         self._publish(attempt.node, now)
         if not attempt.is_finished:
             return
-        entry, self._entry = self._entry, None
+        entry = self._entries.pop(attempt.node, None)
         if entry is None:
             self._outbox.decision(attempt.who, "restart", attempt.node, text.INHERITED, outcome=text.outcome(attempt))
         else:

@@ -455,3 +455,37 @@ def test_operator_is_refused_with_the_reason(change, words):
     with pytest.raises(Refused, match=words):
         fleet.commands.restart_tailscaled("a", fleet.now, who="ann", reason="")
     assert (fleet.entries("restart"), fleet.desired("a").restart_tailscaled) == ([], None)
+
+
+def with_kiosks(*kiosks: str) -> RepairHarness:
+    fleet = RepairHarness(("a", "b", *kiosks))
+    fleet.presence = {node: {"monitor_only": True} for node in kiosks}
+    fleet.announce()
+    return fleet
+
+
+@pytest.mark.slow
+def test_cluster_does_not_wait_for_the_restarts_of_monitored_nodes():
+    fleet = with_kiosks("k", "l")
+    fleet.answer_with = None
+    fleet.hang("k")
+    fleet.hang("l")
+    fleet.run(20)
+    fleet.hang("a")
+    fleet.run(DUE_S)
+    assert fleet.orders == ["k", "a"]
+    orders = {node: fleet.desired(node).restart_tailscaled.id for node in fleet.orders}
+    fleet.restart_controller()
+    for node, states in (("a", ["helped", "ordered"]), ("k", ["helped", "helped"])):
+        fleet.finish(node, orders[node], RestartOutcome.RESTARTED)
+        fleet.run(10)
+        assert fleet.states == states
+
+
+def test_monitored_node_without_its_coordination_server_does_not_block_a_repair():
+    fleet = with_kiosks("k")
+    fleet.tailscale["k"] = OFFLINE
+    fleet.hang("a")
+    fleet.hang("b")
+    fleet.run(DUE_S)
+    assert fleet.orders == ["a"]
