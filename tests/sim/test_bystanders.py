@@ -9,6 +9,7 @@ import pytest
 from msgspec.structs import replace
 
 from sim import bystanders
+from vagus_agent.uplink.report import last_will
 from vagus_controller.config import Window
 from vagus_controller.core.fleet import monitoring
 from vagus_controller.core.fleet.event_limits import MONITORED_RATE
@@ -87,6 +88,48 @@ def test_rare_reports_delay_nothing_and_are_no_fault(fleet: ModelledFleet) -> No
     fleet.agents["tokyo"].has_power = False
     fleet.run(90)
     assert sent(fleet) == [("began", "critical", "tokyo")]
+
+
+def disconnect(fleet: ModelledFleet, name: str) -> None:
+    agent = fleet.agents[name]
+    agent._publish("presence", encode(last_will(agent.config, agent.session)), retain=True)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("lost", "has_will", "title"),
+    [
+        ("has_power", True, "critical: kiosk is unreachable"),
+        ("has_power", False, "critical: kiosk is unreachable"),
+        ("is_running", True, "warning: the agent"),
+        ("has_overlay", False, "critical: Tailscale"),
+    ],
+)
+def test_fault_of_a_node_that_reports_rarely_gets_its_true_cause_in_time(
+    fleet: ModelledFleet, lost: str, has_will: bool, title: str
+) -> None:
+    kiosk = fleet.agents["kiosk"]
+    kiosk.report_s = 1800.0
+    fleet.run(100)
+    fleet.restart_broker()
+    setattr(kiosk, lost, False)
+    if has_will:
+        fleet.after(18, disconnect, fleet, "kiosk")
+    fleet.run(120)
+    [(_, alert)] = fleet.delivered
+    assert title in alert.title
+    kiosk.has_overlay = True
+    fleet.resume("kiosk")
+    fleet.run(150)
+    assert sent(fleet)[1:] == [("over", "ok", "kiosk")]
+
+
+def test_node_that_reports_rarely_may_reconnect_between_its_reports(fleet: ModelledFleet) -> None:
+    fleet.agents["kiosk"].report_s = 1800.0
+    fleet.after(10, disconnect, fleet, "kiosk")
+    fleet.after(40, fleet.agents["kiosk"]._announce)
+    fleet.run(150)
+    assert (fleet.engine.liveness.verdicts["kiosk"].state, sent(fleet)) == ("fresh", [])
 
 
 def test_new_controller_waits_for_a_node_that_reports_rarely(fleet: ModelledFleet) -> None:

@@ -41,11 +41,11 @@ from vagus_controller.core.fleet.facts import (
     SessionChange,
     TwoAgents,
 )
-from vagus_controller.core.fleet.node import DEFAULT_INTERVAL_S, NO_SEQ, LinkSeen, NodeState, RepairNote
+from vagus_controller.core.fleet.node import ANSWER_S, DEFAULT_INTERVAL_S, NO_SEQ, LinkSeen, NodeState, RepairNote
 from vagus_controller.core.fleet.rtt_baseline import RttBaseline
 from vagus_controller.models.profiles import NO_PROFILE, NodeProfile
 from vagus_controller.models.records import Severity
-from vagus_protocol.messages import ClaimCode, Event, EventKind, Observed, Presence, Report
+from vagus_protocol.messages import ClaimCode, Event, EventKind, LinkState, Observed, Presence, Report
 from vagus_protocol.path_names import OVERLAY
 from vagus_protocol.usability import ALIVE
 
@@ -269,6 +269,7 @@ class Fleet:
             state.presence = replace(previous, session=presence.session, online=False, reason=presence.reason)
             state.end_hold(now)
         state.presence_at = now
+        state.expect_answer(now, seems_gone=False)
         self._update_clones(previous, state.presence)
         self._mark_dirty(state.name)
         if not presence.online and previous is not None and previous.online:
@@ -317,11 +318,21 @@ class Fleet:
             # etcd members probe each other often, so a live peer reports this outage too. A dead one must not keep
             # its vote until its next calm report is due.
             peer.end_hold(now)
+        state.expect_answer(now, seems_gone=False)
+        if peer is not None and peer.reports_rarely:
+            peer.expect_answer(now, seems_gone=self._has_unreported_outage(peer, now))
         if state.offers(event.peer) is None:
             state.known_peers[event.peer] = tuple(link.path for link in links)
             self._update_topology(state)
         self._mark_dirty(state.name)
         return tuple(notices)
+
+    def _has_unreported_outage(self, state: NodeState, now: float) -> bool:
+        """Return whether all witnesses have lost the node, while the node itself last said that it reaches them."""
+        witnesses = self.fresh_watchers(state.name, now)
+        theirs = {seen.link.state for witness in witnesses for seen in witness.links_to(state.name)}
+        own = {seen.link.state for witness in witnesses for seen in state.links_to(witness.name)}
+        return LinkState.DOWN in theirs - own and theirs.isdisjoint(ALIVE) and not own.isdisjoint(ALIVE)
 
     def on_observed(self, observed: Observed, now: float) -> tuple[Notice, ...]:
         notices: list[Notice] = []
@@ -381,7 +392,8 @@ class Fleet:
         return DEFAULT_INTERVAL_S if state is None else state.interval_s
 
     def late_after(self, state: NodeState) -> float:
-        return self.config.liveness.late_intervals * state.base_interval_s + state.hold_s
+        usual_s = self.config.liveness.late_intervals * state.base_interval_s + state.hold_s
+        return usual_s if state.silent_at == math.inf else min(usual_s, state.silent_at - (state.report_at or 0.0))
 
     def silent_after(self, state: NodeState) -> float:
         # Calm nodes that fail together become late up to one hold apart. The second hold waits for all of them.
@@ -414,7 +426,7 @@ class Fleet:
         if state is None:
             return None
         seen = state.link(peer, path)
-        if seen is None or now - seen.at > self.silent_after(state) or state.stopped_cleanly:
+        if seen is None or now - seen.at > self.silent_after(state) or now > state.silent_at or state.stopped_cleanly:
             return None
         return seen
 
@@ -525,7 +537,7 @@ class Fleet:
         for node, peer in (pair, pair[::-1]):
             for path in self.paths_of(pair):
                 if (seen := self.current_link(node, peer, path, now)) is not None:
-                    until = min(until, seen.at + self.silent_after(self._nodes[node]))
+                    until = min(until, seen.at + self.silent_after(self._nodes[node]), self._nodes[node].silent_at)
         return until
 
     def overdue(self, now: float) -> list[NodeState]:
@@ -609,7 +621,7 @@ class Fleet:
                 )
                 if not clean:
                     state.crashed_at = now
-                if not clean and away_s <= self.silent_after(state):
+                if not clean and away_s <= self.silent_after(state) and now <= state.silent_at + ANSWER_S:
                     # Flag only quick reboots. A node that was away for longer has already been reported as silent.
                     state.rebooted_at, state.away_s = now, away_s
             state._old_boots = (*state._old_boots, state.boot_id)[-_MAX_OLD_SESSIONS:]

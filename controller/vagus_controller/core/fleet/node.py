@@ -21,6 +21,8 @@ _MAX_INTERVAL_S: Final = 3600.0
 # The value of `seq` before an agent process has sent its first report. The value is not -1, because `Fleet.on_report`
 # takes a shortcut when a report's number is `seq + 1`. The first report has number 0, and must not take that shortcut.
 NO_SEQ: Final = -2
+# A running agent reconnects, or reports its dead links, within this many seconds.
+ANSWER_S: Final = 12.0
 
 
 class LinkSeen(NamedTuple):
@@ -84,6 +86,7 @@ class NodeState:
         "seq",
         "session",
         "session_at",
+        "silent_at",
         "started_at",
     )
 
@@ -143,6 +146,8 @@ class NodeState:
         self.interval_s = self.base_interval_s = DEFAULT_INTERVAL_S
         # The extra seconds that the next report may take, because the node is calm.
         self.hold_s = 0.0
+        # When the node counts as silent even though no report is due. See `expect_answer`.
+        self.silent_at = math.inf
         # The links in the latest report, by (peer, path). This index is built on first use.
         self._index: dict[tuple[str, str], LinkSeen] | None = None
         # The link events that are newer than the latest report, by peer. Each value is (sequence number, time, links).
@@ -249,7 +254,7 @@ class NodeState:
         self.revision += 1
         self.payload = payload
         self._report = None if payload else report
-        self.report_at = now
+        self.report_at, self.silent_at = now, math.inf
         self.interval_s = min(max(report.interval_s, _MIN_INTERVAL_S), _MAX_INTERVAL_S)
         self.hold_s = min(report.hold_s, self.interval_s - _MIN_INTERVAL_S)
         self.base_interval_s = self.interval_s - self.hold_s
@@ -277,6 +282,16 @@ class NodeState:
         self.revision += 1
         if self.report_at is not None:
             self.hold_s = min(self.hold_s, max(at - self.report_at - self.base_interval_s, 0.0))
+
+    @property
+    def reports_rarely(self) -> bool:
+        return self.base_interval_s > ANSWER_S and self.presence is not None and self.presence.monitor_only
+
+    def expect_answer(self, now: float, *, seems_gone: bool) -> None:
+        """Start or end the short wait for a node that seems gone, and whose next report may be minutes away."""
+        if self.reports_rarely:
+            self.revision += 1
+            self.silent_at = min(self.silent_at, now + ANSWER_S) if seems_gone or self.lost_connection else math.inf
 
     def only_metrics_changed(self, report: Report) -> bool:
         """Return whether `report` replaces no link event, and differs from the reference only in its measurements."""

@@ -355,4 +355,4 @@ def _is_starting(ends: Ends, now: float) -> bool:
 
 
 def _is_silent(fleet: Fleet, state: NodeState, now: float) -> bool:
-    return state.report_at is None or now - state.report_at > fleet.silent_after(state)
+    return state.report_at is None or now - state.report_at > fleet.silent_after(state) or now > state.silent_at

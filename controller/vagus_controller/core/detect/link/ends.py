@@ -100,7 +100,7 @@ def valid_until(fleet: Fleet, pair: Pair, ends: Ends, within_s: float) -> float:
     for node, seen in zip(pair, ends, strict=True):
         if seen is not None:
             state = fleet.nodes[node]
-            until = min(until, seen.at + fleet.silent_after(state))
+            until = min(until, seen.at + fleet.silent_after(state), state.silent_at)
             if seen.link.state in ALIVE and seen.link.proven_s is not None:
                 until = min(until, seen.at - seen.link.proven_s + _proof_lasts_s(state, seen, within_s))
     return until

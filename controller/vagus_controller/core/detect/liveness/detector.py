@@ -53,7 +53,7 @@ from vagus_controller.core.detect.liveness.facts import (
 from vagus_controller.core.detect.verdict import UNKNOWN_S, ControllerFacts, Facts, LivenessFacts, Verdict, next_verdict
 from vagus_controller.core.fleet import monitoring
 from vagus_controller.core.fleet.fleet import Fleet
-from vagus_controller.core.fleet.node import DEFAULT_INTERVAL_S, LinkSeen, NodeState
+from vagus_controller.core.fleet.node import ANSWER_S, DEFAULT_INTERVAL_S, LinkSeen, NodeState
 from vagus_controller.models.records import Severity
 from vagus_protocol.messages import LinkState
 from vagus_protocol.usability import ALIVE
@@ -179,7 +179,7 @@ def _path_observation(peer: NodeState, seen: LinkSeen, missed_at: float | None, 
 
 def _missed_at(state: NodeState) -> float | None:
     """Return when the node's first missing report was due. The node may have been alive until then."""
-    return None if state.report_at is None else state.report_at + state.interval_s
+    return None if state.report_at is None else min(state.report_at + state.interval_s, state.silent_at - ANSWER_S)
 
 
 def _is_stale(witness: NodeState, seen: LinkSeen, missed_at: float | None, now: float) -> bool:
@@ -208,7 +208,9 @@ def _silence_timeout(fleet: Fleet, state: NodeState, now: float) -> float:
     The longest wait is the configured silence timeout. Each site that cannot reach the node on any path shortens the
     wait. The shortest wait is the time after which a report counts as late, plus a second hold (see `silent_after`).
     """
-    min_s = (fleet.late_after(state) + state.hold_s) * fleet.timeout_factor
+    # Nodes that fail together lose their connections some seconds apart.
+    spread_s = state.hold_s if state.silent_at == math.inf else ANSWER_S
+    min_s = (fleet.late_after(state) + spread_s) * fleet.timeout_factor
     max_s = fleet.silent_after(state) * fleet.timeout_factor
     if state.lost_connection:
         # The broker has announced that the node's connection broke, by publishing the node's MQTT last will. The node
@@ -369,7 +371,8 @@ class LivenessDetector:
             return not state.stopped_cleanly or now - since >= OFFLINE_S
         if status is not LivenessState.UNKNOWN or contact.state in _NO_CONTACT:
             return False
-        limit_s = INSTALL_S if state.first_seen is None else max(UNKNOWN_S, _SIMULTANEOUS_INTERVALS * state.interval_s)
+        reports_s = _SIMULTANEOUS_INTERVALS * state.interval_s if state.silent_at == math.inf else 0.0
+        limit_s = INSTALL_S if state.first_seen is None else max(UNKNOWN_S, reports_s)
         return now - max(since, contact.since) >= limit_s
 
     # --- The controller's contact with the fleet ---------------------------------------------------------------------
@@ -426,7 +429,8 @@ class LivenessDetector:
         late = [
             state
             for state in fleet.overdue(now)
-            if _is_online(state) and now - _waited_since(fleet, state) > fleet.late_after(state)
+            if _is_online(state)
+            and (now - _waited_since(fleet, state) > fleet.late_after(state) or _unanswered_s(fleet, state, now) > 0)
         ]
         if len(late) < 2:
             return None
@@ -506,9 +510,14 @@ def _usual_interval_s(fleet: Fleet) -> float:
 def _has_timed_out(fleet: Fleet, state: NodeState, now: float) -> bool:
     """Return whether the node has been silent for too long. A shorter timeout applies if no peer can reach the node."""
     waited = now - _waited_since(fleet, state)
-    if waited > fleet.silent_after(state):
+    if waited > fleet.silent_after(state) or _unanswered_s(fleet, state, now) > ANSWER_S:
         return True
     return waited > _silence_timeout(fleet, state, now) and check_peers(fleet, state.name, now)[0] is False
+
+
+def _unanswered_s(fleet: Fleet, state: NodeState, now: float) -> float:
+    """Return for how long the answer of a node that reports rarely has been overdue, or a negative number."""
+    return now - max(state.silent_at, (fleet.session_at or 0.0) + ANSWER_S)
 
 
 def _is_online(state: NodeState) -> bool:
@@ -548,14 +557,15 @@ def _classify_overdue(
     """Return the state of a node whose report is overdue and whose agent has not announced a shutdown."""
     silent_s = None if state.report_at is None else now - state.report_at
     overdue, timeout_s = Overdue(silent_s, state.interval_s), _silence_timeout(fleet, state, now)
-    if state.started_at is not None and now - state.started_at <= timeout_s:
+    is_gone = _unanswered_s(fleet, state, now) > ANSWER_S * fleet.timeout_factor
+    if state.started_at is not None and now - state.started_at <= timeout_s and not is_gone:
         return LivenessState.LATE, overdue._replace(waiting="agent")
     if contact.state in _NO_CONTACT:
         if silent_s is not None and silent_s <= timeout_s:
             return LivenessState.LATE, overdue
         return LivenessState.UNKNOWN, overdue._replace(waiting="controller")
     waited = now - _waited_since(fleet, state)
-    if waited <= timeout_s:
+    if waited <= timeout_s and not is_gone:
         return (
             (LivenessState.LATE, overdue)
             if waited == silent_s
