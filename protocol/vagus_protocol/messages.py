@@ -231,7 +231,7 @@ class Link(Message, frozen=True, kw_only=True):
     # the agent answers, or if the pings get no answer either.
     pinged_s: Seconds | None = None
     # For a failing link of a monitored pair: whether the pair has had application traffic since shortly before the
-    # failure. None for any other link, and from agents before release 0.8.
+    # failure. A working link of such a pair says only True. None otherwise, and from agents before release 0.8.
     has_traffic: bool | None = None
 
     @property

@@ -29,6 +29,8 @@ DEFAULT_PORT: Final = 8119
 # After an upgrade, a node waits this many seconds for the controller to confirm the new release. Without a
 # confirmation, it returns to the previous release.
 TRIAL_S: Final = 300.0
+# The node reports such a rollback as an order with this ID.
+EXPIRED_ID: Final = "expired"
 MAX_TEXT: Final = 1000
 # An idle node asks again after this many seconds, even if its connection is still open.
 WAIT_S: Final = 1800.0

@@ -1,4 +1,4 @@
-"""Plays one fault of a cluster twice: alone, and beside idle monitored nodes that fail at random.
+"""Plays one fault of a cluster, with or without etcd: alone, and beside idle monitored nodes that fail at random.
 
 The cluster must get the same moves and the same notifications in both runs. To try more seeds than the tests do:
 
@@ -10,7 +10,7 @@ from __future__ import annotations
 import random
 import sys
 import tempfile
-from functools import cache
+from functools import cache, partial
 from pathlib import Path
 from typing import Final, NamedTuple
 
@@ -38,11 +38,10 @@ class ClusterOutcome(NamedTuple):
 
 
 def differences(seed: int) -> list[str]:
-    fault = seed % len(_CLUSTER_FAULTS)
+    turn, fault = divmod(seed, len(_CLUSTER_FAULTS))
+    play = partial(_play, fault, has_etcd=turn % 2 == 1)
     found = []
-    for alone, mixed, bound_s in zip(
-        _play(fault, None), _play(fault, seed), (MOVE_BOUND_S, NOTIFICATION_BOUND_S), strict=True
-    ):
+    for alone, mixed, bound_s in zip(play(None), play(seed), (MOVE_BOUND_S, NOTIFICATION_BOUND_S), strict=True):
         if len(alone) != len(mixed) or any(
             a[0] != b[0] or abs(a[1] - b[1]) > bound_s for a, b in zip(alone, mixed, strict=True)
         ):
@@ -51,12 +50,14 @@ def differences(seed: int) -> list[str]:
 
 
 @cache
-def _play(fault: int, seed: int | None) -> ClusterOutcome:
+def _play(fault: int, seed: int | None, *, has_etcd: bool) -> ClusterOutcome:
     with tempfile.TemporaryDirectory() as folder:
         fleet = ModelledFleet(Path(folder), monitor_only=False)
         fleet.delivers_assignments = True
         for name in CLUSTER[1:]:
             fleet.join(name, name, monitor_only=False)
+        for agent in fleet.agents.values():
+            agent.etcd_members = CLUSTER if has_etcd else ()
         if seed is not None:
             _add_monitored_nodes(fleet, random.Random(seed))
     lost, nodes = _CLUSTER_FAULTS[fault]

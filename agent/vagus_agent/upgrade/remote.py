@@ -18,7 +18,7 @@ from vagus_agent.upgrade import UpgradeError
 from vagus_agent.upgrade.installation import Installation
 from vagus_agent.upgrade.source import ReleaseSource
 from vagus_protocol import __version__
-from vagus_protocol.upgrades import MAX_TEXT, TRIAL_S, WAIT_S, Order, State, UpgradeAnswer
+from vagus_protocol.upgrades import EXPIRED_ID, MAX_TEXT, TRIAL_S, WAIT_S, Order, State, UpgradeAnswer
 from vagus_runtime.settings import ConfigError
 
 # The minimum seconds between two requests of an idle node. Controllers before 0.8 need a request this often.
@@ -27,7 +27,7 @@ _IDLE_S: Final = 10.0
 _QUICK_RETRIES, _RETRY_S = 10, 30.0
 _BUSY_S: Final = 1.0
 _CONTROLLER_CONFIG: Final = Path("/etc/vagus/controller.toml")
-_EXPIRED: Final = Order(id="expired", action="rollback")
+_EXPIRED: Final = Order(id=EXPIRED_ID, action="rollback")
 
 
 def next_order(order: Order | None, done: str, *, on_trial: bool, silent_s: float) -> Order | None:

@@ -146,7 +146,7 @@ def describe_link(
         blocked_ports=link.blocked_ports,
         unlisted=link.listing.is_missing,
         pinged_s=link.pings.answered_s,
-        has_traffic=link.has_traffic if link.is_monitored and link.is_failing(now) else None,
+        has_traffic=link.has_traffic if link.is_monitored and (link.has_traffic or link.is_failing(now)) else None,
     )
 
 

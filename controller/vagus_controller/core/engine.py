@@ -58,6 +58,7 @@ from vagus_controller.core.failover.pauses import Pauses
 from vagus_controller.core.failover.policy import Decision, FailoverPolicy, Intent, Pair, PolicyState, Situation
 from vagus_controller.core.fleet import monitoring, restricted
 from vagus_controller.core.fleet.cards import public_ports
+from vagus_controller.core.fleet.displaced_sessions import DisplacedSessions
 from vagus_controller.core.fleet.event_limits import CLUSTER_RATE, MONITORED_RATE, EventLimits
 from vagus_controller.core.fleet.fleet import Fleet
 from vagus_controller.core.fleet.local_health import LocalHealth
@@ -175,6 +176,8 @@ class Engine:
         self.version = version
         # The release that each node's card has lost at a boot.
         self.lost_upgrades: dict[str, str] = {}
+        # The release that each node has failed to install after missing its rollout.
+        self.failed_upgrades: dict[str, str] = {}
         self.started = self._last_call_at = now
         self._local_health = LocalHealth(now, TICK_S)
         self._assignments = Assignments(config.fleet, config.name, fleet_key, session)
@@ -254,6 +257,7 @@ class Engine:
         # session ID of the agent that reported the state.
         self._recorded_link_states: dict[tuple[str, str, str], tuple[str, LinkState]] = {}
         self._event_limits = EventLimits()
+        self.displaced = DisplacedSessions(self.fleet)
         self._wall_offset: float | None = None
         # For this many more ticks, the leader publishes its status to show newly connected clients that it is alive.
         self._announcements_left = 0
@@ -455,6 +459,8 @@ class Engine:
             reads_kubernetes=cluster.is_reader(node),
             repair=self.restarts.note_for(node, now),
             lost_upgrade=self.lost_upgrades.get(node, ""),
+            failed_upgrade=self.failed_upgrades.get(node, ""),
+            is_displaced=self.displaced.includes(node, now),
         )
 
     def _on_event(self, node: str, payload: bytes, now: float) -> None:
@@ -467,6 +473,7 @@ class Engine:
             self._reject(node, "event", event)
             return
         notices = self.fleet.on_event(event, now)
+        self.displaced.on_event(event, now)
         if event.kind is EventKind.LINK and event.peer:
             pair = ordered(node, event.peer)
             for link in event.links:

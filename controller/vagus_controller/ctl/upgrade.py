@@ -21,7 +21,7 @@ from vagus_controller.ctl.upgrade_steps import fetch_steps, print_outcome, print
 from vagus_controller.models.views import JoiningView
 from vagus_controller.upgrade import advice, batches, health_gate, scope
 from vagus_controller.upgrade.trial import ORDER_TIMEOUT_S, STALL_TIMEOUT_S, TrialLimits
-from vagus_protocol.upgrades import TRIAL_S, Order, State
+from vagus_protocol.upgrades import TRIAL_S, Order, State, is_older
 
 _POLL_INTERVAL_S: Final = 2.0
 _AUTO_ROLLBACK_NOTE: Final = f"rolls back by itself within {TRIAL_S / 60 + 1:.0f} minutes"
@@ -139,6 +139,7 @@ class RolloutRunner:
         version = "" if rollback else view.version
         if rollback:
             queue, skipped = self._plan_rollback(names, states)
+            queue = queue if requested else self._without_older(queue, states, view.version)
         else:
             queue, skipped = self._plan_upgrade(names, states, snapshot, version)
         if queue:
@@ -148,7 +149,9 @@ class RolloutRunner:
         if queue and not rollback:
             singles = [name for name in queue if name not in self._batched]
             self._check_ready(scope.without_nodes(snapshot, self._batched), singles)
-        runner = BatchRunner(self._api, self._echo, TrialLimits(self._steady_s, self._timeout_s), version)
+        kept = {name for name, state in states.items() if state.active == version and not state.on_trial}
+        proven = len(kept & self._batched & scope.reporting_nodes(snapshot))
+        runner = BatchRunner(self._api, self._echo, TrialLimits(self._steady_s, self._timeout_s), version, proven)
         if not dry_run:
             if rollback or not requested:
                 self._api.change_waiting("DELETE")
@@ -178,7 +181,7 @@ class RolloutRunner:
         sites = {node["name"]: node["site"] for node in snapshot["fleet"]["nodes"]}
         reporting = scope.reporting_nodes(snapshot)
         # A node's last order is forgotten once it runs a new release, so a finished order means a failed attempt.
-        doubtful = {name for name in queue if states[name].done or name not in reporting}
+        doubtful = {name for name in queue if states[name].done or name not in reporting} | scope.faulty_nodes(snapshot)
         batched = batches.batch_order([name for name in queue if name in self._batched], sites, doubtful)
         return sorted(dict.fromkeys(batched + queue), key=lambda name: not states[name].on_trial)
 
@@ -201,11 +204,15 @@ class RolloutRunner:
         waiting = [name for name in off if name in self._batched]
         if not waiting or not (dry_run or self._api.change_waiting("POST", {"nodes": waiting, "version": version})):
             return off
+        # The controller does not wait for a node that has used up its attempts.
+        accepted = waiting if dry_run else self._api.view().waiting
+        if not (waiting := [name for name in waiting if name in accepted]):
+            return off
         self._echo(
             f"Not reporting: {listed_nodes(waiting)}. Each node that allows remote upgrades gets {version} when it "
             "returns. To cancel that, run `sudo vagusctl upgrade --cancel`."
         )
-        return [name for name in off if name not in self._batched]
+        return [name for name in off if name not in waiting]
 
     def _explain_skipped(self, names: list[str], snapshot: health_gate.ApiSnapshot, *, rollback: bool) -> str:
         versions = {node["name"]: node["version"] for node in snapshot["fleet"]["nodes"]}
@@ -252,6 +259,13 @@ class RolloutRunner:
         skipped = [name for name in names if name not in states or states[name].controller]
         eligible = [name for name in names if name not in skipped]
         return [name for name in eligible if states[name].previous not in ("", states[name].active)], skipped
+
+    def _without_older(self, queue: list[str], states: dict[str, State], version: str) -> list[str]:
+        """Leave out the nodes that a rollout in batches has not reached. They would go back one release too far."""
+        older = [name for name in queue if self._batched and is_older(states[name].active, version)]
+        if older:
+            self._echo(f"Not on {version}, and rolled back only if you name them: {listed_nodes(older)}.")
+        return [name for name in queue if name not in older]
 
     def _upgrade(self, name: str, version: str, queue: list[str]) -> None:
         snapshot = self._fetch_snapshot()

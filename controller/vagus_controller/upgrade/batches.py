@@ -38,6 +38,24 @@ def must_stop(results: Counter[TrialResult]) -> bool:
     return is_bad_release(healthy, results[TrialResult.UNHEALTHY]) or (others >= 3 and 2 * others >= healthy)
 
 
+def has_turned_bad(results: Sequence[TrialResult]) -> bool:
+    """Return whether the release has harmed half of a batch, however many nodes were healthy before."""
+    harmed = sum(result in (TrialResult.UNHEALTHY, TrialResult.VANISHED) for result in results[-MAX_BATCH:])
+    return 2 * harmed >= MAX_BATCH
+
+
+def is_evidence(trial: NodeTrial, untouched: Collection[str], reporting: Collection[str]) -> bool:
+    """Return whether a trial's result says anything about the release. The nodes in `untouched` have had no order."""
+    if trial.result is TrialResult.HEALTHY:
+        return True
+    if trial.was_absent or (trial.result is TrialResult.FAILED and trial.was_faulty):
+        return False
+    # At closing time, nodes go off with and without the release.
+    others = trial.reporting_before.intersection(untouched)
+    gone = len(others.difference(reporting))
+    return trial.result is not TrialResult.VANISHED or not gone or 4 * gone < len(others)
+
+
 def batch_size(results: Counter[TrialResult], running: Sequence[NodeTrial], now: float) -> int:
     """Return how many further nodes may start now."""
     if any(now - trial.ordered_at < _SLOW_INSTALL_S for trial in running):

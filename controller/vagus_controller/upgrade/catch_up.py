@@ -20,6 +20,7 @@ async def keep_catching_up(
     while True:
         upgrades.backlog.forget(removed())
         engine.lost_upgrades = upgrades.backlog.lost_upgrades
+        engine.failed_upgrades = upgrades.backlog.failed_upgrades
         upgrades.save_backlog()
         if not rollout.is_running and (due := upgrades.take_due(engine.version, monotonic())):
             rollout.catch_up(due)

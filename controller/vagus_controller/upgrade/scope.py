@@ -48,3 +48,20 @@ def reached_peers(snapshot: ApiSnapshot, name: str) -> set[str]:
 def reporting_nodes(snapshot: ApiSnapshot) -> set[str]:
     nodes = snapshot["fleet"]["nodes"]
     return {node["name"] for node in nodes if node["online"] and node["liveness"]["state"] == "fresh"}
+
+
+def absent_nodes(snapshot: ApiSnapshot) -> set[str]:
+    """Return the nodes whose agent is known to be silent. Those that the controller still waits for do not count."""
+    verdicts = {node["name"]: node["liveness"] for node in snapshot["fleet"]["nodes"]}
+    return {
+        name
+        for name, verdict in verdicts.items()
+        if verdict["state"] in ("offline", "cut off", "node down")
+        or (verdict["state"], verdict["severity"]) == ("unknown", "warning")
+    }
+
+
+def faulty_nodes(snapshot: ApiSnapshot) -> set[str]:
+    """Return the nodes that cause an open incident."""
+    causes = (incident["cause"] for incident in snapshot["fleet"]["incidents"])
+    return {cause["target"] for cause in causes if cause["scope"] == "node"}

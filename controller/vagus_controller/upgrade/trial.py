@@ -13,6 +13,8 @@ from vagus_protocol.upgrades import Action, Order, State
 # then stays off the list for this many seconds, its upgrade counts as stalled.
 STALL_TIMEOUT_S: Final = 30.0
 ORDER_TIMEOUT_S: Final = 3600.0
+# Within this many seconds, a machine that has shut down is back, or has left the list of upgradable nodes.
+_LOST_AGENT_S: Final = 150.0
 
 
 class TrialResult(Enum):
@@ -47,6 +49,24 @@ class NodeTrial:
         self._baseline = health_gate.make_baseline(scope.only_node(snapshot, name))
         self._peers = scope.reached_peers(snapshot, name)
         self._watch: health_gate.HealthWatch | None = None
+        self._stopped_at: float | None = None
+        self.was_absent = name in scope.absent_nodes(snapshot)
+        self.was_faulty = name in scope.faulty_nodes(snapshot)
+        self.reporting_before = scope.reporting_nodes(snapshot)
+
+    def restart_clocks(self, now: float) -> None:
+        """Start the health check again, because the controller was away and has seen nothing."""
+        self._seen_at, self._watch, self._stopped_at = now, None, None
+
+    def recheck(self, now: float, *, has_lost_agent: bool) -> None:
+        """Take back a healthy result, and order a rollback, if the machine keeps running without its agent."""
+        if not has_lost_agent:
+            self._stopped_at = None
+        elif self._stopped_at is None:
+            self._stopped_at = now
+        elif now - self._stopped_at >= _LOST_AGENT_S:
+            self.result, self.problems, self._seen_at = None, ["its agent has stopped since the upgrade"], now
+            self._order_next("rollback", now)
 
     def step(self, state: State | None, snapshot: ApiSnapshot, now: float) -> None:
         """`state` is what the node last told the controller, or None if it does not poll."""

@@ -62,6 +62,8 @@ class ModelledAgent:
         self.has_power = self.is_running = self.has_overlay = self.has_line = True
         self.failed_units: tuple[str, ...] = ()
         self.talks_to: set[str] = set()
+        # All members of the node's etcd cluster, if it runs etcd. The first one leads, and must stay up.
+        self.etcd_members: tuple[str, ...] = ()
         self.report_s = _REPORT_S
         self._reported_at = -math.inf
         self.disk_used, self.temperature_c = 0.31, 48.0
@@ -205,7 +207,15 @@ class ModelledAgent:
             links=tuple(self._describe(*key) for key in self._links), event_seq=self._event_seq, unprotected=(),
             dns=True, units=m.Units(failed=self.failed_units),
             tailscale=m.Tailscale(backend_state="Running"), access=m.Access(state="unrestricted"),
-            clock=round(self._world.wall), **timing._asdict(),
+            clock=round(self._world.wall), etcd=self._etcd(), **timing._asdict(),
+        )  # fmt: skip
+
+    def _etcd(self) -> m.Etcd | None:
+        if not self.etcd_members:
+            return None
+        return m.Etcd(
+            answering=True, member_id=self.name, leader_id=self.etcd_members[0], term=2, applied_index=100,
+            read_s=0.004, members=tuple(m.EtcdMember(id=name, name=name) for name in self.etcd_members),
         )  # fmt: skip
 
     def _send_report(self, payload: bytes, system: m.System) -> None:

@@ -28,7 +28,7 @@ def is_witness_pair(fleet: Fleet, pair: Pair) -> bool:
 
 
 def has_traffic(fleet: Fleet, pair: Pair) -> bool | None:
-    """Return whether a failing monitored pair carries more than probes, or None if neither agent has said."""
+    """Return whether a monitored pair carries more than probes, or None if neither agent has said."""
     ends = (fleet.link(*end, path) for end in (pair, pair[::-1]) for path in fleet.paths_of(pair))
     answers = [end.link.has_traffic for end in ends if end is not None and end.link.has_traffic is not None]
     return any(answers) if answers else None

@@ -13,6 +13,7 @@ from typing import Final
 from vagus_controller.core.assessment.problem import ALERTING, NODE_CONDITIONS, Key, nodes_of
 from vagus_controller.core.detect.liveness.facts import LivenessState
 from vagus_controller.core.detect.verdict import QuorumFacts
+from vagus_controller.core.fleet import monitoring
 from vagus_controller.core.fleet.fleet import Fleet
 from vagus_controller.core.fleet.mesh import SMALL_FLEET_NODES
 from vagus_controller.core.incidents import recurrence_text
@@ -124,7 +125,10 @@ class Recurrences:
         if current.severity not in ALERTING or (may_be_blip and lasted_s < BLIP_S and not is_dropout):
             return None
         is_brief = may_be_blip and lasted_s < _BRIEF_S
-        outlasted_wait = lasted_s >= BLIP_S and len(self._fleet.nodes) <= SMALL_FLEET_NODES
+        waits_longer = len(self._fleet.nodes) > SMALL_FLEET_NODES and all(
+            any(monitoring.is_peripheral(self._fleet, node) for node in nodes_of(each.key)) for each in causes
+        )
+        outlasted_wait = lasted_s >= BLIP_S and not waits_longer
         return Occurrence(current.began, now, current.severity, is_brief, outlasted_wait=outlasted_wait)
 
     def _began(self, trouble: Trouble) -> float:

@@ -6,7 +6,7 @@ from typing import Final
 
 from vagus_controller.core.failover.decision import Situation
 from vagus_controller.core.failover.policy import FailoverPolicy
-from vagus_controller.core.fleet import access
+from vagus_controller.core.fleet import access, monitoring
 from vagus_controller.core.fleet.fleet import Fleet, Pair
 from vagus_controller.core.fleet.unprotected import HARMLESS, TAILSCALE_ONLY, findings_for_pair
 from vagus_controller.core.repair.evidence import pair_answers
@@ -40,7 +40,13 @@ def may_fail_over(fleet: Fleet, failover: FailoverPolicy, situation: Situation, 
 
 def _working_pairs(fleet: Fleet, report: Report, now: float) -> list[Pair]:
     assert report.tailscale is not None
-    return [pair for pair in fleet.pairs_of(report.node) if pair_answers(fleet, pair, report.tailscale.path, now)]
+    pairs = [pair for pair in fleet.pairs_of(report.node) if pair_answers(fleet, pair, report.tailscale.path, now)]
+    of_cluster = any(not monitoring.is_witness_pair(fleet, pair) for pair in fleet.pairs_of(report.node))
+    return [pair for pair in pairs if not (of_cluster and _carries_only_probes(fleet, pair))]
+
+
+def _carries_only_probes(fleet: Fleet, pair: Pair) -> bool:
+    return monitoring.is_witness_pair(fleet, pair) and not monitoring.has_traffic(fleet, pair)
 
 
 def _would_survive(fleet: Fleet, failover: FailoverPolicy, pair: Pair, tailscale_path: str, now: float) -> bool:

@@ -106,6 +106,8 @@ SHOWN = [
 NOT_SHOWN = {
     "refused-address": "the failover checks report it, as claim-refused on each node that refuses the address",
     "lost-upgrade": "a card that has lost its upgrade has no trace of it",
+    "failed-upgrade": "only the controller counts the attempts",
+    "displaced-session": "it affects only agents of earlier releases",
     "left-out": "only the controller knows that the fleet is full; the doctor notes that the node has no peers",
     "network-stalls": "only the reports of several nodes show which end delays the packets",
     "unknown-service-state": "only the controller knows which services are required",

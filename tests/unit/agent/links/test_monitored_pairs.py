@@ -206,7 +206,7 @@ def test_pair_that_gains_a_backup_is_probed_at_the_full_rate() -> None:
 @pytest.mark.parametrize("busy", [False, True])
 def test_dead_link_reports_whether_it_had_traffic_even_after_the_application_gives_up(busy: bool) -> None:
     pair = MonitoredPair(busy=busy)
-    assert describe_link(pair.link, pair.now, "overlay", {}).has_traffic is None
+    assert describe_link(pair.link, pair.now, "overlay", {}).has_traffic is (busy or None)
     pair.lose(1.0)
     pair.run(60)
     pair.probers["a"].set_pace((), {"b": "overlay"}, pair.now)

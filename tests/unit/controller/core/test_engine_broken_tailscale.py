@@ -49,6 +49,21 @@ def test_repair_sends_one_alert_with_the_plan_and_one_result(effect: str) -> Non
     assert "Repair: vagus restarted tailscaled on a" in result.text
 
 
+@pytest.mark.parametrize(("has_traffic", "orders"), [(None, ["a"]), (True, [])])
+def test_monitored_peer_blocks_a_restart_only_while_it_has_traffic(has_traffic: bool | None, orders: list[str]) -> None:
+    fleet = RepairHarness(("a", "b", "k"))
+    fleet.presence["k"] = {"monitor_only": True}
+    fleet.announce()
+    fleet.dead |= {("a--k", "backup"), ("b--k", "backup")}
+    fleet.more_fields = lambda node: {
+        "unprotected": (),
+        "links": tuple(replace(link, has_traffic=has_traffic) for link in fleet.links(node)),
+    }
+    fleet.tailscale["a"] = BROKEN
+    fleet.run(200)
+    assert fleet.orders == orders
+
+
 UNSAFE = {
     "no permission": lambda fleet: fleet.set_repair("a", allowed=False),
     "offline": lambda fleet: fleet.tailscale.update(a=replace(OFFLINE, gaps=BROKEN.gaps)),

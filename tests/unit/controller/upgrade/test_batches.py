@@ -6,9 +6,10 @@ from collections import Counter
 
 import pytest
 
-from unit.controller.upgrade.kiosk_harness import NEW, OLD, UpgradingFleet
+from vagus_controller.ctl.client import EXIT_UNREACHABLE, CtlError
 from vagus_controller.upgrade import batches
 from vagus_controller.upgrade.trial import TrialResult
+from vagus_lab.offline.upgrading_fleet import NEW, OLD, UpgradingFleet
 
 
 def test_batches_grow_with_the_healthy_nodes():
@@ -92,3 +93,79 @@ def test_card_that_forgets_its_upgrade_is_reported_once_and_left_out(tmp_path):
     assert "lose each upgrade at boot: kiosk-0" in fleet.roll_out()
     assert kiosk.installs == 1
     assert [sent.title for _, sent in fleet.delivered] == ["[home] warning: kiosk-0 has lost its upgrade"]
+
+
+def test_release_that_breaks_only_late_batches_stops_within_one_batch():
+    early = [TrialResult.HEALTHY] * 400
+    assert not batches.has_turned_bad([TrialResult.UNHEALTHY] * 9 + early + [TrialResult.UNHEALTHY] * 9)
+    assert batches.has_turned_bad(early + [TrialResult.UNHEALTHY, TrialResult.VANISHED] * 5)
+
+
+@pytest.mark.slow
+def test_kiosks_with_known_faults_do_not_keep_the_release_from_the_cluster(tmp_path):
+    fleet = UpgradingFleet(tmp_path, 4, cluster=1)
+    for kiosk in fleet.kiosks[:3]:
+        kiosk.fault, kiosk.disk_used = "full-disk", 1.0
+    fleet.run(150)
+    assert "failed on these nodes" in fleet.roll_out()
+    assert (fleet.output[1], fleet.behind) == ("[1/5] kiosk-3", fleet.kiosks[:3])
+
+
+@pytest.mark.slow
+def test_closing_time_during_a_rollout_is_no_bad_release(tmp_path):
+    fleet = UpgradingFleet(tmp_path, 10)
+    closing = fleet.kiosks[3:]
+    fleet.on_tick = lambda: len(fleet.output) > 3 and [kiosk.unplug() for kiosk in closing if kiosk.has_power]
+    assert fleet.roll_out() == ""
+    assert fleet.upgrades.backlog.waiting(NEW) == [kiosk.name for kiosk in closing]
+
+
+@pytest.mark.slow
+def test_agent_that_dies_after_its_trial_is_rolled_back(tmp_path):
+    fleet = UpgradingFleet(tmp_path, 3)
+    first, fleet.kiosks[1].fault = fleet.kiosks[0], "crash"
+    fleet.after(110, first.stop)
+    assert "the rollout has stopped" in fleet.roll_out()
+    assert (first.active, first.is_running) == (OLD, True)
+
+
+@pytest.mark.slow
+def test_rollout_survives_a_restart_of_the_controller_during_a_health_check(tmp_path):
+    fleet = UpgradingFleet(tmp_path, 1)
+    request, away_at = fleet.request, fleet.now + 65
+
+    def unless_away(*arguments):
+        if away_at <= fleet.now < away_at + 200:
+            raise CtlError("connection refused", EXIT_UNREACHABLE)
+        return request(*arguments)
+
+    fleet.request = unless_away
+    fleet.after(264, lambda: fleet.start_controller(fleet.saved))
+    assert (fleet.roll_out(), fleet.behind) == ("", [])
+
+
+@pytest.mark.slow
+def test_rollback_leaves_the_nodes_that_the_rollout_has_not_reached(tmp_path):
+    fleet = UpgradingFleet(tmp_path, 2)
+    fleet.kiosks[1].previous = "0.6.0"
+    fleet.kiosks[1].boot()
+    fleet.kiosks[0].report_s = 1800.0
+    assert fleet.roll_out("kiosk-0") == ""
+    fleet.roll_out(rollback=True)
+    assert [kiosk.active for kiosk in fleet.kiosks] == [OLD, OLD]
+
+
+@pytest.mark.slow
+def test_release_that_cuts_off_returning_kiosks_stops_and_is_reported(tmp_path):
+    fleet = UpgradingFleet(tmp_path, 3)
+    for kiosk in fleet.kiosks:
+        kiosk.fault = "cut-off"
+    fleet.kiosks[2].unplug()
+    fleet.run(120)
+    fleet.upgrades.wait_for([kiosk.name for kiosk in fleet.kiosks], NEW, "")
+    fleet.live(560)
+    fleet.kiosks[2].boot()
+    fleet.live(200)
+    assert [kiosk.installs for kiosk in fleet.kiosks] == [1, 1, 0]
+    failed = {sent.cause.target for _, sent in fleet.delivered if "failed-upgrade" in sent.faults.values()}
+    assert failed == {"kiosk-0", "kiosk-1"}

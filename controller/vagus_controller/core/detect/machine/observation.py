@@ -43,6 +43,10 @@ class Surroundings(NamedTuple):
     repair: RepairNote | None = None
     # The release that the node had installed, and has lost at a boot.
     lost_upgrade: str = ""
+    # The release that the controller has given up installing on the node.
+    failed_upgrade: str = ""
+    # Whether another client seems to keep taking over the node's session on the broker.
+    is_displaced: bool = False
 
 
 class Observation(Struct, frozen=True, kw_only=True):

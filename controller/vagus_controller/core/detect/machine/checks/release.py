@@ -1,4 +1,4 @@
-"""The check of vagus' own installation."""
+"""The checks of vagus' own installation."""
 
 from __future__ import annotations
 
@@ -11,6 +11,19 @@ from vagus_controller.core.detect.machine.observation import Observation
 
 class LostUpgrade(NamedTuple):
     version: str
+
+
+class FailedUpgrade(NamedTuple):
+    version: str
+
+
+class DisplacedSession(NamedTuple):
+    pass
+
+
+def _failed_upgrade(seen: Observation) -> Iterator[tuple[str, FailedUpgrade]]:
+    if seen.around.failed_upgrade:
+        yield "rollout", FailedUpgrade(seen.around.failed_upgrade)
 
 
 def _lost_upgrade(seen: Observation) -> Iterator[tuple[str, LostUpgrade]]:
@@ -32,5 +45,32 @@ CHECKS: Final[tuple[Check[Any], ...]] = (
         impact="rollouts leave it out",
         remedy=lambda _: "make the root file system writable and upgrade again, or replace the card",
         has_reminders=False,
+    ),
+    Check(
+        code="failed-upgrade",
+        find=_failed_upgrade,
+        facts=FailedUpgrade,
+        fixed_subject="rollout",
+        is_hidden=never,
+        timing=AT_ONCE,
+        title="the postponed upgrade of {node} has failed",
+        recovery="the postponed upgrade of {node} is done or cancelled",
+        detail=lambda failed: f"vagus has stopped trying to install release {failed.version}",
+        remedy=lambda _: "see the rollout's output on the Settings page, and then upgrade again",
+        is_remedy_local=False,
+        has_reminders=False,
+    ),
+    Check(
+        code="displaced-session",
+        find=lambda seen: [("broker", DisplacedSession())] if seen.around.is_displaced else [],
+        facts=DisplacedSession,
+        fixed_subject="broker",
+        is_hidden=never,
+        timing=AT_ONCE,
+        title="{node} keeps losing its session on the broker",
+        recovery="{node} keeps its session on the broker again",
+        detail=lambda _: "another machine probably has this node's name in its agent.toml",
+        remedy=lambda _: "upgrade this node to protect its session. The broker's log shows the other machine's login",
+        is_remedy_local=False,
     ),
 )

@@ -1,4 +1,4 @@
-"""Test helper: monitored nodes that upgrade, with the real rollout, controller core and polling of orders."""
+"""Modelled nodes that upgrade, with the real rollout, controller core and polling of orders."""
 
 from __future__ import annotations
 
@@ -146,6 +146,7 @@ class UpgradingFleet(ModelledFleet):
         while self.now < end:
             self.run(5)
             self.engine.lost_upgrades = self.upgrades.backlog.lost_upgrades
+            self.engine.failed_upgrades = self.upgrades.backlog.failed_upgrades
             self.upgrades.save_backlog()
             if due := self.upgrades.take_due(NEW, self.now):
                 self.roll_out(*due)
