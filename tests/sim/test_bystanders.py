@@ -101,8 +101,8 @@ def disconnect(fleet: ModelledFleet, name: str) -> None:
     [
         ("has_power", True, "critical: kiosk is unreachable"),
         ("has_power", False, "critical: kiosk is unreachable"),
-        ("is_running", True, "warning: the agent"),
-        ("has_overlay", False, "critical: Tailscale"),
+        ("is_running", True, "warning: kiosk has a stopped agent"),
+        ("has_overlay", False, "critical: the overlay of kiosk"),
     ],
 )
 def test_fault_of_a_node_that_reports_rarely_gets_its_true_cause_in_time(
@@ -132,6 +132,7 @@ def test_node_that_reports_rarely_may_reconnect_between_its_reports(fleet: Model
     assert (fleet.engine.liveness.verdicts["kiosk"].state, sent(fleet)) == ("fresh", [])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("every_s", "is_reported"), [(8, True), (30, False)])
 def test_old_agent_that_another_login_keeps_displacing_is_reported(
     fleet: ModelledFleet, every_s: int, is_reported: bool

@@ -169,6 +169,8 @@ def test_schedules_have_every_code_that_needs_more_than_one_reading() -> None:
     # They have no containers. test_engine_containers.py tests how those faults last and end.
     left_out |= {"failed-workload", "unresponsive-runtime"}
     # Nobody upgrades them, as upgrade/test_batches.py does.
-    left_out |= {"lost-upgrade", "failed-upgrade", "displaced-session"}
+    left_out |= {"lost-upgrade", "failed-upgrade"}
+    # They have no agents of earlier releases, as test_bystanders.py has.
+    left_out |= {"displaced-session"}
     needed = {sample.code for sample in SAMPLES if not sample.readings} - left_out
     assert needed <= {kind.code for kind in schedule.KINDS.values()} <= checks.BY_CODE.keys()

@@ -488,4 +488,4 @@ def test_monitored_node_without_its_coordination_server_does_not_block_a_repair(
     fleet.hang("a")
     fleet.hang("b")
     fleet.run(DUE_S)
-    assert fleet.orders == ["a"]
+    assert fleet.orders == ["a", "b"]
