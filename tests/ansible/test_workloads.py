@@ -51,7 +51,11 @@ def vps(booted: Callable[..., Hosts], tmp_path_factory: pytest.TempPathFactory) 
 @pytest.fixture(scope="module")
 def broken(vps: MonitoredHost) -> None:
     assert vps.owner.notifications() == []
-    vps.owner.cause(WORKLOADS)
+    # A notification has advice for at most four faults, so no more than that may be waiting at once.
+    for index, fault in enumerate(WORKLOADS):
+        if index >= 4:
+            vps.owner.wait_for(WORKLOADS[index - 4].title)
+        vps.run(fault.cause)
     for fault in WORKLOADS:
         vps.owner.wait_for(fault.title)
 
