@@ -34,11 +34,12 @@ from vagus_lab.fleet import SHARED_KERNEL, fleet, until
 from vagus_lab.harness import HostSpec
 from vagus_lab.harness.homes import HomesLab
 from vagus_lab.harness.hosts import HERE, LabHost
+from vagus_lab.harness.namespaces import LabProcess
 from vagus_lab.tailscale.cluster import ClusterLab
 from vagus_lab.tailscale.reference import HOMES, K3S_TIMERS
 
-_SCRAPE_S: Final = 15.0
-_EXPORTER_PORT: Final = 9100
+SCRAPE_S: Final = 15.0
+EXPORTER_PORT: Final = 9100
 _WEBHOOK_PORT: Final = 8300
 _START_S: Final = 240.0
 # Tailscale pings a peer for 45 s after the last packet, so a new tailnet is quiet only after that time.
@@ -103,9 +104,13 @@ def _prepare(lab: HomesLab) -> list[LabHost]:
     return workers
 
 
+def start_exporter(host: LabHost) -> LabProcess:
+    argv = ["prometheus-node-exporter", f"--web.listen-address=127.0.0.1:{EXPORTER_PORT}", "--no-collector.systemd"]
+    return host.spawn(argv, name="node-exporter")
+
+
 def _measure_vagus(lab: HomesLab, workers: Sequence[LabHost], options: argparse.Namespace) -> Figures:
-    argv = ["prometheus-node-exporter", f"--web.listen-address=127.0.0.1:{_EXPORTER_PORT}", "--no-collector.systemd"]
-    exporter = workers[0].spawn(argv, name="node-exporter")
+    exporter = start_exporter(workers[0])
     _echo(f"starting vagus on {len(lab.hosts)} nodes")
     lab.start_broker()
     lab.start_controller()
@@ -121,14 +126,14 @@ def _measure_vagus(lab: HomesLab, workers: Sequence[LabHost], options: argparse.
         "controller": [lab.process(host.name, "controller").pid for host in lab.with_role("controller")],
         _EXPORTER: [exporter.pid],
     }
-    address = lab.publish(workers[0], _EXPORTER_PORT).removeprefix("http://")
+    address = lab.publish(workers[0], EXPORTER_PORT).removeprefix("http://")
     with closing(HTTPConnection(address, timeout=30)) as connection:
         _echo(f"settling for {options.settle:.0f} s, then measuring for {options.seconds:.0f} s")
-        _scrape_for(options.settle, connection)
+        scrape_for(options.settle, connection)
         window = TrafficWindow(workers)
         before = {pid: read_usage(pid) for pids in groups.values() for pid in pids}
-        _scrape_for(options.seconds, connection)
-    costs = {pid: _cost(usage, read_usage(pid)) for pid, usage in before.items()}
+        scrape_for(options.seconds, connection)
+    costs = {pid: cost(usage, read_usage(pid)) for pid, usage in before.items()}
     processes = {name: _medians(costs[pid] for pid in pids) for name, pids in groups.items() if pids}
     for row in processes.values():
         row["cpu_ratio"] = row["cpu_percent"] / processes[_EXPORTER]["cpu_percent"]
@@ -161,15 +166,15 @@ def _is_ready(lab: HomesLab) -> bool:
     return ready == len(lab.hosts) * (len(lab.hosts) - 1) // 2
 
 
-def _scrape_for(seconds: float, exporter: HTTPConnection) -> None:
+def scrape_for(seconds: float, exporter: HTTPConnection) -> None:
     end = time.monotonic() + seconds
     while (now := time.monotonic()) < end:
         exporter.request("GET", "/metrics", headers={"Accept-Encoding": "gzip"})
         exporter.getresponse().read()
-        time.sleep(max(0.0, min(now + _SCRAPE_S, end) - time.monotonic()))
+        time.sleep(max(0.0, min(now + SCRAPE_S, end) - time.monotonic()))
 
 
-def _cost(before: Usage, after: Usage) -> dict[str, float]:
+def cost(before: Usage, after: Usage) -> dict[str, float]:
     seconds = after.at - before.at
     wakeups = sum(count - before.wakeups.get(thread, 0) for thread, count in after.wakeups.items())
     return {
@@ -211,8 +216,8 @@ def main() -> None:
     parser.add_argument("--peers", type=int, default=17, help="of each agent in the large fleet (default 17)")
     parser.add_argument("--json", type=Path, metavar="FILE")
     options = parser.parse_args()
-    if options.seconds <= 0 or options.seconds % _SCRAPE_S:
-        parser.error(f"--seconds must be a multiple of {_SCRAPE_S:.0f}, the time between two scrapes")
+    if options.seconds <= 0 or options.seconds % SCRAPE_S:
+        parser.error(f"--seconds must be a multiple of {SCRAPE_S:.0f}, the time between two scrapes")
     if options.peers < 2 or options.settle < 0:
         parser.error("--peers must be at least 2, and --settle at least 0")
     figures = {}

@@ -15,6 +15,7 @@ from vagus_agent.config import ProbeConfig
 from vagus_controller.joining.settings import INTERFACE as BACKUP
 from vagus_lab.harness.hosts import LabHost
 from vagus_lab.harness.services import MQTT_TLS_PORT
+from vagus_protocol.upgrades import DEFAULT_PORT as UPGRADE_PORT
 
 DAY_S: Final = 86400.0
 _OVERLAY: Final = "tailscale0"
@@ -81,6 +82,7 @@ KINDS: Final = (
         for side in ("sport", "dport")
         for tunnel in ("", _OVERLAY, BACKUP)
     ),
+    *(TrafficKind("waiting for upgrades", f"tcp {side} {UPGRADE_PORT}", _OVERLAY) for side in ("sport", "dport")),
     TrafficKind("probes of the overlay", f"udp dport {ProbeConfig().port}", _OVERLAY),
     TrafficKind("probes of the backup", f"udp dport {ProbeConfig().port}", BACKUP),
     TrafficKind("discovery pings", _udp_with("0x76676431")),

@@ -383,6 +383,7 @@ NOT_CAUSED: Final = {
     "network-stalls/Stalled": "it needs peers, and the advice has a command only for a host with Wi-Fi",
     "refused-address/FalseClaim": "it needs a second node in a fleet with failover",
     "blind-spot/RepeatingService": "it needs a host without the helper; the tests of the installer run its command",
+    "stopped-tailscale/StoppedTailscale": "it needs a frugal node that reaches its broker without Tailscale",
     "left-out/LeftOut": "it needs a fleet of more than 80 nodes",
     "blind-spot/OldAgent": "it needs a second node that has run a release before 0.6 for 30 minutes",
 }

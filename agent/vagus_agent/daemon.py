@@ -123,7 +123,8 @@ class Agent:
         self._stop = asyncio.Event()
         self._events = EventPublisher(config, self._session, lambda event: self._uplink.publish_event(event))
         self._health = HealthEvents(self._events)
-        self._membership = Membership(config, keys.node)
+        self._membership = Membership(config, keys.node, file.with_name("frugal"))
+        self._is_frugal = False
         self._upgrade_steps = PendingSteps()
         self._restorer = Restorer(config, partial(load, file, files=False))
         self._settings = ConfigManager(
@@ -212,6 +213,7 @@ class Agent:
     async def _serve(self, config: Config) -> int:
         """Run all loops until the agent is stopped or one of them ends, and return the exit code."""
         self._reporter.publish_presence()
+        self._apply_frugality()
         self._core.start(monotonic())
         self._uplink.start()
         if self._etcd is not None:
@@ -467,7 +469,7 @@ class Agent:
             on_controllers=inbox.on_controllers,
             on_session=inbox.on_session,
             on_refused=partial(self._events.warn_rate_limited, "broker", EventKind.UPLINK),
-            on_roster=inbox.on_roster if config.roster is not None else None,
+            on_roster=self._on_roster if config.roster is not None else None,
         )
         inbox.update_brokers()
         self._sockets.on_redirect = inbox.on_redirect
@@ -569,6 +571,25 @@ class Agent:
 
     def _etcd_state(self) -> Etcd | None:
         return self._etcd.latest(monotonic()) if self._etcd is not None else None
+
+    def _on_roster(self, payload: bytes) -> None:
+        self._inbox.on_roster(payload)
+        self._apply_frugality()
+
+    def _apply_frugality(self) -> None:
+        if (frugal := self._membership.is_frugal) == self._is_frugal:
+            return
+        self._is_frugal = frugal
+        log.info("this node is %s", "frugal: it talks only to the controller" if frugal else "not frugal any more")
+        self._core.set_frugal(monotonic(), frugal=frugal)
+        self._uplink.set_frugal(frugal=frugal)
+        self._reporter.publish_presence()
+        self._workloads.usage_period_s = periods.FRUGAL_CONTAINER_USAGE_S if frugal else periods.CONTAINER_USAGE_S
+        self._access.period_s = periods.WITHOUT_PEERS.calm_s if frugal else periods.ACCESS_RULES_S
+        self._access.read_soon()
+        self._dns.timer.limit(periods.FRUGAL_DNS_LOOKUP if frugal else periods.UNLIMITED)
+        for timer in (self._ports.scan_timer, self._unprotected.timer, self._cluster.ping_timer, self._copies.timer):
+            timer.limit(periods.WITHOUT_PEERS if frugal else periods.UNLIMITED)
 
     def _configure_tunnels(self, config: Config) -> None:
         self._wireguard.reconfigure(self._access.for_tunnels(config), self._settings.file_peer_names)

@@ -23,6 +23,7 @@ MODULES: Final = (
                 "repair",
                 "workloads",
                 "apparmor",
+                "frugality",
                 "node",
                 "remove",
                 "leftovers",

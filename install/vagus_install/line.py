@@ -92,6 +92,11 @@ def main(parameters: Mapping[str, Any]) -> int:
     PARAMETERS["shared"] = not PARAMETERS["node"]
     os.umask(0o022)
     try:
+        if "--frugal" in options and not PARAMETERS["monitor_only"]:
+            raise InstallError(
+                "nothing was changed: this line is for a node that fails over, which cannot be frugal. Create another "
+                "line with `sudo vagusctl nodes add NAME --frugal`"
+            )
         preflight(system, confirm)
         before = existing_settings(system)
         software = f"vagus {PARAMETERS['version']}"
@@ -102,6 +107,8 @@ def main(parameters: Mapping[str, Any]) -> int:
             changes[-1] = "remove the backup, and vagus' routes and nftables tables"
         if "--allow-upgrades" in options:
             changes.append("allow remote upgrades, which gives the controller root on this machine")
+        if "--frugal" in options:
+            changes.append("make the node frugal: it talks only to the controller, and no peer checks its connections")
         show(line_text.listing("This line will:", [f"install {software} in /opt/vagus", *changes]))
         if is_installed(system):
             show(f"1/4  {software} is already installed")
@@ -115,6 +122,7 @@ def main(parameters: Mapping[str, Any]) -> int:
         if PARAMETERS["shared"]:
             shared_line.wait_for_broker_user(spec)
         spec, notes = merge_edits(run, spec)
+        spec = spec._replace(is_frugal="--frugal" in options or None)
         is_new = repair.is_new_node(system)
         notes += [*node.set_up(run, spec, confirm), *port_notes(spec)]
         # Print the manual steps before waiting, because the node may not connect until they are done.

@@ -50,7 +50,8 @@ class NodeSpec(NamedTuple):
     automatic monitoring of etcd and Kubernetes. `edited` is true if `settings` includes the user's edits. `advertised`
     lists the routes that Ansible may advertise in Tailscale. `failover_settings` is the agent.toml that a node which
     only monitors would have with failover. `repairs_tailscale` is whether vagus may restart a stuck tailscaled, or None
-    to keep the node's current choice. `watches_containers` is the same for the helper that lists containers.
+    to keep the node's current choice. `watches_containers` is the same for the helper that lists containers, and
+    `is_frugal` for saving data.
     """
 
     settings: str
@@ -66,6 +67,7 @@ class NodeSpec(NamedTuple):
     failover_settings: str = ""
     repairs_tailscale: bool | None = None
     watches_containers: bool | None = None
+    is_frugal: bool | None = None
 
 
 class ControllerSpec(NamedTuple):

@@ -12,6 +12,7 @@ from vagus_install import (
     advertised,
     cluster,
     consent,
+    frugality,
     k3s,
     monitoring,
     outside,
@@ -76,6 +77,7 @@ def apply(run: InstallRun, node: NodeSpec, shipped: ShippedFiles, *, restart: bo
 
     tunnels = settings.tunnels(config)
     reload = [TUNNEL] if tunnels and (change == "reload" or (restart and not run.force)) else []
+    frugality.apply(run, node.is_frugal)
     run.apply(plan(facts), restart=[AGENT] * restart, reload=reload, wait=AGENT)
     repair.apply(run, config, shipped, node.repairs_tailscale)
     workloads.apply(run, shipped, node.watches_containers)

@@ -43,6 +43,9 @@ SEND_TIMEOUT_S: Final = 3.0
 KEEPALIVE_S: Final = 5
 # The same for agents, which the broker declares offline after 18 s. It must exceed `CALM_PING_AFTER_S`.
 AGENT_KEEPALIVE_S: Final = 12
+# A frugal agent pings only with its rare reports. It also waits longer for every reply, because mobile lines stall, and
+# each new session costs data.
+FRUGAL_PING_AFTER_S, FRUGAL_KEEPALIVE_S, FRUGAL_WAIT_S = 35.0, 45, 10.0
 # After all brokers have failed, wait 0.5, 1, 2, 4, 5, 5 … seconds before trying them again. Each wait is shortened by a
 # random amount of up to half.
 BACKOFF_FIRST_S: Final = 0.5
@@ -196,14 +199,17 @@ class BrokerWatchdog:
     healthy broker.
     """
 
-    def __init__(self, now: float) -> None:
+    def __init__(self, now: float, *, frugal: bool = False) -> None:
+        self._is_frugal = frugal
+        self._wait_s = FRUGAL_WAIT_S if frugal else PING_WAIT_S
         self._received_at = now
         self._pinged_at: float | None = None
-        self._ping_after_s = PING_AFTER_S
+        self._ping_after_s = FRUGAL_PING_AFTER_S if frugal else PING_AFTER_S
 
     def on_published(self, now: float, *, calm: bool) -> bool:
         """Record an outgoing message, and return whether to send a ping with it. `calm` marks a calm agent's report."""
-        self._ping_after_s = CALM_PING_AFTER_S if calm else PING_AFTER_S
+        if not self._is_frugal:
+            self._ping_after_s = CALM_PING_AFTER_S if calm else PING_AFTER_S
         is_due = self._pinged_at is None and now - self._received_at >= PING_AFTER_S
         if is_due:
             self._pinged_at = now
@@ -219,7 +225,7 @@ class BrokerWatchdog:
         Read all pending input before calling this.
         """
         if self._pinged_at is not None:
-            return "silent" if now - self._pinged_at >= PING_WAIT_S else None
+            return "silent" if now - self._pinged_at >= self._wait_s else None
         if now - self._received_at >= self._ping_after_s:
             self._pinged_at = now
             return "ping"
@@ -227,4 +233,4 @@ class BrokerWatchdog:
 
     def deadline(self) -> float:
         """Return the time at which `check` must be called next."""
-        return self._received_at + self._ping_after_s if self._pinged_at is None else self._pinged_at + PING_WAIT_S
+        return self._received_at + self._ping_after_s if self._pinged_at is None else self._pinged_at + self._wait_s

@@ -1249,6 +1249,8 @@ class Member(Message, frozen=True, kw_only=True):
     tailscale: TailscaleLogin | None = None
     # The node's approved subnet routes that may fail over with it.
     subnets: Annotated[tuple[Text, ...], Meta(max_length=MAX_SUBNETS)] = ()
+    # Whether the node was set up to be frugal. The controller decides, and answers in `Roster.frugal`.
+    wants_frugal: bool = False
 
 
 class Card(Payload, frozen=True, kw_only=True):
@@ -1292,6 +1294,8 @@ class Roster(Payload, frozen=True, kw_only=True):
     joined: tuple[Name, ...] = ()
     # Whether join lines set up failover. Nodes that joined while the fleet only monitored then turn it on.
     failover: bool = False
+    # Whether the receiver saves data: it has no peers, and reports rarely.
+    frugal: bool = False
 
 
 class Redirect(Payload, frozen=True, kw_only=True):
@@ -1434,6 +1438,8 @@ class PeeringEntry(Message, frozen=True, kw_only=True):
     steers: bool = False
     runs_etcd: bool = False
     witnesses: tuple[Name, ...] = ()
+    # A frugal node has no peers at all.
+    frugal: bool = False
 
 
 class Peering(Message, frozen=True, kw_only=True):

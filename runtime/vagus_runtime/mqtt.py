@@ -54,6 +54,7 @@ class MqttConnection(mqtt.Client, ABC):
         )
         self.suppress_exceptions = True
         self.connect_timeout = CONNECT_S
+        self.send_timeout_s = SEND_TIMEOUT_S
         self.watchdog = BrokerWatchdog(monotonic())
         self._connack: ReasonCode | None = None
         self._certified_host = ""
@@ -111,7 +112,7 @@ class MqttConnection(mqtt.Client, ABC):
     def _set_socket_options(self, _client: mqtt.Client, _data: Any, sock: Any) -> None:
         # Without TCP_NODELAY, a message waits 40 ms or more for the acknowledgement of the previous one.
         sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-        sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, round(1000 * SEND_TIMEOUT_S))
+        sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, round(1000 * self.send_timeout_s))
 
     # --- overrides of paho's private methods -------------------------------------------------------------------------
 

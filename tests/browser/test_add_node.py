@@ -134,3 +134,17 @@ def test_add_node_button_is_hidden_when_joining_is_not_configured(page: Page, si
     site.open(page, "/")
     expect(page.get_by_role("heading", name="Nodes", exact=True)).to_be_visible()
     expect(page.get_by_role("button", name="Add node")).to_be_hidden()
+
+
+def test_a_frugal_line_says_what_the_owner_gives_up(page: Page, enrolment: FakeEnrolment, site: SiteHarness) -> None:
+    site.publish("fleet", samples.empty())
+    site.open(page, "/")
+    page.get_by_role("button", name="Add node").click()
+    dialog = page.get_by_role("dialog")
+    dialog.get_by_label("Name").fill("meter")
+    dialog.get_by_label("Frugal").check()
+    dialog.get_by_label("Allow remote upgrades").check()
+    expect(dialog.get_by_text("does not check its connections")).to_be_visible()
+    dialog.get_by_role("button", name="Create line").click()
+    expect(dialog.locator(".secret")).to_have_text(f"{LINE} -s -- --allow-upgrades --frugal")
+    assert enrolment.calls == [("meter", "", "", False, True)]

@@ -172,5 +172,7 @@ def test_schedules_have_every_code_that_needs_more_than_one_reading() -> None:
     left_out |= {"lost-upgrade", "failed-upgrade"}
     # They have no agents of earlier releases, as test_bystanders.py has.
     left_out |= {"displaced-session"}
+    # None is frugal, as those in test_frugal.py are.
+    left_out |= {"stopped-tailscale"}
     needed = {sample.code for sample in SAMPLES if not sample.readings} - left_out
     assert needed <= {kind.code for kind in schedule.KINDS.values()} <= checks.BY_CODE.keys()

@@ -72,6 +72,7 @@ class AccessService:
         # The plan that is in the kernel, and the table's fingerprint after it was installed.
         self._installed: tuple[AccessPlan | None, tuple[bytes, ...]] = None, ()
         self._read_lock, self._table_lock = asyncio.Lock(), asyncio.Lock()
+        self.period_s = periods.ACCESS_RULES_S
         self._read_due = ticks.Wakeup()
         self._check_due, self._save_due = asyncio.Event(), asyncio.Event()
         self.firewall_callbacks = {table.TABLE: self._check_due.set}
@@ -156,7 +157,7 @@ class AccessService:
                 await self.refresh()
                 if self._kernel_error:
                     self._check_due.set()
-                await self._read_due.wait(periods.ACCESS_RULES_S)
+                await self._read_due.wait(self.period_s)
                 await asyncio.sleep(self._read_at + _CURRENT_S - monotonic())
 
     def _announce(self, policy: TailnetPolicy) -> None:

@@ -22,7 +22,7 @@ from vagus_agent.links.table import LinkTable
 from vagus_agent.routing.layout import SteeringOutcome
 from vagus_agent.schedule import periods
 from vagus_agent.schedule.job import JobSchedule
-from vagus_agent.uplink.batching import ReportBatcher
+from vagus_agent.uplink.batching import FrugalBatcher, ReportBatcher
 from vagus_agent.uplink.channel import BrokerSession
 from vagus_agent.uplink.controllers import ControllerTracker
 from vagus_agent.uplink.report import LinkEventFilter
@@ -84,6 +84,11 @@ class AgentCore:
         self.links.reconfigure(config)
         self.selector.reconfigure(config, now)
 
+    def set_frugal(self, now: float, *, frugal: bool) -> None:
+        self.batcher = FrugalBatcher() if frugal else ReportBatcher()
+        self.pacer.schedule.limit(periods.WITHOUT_PEERS if frugal else periods.UNLIMITED, now)
+        self.outbox.tick_at(self.pacer.schedule.due)
+
     # --- time --------------------------------------------------------------------------------------------------------
 
     @property
@@ -113,6 +118,8 @@ class AgentCore:
 
     def on_session(self, session: BrokerSession | None, now: float) -> None:
         self.controllers.on_session(session)
+        # The last report may have been lost with the old session.
+        self.batcher.end_hold()
         self.selector.on_session(session is not None, now)
         self._apply_decisions(now)
 

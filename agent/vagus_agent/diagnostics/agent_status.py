@@ -49,6 +49,7 @@ async def collect_status(
         etcd=etcd(),
         etcd_peers=traffic.members,
         machine=_machine_state(sources),
+        is_frugal=sources.membership.is_frugal,
     )
 
 

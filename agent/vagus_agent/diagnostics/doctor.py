@@ -107,7 +107,7 @@ async def run_checks(config: Config) -> list[Finding]:
         *_check_pressure(),
         *(_check_networkd() if config.steering.enabled else ()),
         *saved_firewall.check(),
-        _estimate_volume(config),
+        *(() if agent is not None and agent.is_frugal else (_estimate_volume(config),)),
     ]
     findings += await check_brokers(config)
     if config.etcd is not None:
@@ -266,7 +266,9 @@ def check_standbys(config: Config, agent: AgentStatus | None) -> Iterator[Findin
             "writable and has free space"
         )
         yield Finding("problem", f"peer {name}", text, remedy, explained_by=("full-disk", "read-only-disk"))
-    if not peers:
+    if agent.is_frugal:
+        yield Finding("ok", "frugal", "this node is frugal, so it talks only to the controller")
+    elif not peers:
         remedy = "add a node on the controller's web page, or with `sudo vagusctl nodes add NAME` there"
         yield Finding("note", "standby", "this node has no peers yet", remedy)
     yield from _as_problems(obstacle for _, _, obstacle in agent.blocked)
@@ -591,7 +593,15 @@ def _check_tailscale(config: Config, facts: HostFacts) -> Iterator[Finding]:
         is_down = any(
             link.path == config.tailscale.path and link.state not in ANSWERING_STATES for link in facts.agent.links
         )
-        yield Finding("note", "tailscale", text, remedy, implied=is_down, explained_by=STOPS_PROGRAMS)
+        # A frugal node has no link whose failure would be the problem.
+        yield Finding(
+            "problem" if facts.agent.is_frugal else "note",
+            "tailscale",
+            text,
+            remedy,
+            implied=is_down,
+            explained_by=STOPS_PROGRAMS,
+        )
         return
     problems = _as_problems(
         obstacle for path in config.paths for obstacle in check_path("tailscale", config, path, facts)

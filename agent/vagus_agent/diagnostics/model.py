@@ -113,6 +113,7 @@ class AgentStatus:
     etcd_peers: frozenset[str] = frozenset()
     # None if the running agent is older than release 0.7.
     machine: MachineState | None = None
+    is_frugal: bool = False
 
     @property
     def answering(self) -> frozenset[str]:

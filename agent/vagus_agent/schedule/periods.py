@@ -21,6 +21,7 @@ class Period(NamedTuple):
 
 
 NEVER: Final = Period(inf, inf)
+UNLIMITED: Final = Period(0.0, 0.0)
 # A job returns to its calm period this long after the last event.
 CALM_AFTER_S: Final = 30.0
 # Return free memory to the system.
@@ -54,6 +55,15 @@ UPGRADE_STEPS_S: Final = 30.0
 KUBERNETES_SERVICES_S: Final = 30.0
 # Look up a public name.
 DNS_LOOKUP: Final = Period(10.0, 60.0)
+
+# --- frugal nodes ----------------------------------------------------------------------------------------------------
+
+# Report. The active period applies after a change.
+FRUGAL_REPORT: Final = Period(10.0, 30.0)
+FRUGAL_DNS_LOOKUP: Final = Period(30.0, 120.0)
+FRUGAL_CONTAINER_USAGE_S: Final = 600.0
+# The shortest period of the jobs that only serve peers.
+WITHOUT_PEERS: Final = Period(300.0, 300.0)
 
 # --- traffic and tunnels ---------------------------------------------------------------------------------------------
 

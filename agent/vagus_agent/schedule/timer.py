@@ -25,6 +25,10 @@ class JobTimer:
             self._wakeup.set()
         self._schedule.hurry(seconds, monotonic())
 
+    def limit(self, shortest: Period) -> None:
+        self._schedule.limit(shortest, monotonic())
+        self._wakeup.set()
+
     def wake(self) -> None:
         """Run the job at once."""
         self._is_woken = True

@@ -28,7 +28,7 @@ from vagus_agent.failover.saver import StateSaver
 from vagus_agent.links.traffic_watch import TrafficWatch
 from vagus_agent.overlay.watch import TailscaleWatch
 from vagus_agent.repair.service import RepairService
-from vagus_agent.schedule import ticks
+from vagus_agent.schedule import periods, ticks
 from vagus_agent.settings.manager import ConfigManager
 from vagus_agent.shell.link_reporter import LinkReporter
 from vagus_agent.unprotected.service import UnprotectedTraffic
@@ -106,6 +106,9 @@ class Reporter:
             self._core.config, self._session, self._boot_id, __version__, machine_hash(), self._sources.membership.card
         )
         presence = replace(presence, refused=self._sources.claims.refused, board=board_hash())
+        if self._sources.membership.is_frugal:
+            interval_s = max(self._base_interval_s(), periods.FRUGAL_REPORT.calm_s)
+            presence = replace(presence, report_interval_s=interval_s)
         self._uplink.publish_retained("presence", encode(presence))
 
     async def run(self) -> None:

@@ -69,6 +69,9 @@ class ReportBatcher:
     def is_holding(self, now: float) -> bool:
         return now < self._held_until and self.is_calm(now) and len(self._samples) < MAX_LOAD_SAMPLES
 
+    def end_hold(self) -> None:
+        self._held_until = -inf
+
     def hold(self, system: System, now: float) -> bool:
         """Keep a load sample for the next report. Return False if the load must be reported now instead."""
         if self._is_loaded(system):
@@ -90,9 +93,12 @@ class ReportBatcher:
             self._hold_s = max(periods.CALM_REPORT_S - interval_s, 0.0)
             interval_s = max(periods.CALM_REPORT_S, interval_s)
             self._held_until = now + interval_s - base_s / 2
+        return ReportTiming(interval_s, round(self._hold_s, 2), self._pop_samples(now))
+
+    def _pop_samples(self, now: float) -> tuple[LoadSample, ...]:
         samples = tuple(LoadSample(round(now - at, 2), round(tasks, 2), load1) for at, tasks, load1 in self._samples)
         self._samples.clear()
-        return ReportTiming(interval_s, round(self._hold_s, 2), samples)
+        return samples
 
     def record_sent(self, size: int, system: System, etcd: Etcd | None, now: float) -> None:
         self._schedule.record_sent(size, system, etcd, now)
@@ -114,6 +120,39 @@ class ReportBatcher:
         previous = load1 if self._load1 is None else self._load1
         counted = (load1 - previous * LOAD1_DECAY) / (1 - LOAD1_DECAY)
         return self._calm_load is not None and max(tasks, counted) > self._calm_load * max(system.cores, MIN_CORES)
+
+
+class FrugalBatcher(ReportBatcher):
+    """Holds reports back whatever the load is, so that a busy machine uses no more data than an idle one.
+
+    Any other change causes a single early report.
+    """
+
+    def __init__(self) -> None:
+        super().__init__()
+        self._reported_at = self._earliest_at = -inf
+
+    def end_hold(self) -> None:
+        self._earliest_at = self._held_until = -inf
+
+    def is_calm(self, now: float) -> bool:
+        return True
+
+    def is_holding(self, now: float) -> bool:
+        return now < (self._earliest_at if self._changed_at > self._reported_at else self._held_until)
+
+    def plan(
+        self, base_s: float, system: System, etcd: Etcd | None, now: float, *, fixed: bool = False
+    ) -> ReportTiming | None:
+        if self.is_holding(now):
+            return None
+        early_s, interval_s = (max(seconds, base_s) for seconds in periods.FRUGAL_REPORT)
+        self._reported_at = now
+        self._earliest_at, self._held_until = now + early_s - base_s / 2, now + interval_s - base_s / 2
+        return ReportTiming(interval_s, interval_s - early_s, self._pop_samples(now)[-MAX_LOAD_SAMPLES:])
+
+    def _is_loaded(self, system: System) -> bool:
+        return False
 
 
 def _link_state(link: LinkMonitor, now: float) -> tuple[object, ...]:

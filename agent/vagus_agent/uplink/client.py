@@ -41,7 +41,15 @@ from paho.mqtt.reasoncodes import ReasonCode
 from vagus_agent import config
 from vagus_agent.uplink.backlog import Backlog
 from vagus_protocol import compression, topics
-from vagus_protocol.brokers import AGENT_KEEPALIVE_S, CONNECT_S, RETURN_SOON_S, Rotation
+from vagus_protocol.brokers import (
+    AGENT_KEEPALIVE_S,
+    CONNECT_S,
+    FRUGAL_KEEPALIVE_S,
+    FRUGAL_WAIT_S,
+    RETURN_SOON_S,
+    BrokerWatchdog,
+    Rotation,
+)
 from vagus_protocol.codec import encode
 from vagus_protocol.messages import Event
 from vagus_protocol.path_names import path_name
@@ -62,6 +70,7 @@ REANNOUNCE_S: Final = 1.0
 # version the event is lost.
 NO_SUBSCRIBERS: Final = 0x10
 UNHEARD_RETRY_S: Final = 2.0
+_FRUGAL_UNHEARD_RETRY_S: Final = 60.0
 # The TCP segment size for broker connections, which limits packets to 1280 bytes. The limit is needed because a
 # broker's address may be inside the backup network. Traffic to such an address does not use vagus's routes, so their
 # MTU limit does not apply.
@@ -84,8 +93,12 @@ class Session:
 class _UplinkConnection(MqttConnection):
     """A connection to one broker. It does I/O only when the agent's MQTT thread calls `poll`."""
 
-    def __init__(self, protocol: str, client_id: str) -> None:
-        super().__init__(protocol, client_id, AGENT_KEEPALIVE_S)
+    def __init__(self, protocol: str, client_id: str, *, frugal: bool = False) -> None:
+        super().__init__(protocol, client_id, FRUGAL_KEEPALIVE_S if frugal else AGENT_KEEPALIVE_S)
+        self.is_frugal = frugal
+        if frugal:
+            self.watchdog = BrokerWatchdog(monotonic(), frugal=True)
+            self.connect_timeout = self.send_timeout_s = FRUGAL_WAIT_S
         # `compresses` is whether the broker accepts compressed reports, or None while unknown. To find out, the agent
         # publishes a test message, whose id is `test_mid`.
         self.compresses: bool | None = None if protocol == "5" else False
@@ -198,6 +211,7 @@ class Uplink:
         self._down_paths: list[tuple[str, str]] = []
         self._brokers = settings.brokers
         self._return_soon = False
+        self._is_frugal = False
         self._goodbye: bytes | None = None
         self._stopping = False
 
@@ -284,6 +298,11 @@ class Uplink:
     def set_brokers(self, brokers: tuple[config.BrokerConfig, ...]) -> None:
         """Replace the list of brokers. The current session continues if its broker is still in the list."""
         self._brokers = brokers
+        self._wake_thread()
+
+    def set_frugal(self, *, frugal: bool) -> None:
+        """Ping the broker rarely, or at the usual rate. A change takes a new session, with another MQTT keepalive."""
+        self._is_frugal = frugal
         self._wake_thread()
 
     def return_soon(self) -> None:
@@ -381,7 +400,7 @@ class Uplink:
     def _open(self, index: int) -> _UplinkConnection:
         """Connect and log in to a broker. This call blocks. Raises `BrokerUnreachable`."""
         broker, settings = self._settings.brokers[index], self._settings
-        client = _UplinkConnection(settings.protocol, self._client_id)
+        client = _UplinkConnection(settings.protocol, self._client_id, frugal=self._is_frugal)
         client.will_set(self._topics["presence"], self._will, qos=1, retain=True)
         client.on_message = self._on_message
         client.on_publish = self._on_publish
@@ -424,6 +443,10 @@ class Uplink:
                 break
             if not self._apply_brokers(session.broker):
                 reason = "no longer a broker of this fleet"
+                break
+            if client.is_frugal != self._is_frugal:
+                client.disconnect()
+                reason, hinted = "the keepalive has changed", True
                 break
             if self._return_soon:
                 self._return_soon = False
@@ -584,7 +607,7 @@ class Uplink:
         with self._lock:
             if reason.value == NO_SUBSCRIBERS and self._backlog.is_in_flight(mid):
                 self._backlog.requeue()
-                self._unheard_until = monotonic() + UNHEARD_RETRY_S
+                self._unheard_until = monotonic() + (_FRUGAL_UNHEARD_RETRY_S if self._is_frugal else UNHEARD_RETRY_S)
             else:
                 self._backlog.mark_acked(mid)
 

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import os
 from collections.abc import Callable
 from functools import partial
 from pathlib import Path
@@ -48,8 +49,12 @@ def with_roster(config: Config) -> Config:
 
 
 class Membership:
-    def __init__(self, config: Config, key: bytes) -> None:
-        """`config` holds the settings as loaded from the file. Without a `[roster]` table, this class does nothing."""
+    def __init__(self, config: Config, key: bytes, frugal_file: Path | None = None) -> None:
+        """`config` holds the settings as loaded from the file. Without a `[roster]` table, this class does nothing.
+
+        The node asks to be frugal while `frugal_file` exists.
+        """
+        self._frugal_file = frugal_file
         self._config = config
         self._key = key
         self._file = RosterFile(config.state_dir)
@@ -126,6 +131,10 @@ class Membership:
         return {member.name: member.tailscale.id for member in members if member.tailscale is not None}
 
     @property
+    def is_frugal(self) -> bool:
+        return self.roster is not None and self.roster.frugal and not self._config.steering.enabled
+
+    @property
     def card(self) -> str:
         if self._member is None:
             return ""
@@ -178,6 +187,7 @@ class Membership:
             roster.own_member(self._config, interface_addresses(()), devices),
             tailscale=self._login,
             subnets=self._subnets,
+            wants_frugal=self._frugal_file is not None and os.path.exists(self._frugal_file),
         )
 
     def _accept_roster(self, payload: bytes) -> str:

@@ -46,6 +46,7 @@ class WorkloadProbe:
         self._names: dict[str, str] = {}
         self._usage: dict[str, ContainerUsage] = {}
         self._measured_at = self._sent_at = -inf
+        self.usage_period_s = periods.CONTAINER_USAGE_S
         self._revision = 0
         self._sent: object = None
         self._poll_early: Callable[[], object] | None = None
@@ -110,7 +111,7 @@ class WorkloadProbe:
 
     def _scan(self, now: float) -> dict[RuntimeKey, set[str]]:
         active = self._processes.scan()
-        if now - self._measured_at >= periods.CONTAINER_USAGE_S - 1:
+        if now - self._measured_at >= self.usage_period_s - 1:
             self._usage, self._measured_at = self._processes.measure(now), now
         managers = user_cgroups.find_managers(self._root)
         for uid in self._cgroups.keys() - managers.keys():

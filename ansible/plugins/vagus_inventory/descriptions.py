@@ -53,6 +53,7 @@ def build_spec(plan: Mapping[str, Any], role: str, *, reloads: bool = False) -> 
             advertised=[*role_plan["addresses"], *role_plan["prefixes"]] if manages_tailscale else [],
             repairs_tailscale=plan["vars"]["vagus_repair_tailscale"],
             watches_containers=plan["vars"].get("vagus_watch_containers"),
+            is_frugal=plan["vars"].get("vagus_frugal"),
         )
     if role == "controller":
         join = role_plan.get("join", {})

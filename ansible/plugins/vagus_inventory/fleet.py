@@ -153,6 +153,8 @@ def read_inventory(
         if "vagus_agent" in roles:
             roles.add("vagus_backup")
         values, errors = variables.read_variables(vars_by_host[name], frozenset(roles), declared, source_index)
+        if values.get("vagus_frugal"):
+            values["vagus_monitor_only"] = True
         if values["vagus_monitor_only"]:
             errors = [error for error in errors if not error[0].startswith("vagus_backup_")]
             values |= _WITHOUT_FAILOVER

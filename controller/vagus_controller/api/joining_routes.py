@@ -15,8 +15,8 @@ from vagus_controller.api.auth import ApiRequest
 from vagus_controller.api.routes import RequestModel
 from vagus_controller.joining.naming import is_name
 from vagus_controller.joining.profile_editor import ProfileEditor
+from vagus_controller.models.line_options import with_options
 from vagus_controller.models.records import LedgerEntry, Refused
-from vagus_controller.models.upgrades import with_upgrade_permission
 from vagus_controller.models.views import Enrolment, JoiningView, LineView, Operator
 
 
@@ -27,6 +27,7 @@ class AddAsk(RequestModel, frozen=True, kw_only=True):
     `again` to add an existing node again after replacing its disk or hardware. `monitored` is true for a node that is
     only monitored, and false for one that fails over. Without it, an existing node keeps its kind, and a new one
     follows `join.monitor_only`. `allow_upgrades` allows remote upgrades, which gives the controller root on the node.
+    A `frugal` node is a monitored node that saves data, and talks only to the controller.
     """
 
     name: Annotated[str, Meta(min_length=1, max_length=64)]
@@ -35,6 +36,7 @@ class AddAsk(RequestModel, frozen=True, kw_only=True):
     again: bool = False
     monitored: bool | None = None
     allow_upgrades: bool = False
+    frugal: bool = False
 
 
 class NodeFailoverAsk(RequestModel, frozen=True, kw_only=True):
@@ -82,12 +84,15 @@ def joining_routes(
         name, label = profiles.name_for(data.name, again=data.again) if profiles else (data.name, "")
         if not is_name(name):
             raise Refused("this controller keeps no labels: use only a-z, digits and single hyphens in the name")
+        if data.frugal and data.monitored is False:
+            raise Refused("a frugal node is only monitored, so choose either frugal or failover")
+        monitored = data.frugal or data.monitored
         created = enrolment.add(
-            name, data.site, data.endpoint, again=data.again, who=request.state.who, monitored=data.monitored
+            name, data.site, data.endpoint, again=data.again, who=request.state.who, monitored=monitored
         )
         if profiles is not None:
             profiles.on_invited(name, label, data.site)
-        return replace(created, line=with_upgrade_permission(created.line)) if data.allow_upgrades else created
+        return replace(created, line=with_options(created.line, allow_upgrades=data.allow_upgrades, frugal=data.frugal))
 
     @post(
         "/joining/{name:str}/failover",

@@ -19,10 +19,12 @@ class ProfileAsk(RequestModel, frozen=True, kw_only=True):
     """A node's new label or site, of at most 64 characters each. A field that is left out stays as it is.
 
     An empty `label` removes the label. A `site` of null returns the node to the site in its own settings.
+    A `frugal` node saves data, and talks only to the controller.
     """
 
     label: str | UnsetType = UNSET
     site: str | UnsetType | None = UNSET
+    frugal: bool | UnsetType = UNSET
 
 
 class ReplaceAsk(RequestModel, frozen=True, kw_only=True):
@@ -43,9 +45,9 @@ def profile_routes(editor: ProfileEditor | None) -> tuple[HTTPRouteHandler, ...]
             return node
         raise not_found("node", typed, labels)
 
-    @patch("/nodes/{name:str}", summary="Change a node's label or site")
+    @patch("/nodes/{name:str}", summary="Change a node's label or site, or whether it is frugal")
     async def change_node(request: ApiRequest, name: FromPath[str], data: RequestBody[ProfileAsk]) -> ProfileView:
-        return await enabled().change(find(name), data.label, data.site, who=request.state.who)
+        return await enabled().change(find(name), data.label, data.site, frugal=data.frugal, who=request.state.who)
 
     @post("/nodes/{name:str}/replace", summary="Remove a node, and give its label, site and rules to another")
     async def replace_node(request: ApiRequest, name: FromPath[str], data: RequestBody[ReplaceAsk]) -> ProfileView:

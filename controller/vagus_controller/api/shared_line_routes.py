@@ -13,6 +13,7 @@ from msgspec.structs import replace
 
 from vagus_controller.api.auth import ApiRequest
 from vagus_controller.api.routes import RequestModel
+from vagus_controller.models.line_options import with_options
 from vagus_controller.models.records import Refused
 from vagus_controller.models.shared_lines import (
     DAY_S,
@@ -24,19 +25,20 @@ from vagus_controller.models.shared_lines import (
     SharedEnrolment,
     SharedLineView,
 )
-from vagus_controller.models.upgrades import with_upgrade_permission
 
 
 class SharedLineAsk(RequestModel, frozen=True, kw_only=True):
     """A request for a join line that up to `count` machines can use. Its nodes get the site `site`.
 
     `allow_upgrades` allows remote upgrades, which gives the controller root on those nodes.
+    `frugal` nodes save data, and talk only to the controller.
     """
 
     count: Annotated[int, Meta(ge=1, le=MAX_COUNT)] = DEFAULT_COUNT
     expires_in_s: Annotated[float, Meta(ge=1, le=MAX_DAYS * DAY_S)] = DEFAULT_DAYS * DAY_S
     site: Annotated[str, Meta(max_length=64)] = ""
     allow_upgrades: bool = False
+    frugal: bool = False
 
 
 def shared_line_routes(enrolment: SharedEnrolment | None) -> tuple[HTTPRouteHandler, ...]:
@@ -52,7 +54,7 @@ def shared_line_routes(enrolment: SharedEnrolment | None) -> tuple[HTTPRouteHand
     @post("/join-lines", sync_to_thread=False, summary="Create a join line that adds many monitored nodes")
     def create_join_line(request: ApiRequest, data: RequestBody[SharedLineAsk]) -> CreatedLineView:
         created = enabled().create(data.count, data.expires_in_s, data.site, who=request.state.who)
-        return replace(created, line=with_upgrade_permission(created.line)) if data.allow_upgrades else created
+        return replace(created, line=with_options(created.line, allow_upgrades=data.allow_upgrades, frugal=data.frugal))
 
     @delete("/join-lines/{line_id:str}", sync_to_thread=False, summary="Revoke a shared join line; its nodes stay")
     def revoke_join_line(request: ApiRequest, line_id: FromPath[str]) -> None:

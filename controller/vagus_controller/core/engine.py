@@ -200,6 +200,7 @@ class Engine:
         )
         self.rosters = Rosters(config.fleet, config.nodes, self._assignments.key, config.join)
         self.fleet.was_monitored = self.rosters.peers.is_only_monitored
+        self.fleet.is_frugal = self.rosters.peers.is_frugal
         self.restarts = Restarts(
             self.fleet,
             self.failover,
@@ -298,6 +299,7 @@ class Engine:
         if changed:
             self.machines.reword()
             self.incidents.tracker.on_profiles_changed(changed, self._last_call_at)
+        self.rosters.peers.on_profiles_changed()
 
     def set_mutes(self, mutes: tuple[Mute, ...]) -> None:
         self.incidents.policy.mutes = self.handover.mutes = mutes
@@ -454,6 +456,7 @@ class Engine:
             spike_reports_thrashing=self.load.reports_thrashing(node),
             is_kubernetes_node=node in cluster.nodes,
             is_left_out=self.rosters.peers.is_left_out(node),
+            is_frugal=self.fleet.is_frugal(node),
             unready_services=cluster.unready_services,
             services_error=cluster.services_error,
             reads_kubernetes=cluster.is_reader(node),

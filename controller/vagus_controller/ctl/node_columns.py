@@ -115,7 +115,7 @@ COLUMNS: Final = (
     NodeColumn("site", lambda node: node.site, drop_order=2, watch_width=12, watch_from=110),
     NodeColumn("state", _liveness, drop_order=0),
     NodeColumn("state", _condition, watch_width=13, with_symbol=True),
-    NodeColumn("kind", lambda node: "monitored" if node.monitored else "", drop_order=2),
+    NodeColumn("kind", lambda node: "frugal" if node.frugal else "monitored" if node.monitored else "", drop_order=2),
     NodeColumn("last seen", lambda node: duration(node.report_age_s), drop_order=1),
     NodeColumn("load/cores", _figure(_load), drop_order=0),
     NodeColumn("per core", _figure(_load_per_core), watch_width=8, watch_from=43),
@@ -163,7 +163,7 @@ def print_nodes(console: Console, nodes: Sequence[NodeView], *, every: bool = Fa
             return
     _print_table(console, nodes)
     print_relays(console, nodes)
-    if 0 < sum(node.monitored for node in nodes) < len(nodes):
+    if 0 < sum(node.monitored for node in nodes) < len(nodes) or any(node.frugal for node in nodes):
         console.print()
         print_wrapped(
             console, "Monitored nodes have no backup. To change one, run `sudo vagusctl nodes failover on NAME`."

@@ -14,7 +14,7 @@ from vagus_controller.ctl.client import ApiClient, CtlError, decode
 from vagus_controller.ctl.node_columns import print_nodes
 from vagus_controller.ctl.node_profiles import nodes_label, nodes_replace, nodes_site
 from vagus_controller.ctl.output import Json, show
-from vagus_controller.ctl.shared_lines import AllowUpgrades, lines, upgrade_permission
+from vagus_controller.ctl.shared_lines import AllowUpgrades, Frugal, lines, upgrade_permission
 from vagus_controller.ctl.site_summary import ListAll, OnlySite, check_site_option
 from vagus_controller.models.records import LedgerEntry
 from vagus_controller.models.views import AddedView, JoiningView, LineView, NodeView
@@ -67,6 +67,7 @@ def nodes_add(
         ),
     ] = None,
     allow_upgrades: AllowUpgrades = False,
+    frugal: Frugal = False,
     json: Json = False,
 ) -> None:
     """Add a node, and print the command that installs vagus on it.
@@ -75,6 +76,7 @@ def nodes_add(
     """
     # Controllers before release 0.7 reject the field `monitored`.
     choices = ({} if monitored is None else {"monitored": monitored}) | upgrade_permission(allow=allow_upgrades)
+    choices |= {"frugal": True} if frugal else {}
     data = _client(context).request(
         "POST", "/joining", {"name": name, "site": site, "endpoint": endpoint, "again": again, **choices}
     )
@@ -89,7 +91,7 @@ nodes.command("site")(nodes_site)
 nodes.command("replace")(nodes_replace)
 
 
-class FailoverChoice(StrEnum):
+class OnOff(StrEnum):
     ON = "on"
     OFF = "off"
 
@@ -97,7 +99,7 @@ class FailoverChoice(StrEnum):
 @nodes.command("failover")
 def nodes_failover(
     context: typer.Context,
-    choice: Annotated[FailoverChoice, typer.Argument(metavar="on|off", help="With off, a node is only monitored.")],
+    choice: Annotated[OnOff, typer.Argument(metavar="on|off", help="With off, a node is only monitored.")],
     names: Annotated[
         list[str] | None, typer.Argument(metavar="NAME...", help="Nodes that were added with `nodes add`.")
     ] = None,
@@ -115,11 +117,28 @@ def nodes_failover(
         names = [node.name for node in added if node.joined_at is not None and not node.on_controller]
     for name in names:
         path = f"/joining/{quote(name, safe='')}/failover"
-        if line := decode(client.request("POST", path, {"enabled": choice is FailoverChoice.ON}), LineView).line:
+        if line := decode(client.request("POST", path, {"enabled": choice is OnOff.ON}), LineView).line:
             typer.echo(f"Run this on {name}:", err=True)
             typer.echo(line)
         else:
             typer.echo(f"{name} is only monitored, and stays so. Nothing needs to be run on it.", err=True)
+
+
+@nodes.command("frugal")
+def nodes_frugal(
+    context: typer.Context,
+    choice: Annotated[OnOff, typer.Argument(metavar="on|off", help="With on, a node talks only to the controller.")],
+    names: Annotated[list[str], typer.Argument(metavar="NAME...", help="Monitored nodes.")],
+) -> None:
+    """Make a monitored node save data, or end that.
+
+    A frugal node reports every 30 s, and has no peers. vagus does not check its connections to other nodes, and cannot
+    tell why it has gone silent.
+    """
+    is_on = choice is OnOff.ON
+    for name in names:
+        _client(context).request("PATCH", f"/nodes/{quote(name, safe='')}", {"frugal": is_on})
+        typer.echo(f"{name} is frugal, so no peer checks its connections." if is_on else f"{name} is not frugal.")
 
 
 @nodes.command("remove")

@@ -33,6 +33,9 @@ lines = typer.Typer(
 AllowUpgrades = Annotated[
     bool, typer.Option("--allow-upgrades", help="Allow remote upgrades. This gives the controller root on the node.")
 ]
+Frugal = Annotated[
+    bool, typer.Option("--frugal", help="Save data: only monitor the node, and do not check its connections to peers.")
+]
 
 
 def upgrade_permission(*, allow: bool) -> dict[str, bool]:
@@ -65,6 +68,7 @@ def lines_create(
     ] = f"{DEFAULT_DAYS}d",
     site: Annotated[str, typer.Option("--site", help="The location of these machines.")] = "",
     allow_upgrades: AllowUpgrades = False,
+    frugal: Frugal = False,
     json: Json = False,
 ) -> None:
     """Print a join line for many machines, such as the copies of an SD card image.
@@ -75,7 +79,7 @@ def lines_create(
     if not 0 < lifetime_s <= MAX_DAYS * DAY_S:
         raise CtlError(f"--expires: expected a duration from 1s to {MAX_DAYS}d", 2)
     body = {"count": count, "expires_in_s": lifetime_s, "site": site, **upgrade_permission(allow=allow_upgrades)}
-    data = _client(context).request("POST", "/join-lines", body)
+    data = _client(context).request("POST", "/join-lines", body | ({"frugal": True} if frugal else {}))
     typer.echo(data.decode() if json else decode(data, CreatedLineView).line)
 
 

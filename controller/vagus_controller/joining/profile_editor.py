@@ -9,6 +9,7 @@ from msgspec import UNSET, UnsetType
 from msgspec.structs import replace
 
 from vagus_controller.core.engine import Engine
+from vagus_controller.core.fleet import frugality, frugality_text
 from vagus_controller.joining import naming
 from vagus_controller.joining.profile_store import Profiles, ProfileStore
 from vagus_controller.models.profiles import ProfileView, inherit
@@ -50,13 +51,24 @@ class ProfileEditor:
         names = {*self._engine.fleet.nodes, *(node.name for node in self._enrolment.joining().nodes)}
         return {name: self._profiles.get(name).label for name in sorted(names - self._engine.removed)}
 
-    async def change(self, node: str, label: str | UnsetType, site: str | UnsetType | None, *, who: str) -> ProfileView:
-        """Set the label, the site or both. A site of None returns the node to the site in its own settings."""
+    async def change(
+        self,
+        node: str,
+        label: str | UnsetType,
+        site: str | UnsetType | None,
+        *,
+        who: str,
+        frugal: bool | UnsetType = UNSET,
+    ) -> ProfileView:
+        """Set the given choices. A site of None returns the node to the site in its own settings."""
         async with self._lock:
             before = self._profiles.get(node)
             label = before.label if label is UNSET else self._checked_label(node, label)
             site = before.site if site is UNSET else site and self._checked_site(node, site)
-            await self._profiles.change(node, label=label, site=site)
+            override = before.frugal if frugal is UNSET else self._frugal_override(node, frugal=frugal)
+            await self._profiles.change(node, label=label, site=site, frugal=override)
+        if override != before.frugal:
+            self._audit(who, node, f"frugal turned {'on' if frugal else 'off'} for {node}")
         if label != before.label:
             self._audit(who, node, f'label of {node} set to "{label}"' if label else f"label of {node} removed")
         if site != before.site:
@@ -100,6 +112,8 @@ class ProfileEditor:
                 site = fleet.site_of(old) or self.site_of(entry)
                 if site and site != fleet.site_of(new):
                     profile = replace(profile, site=site)
+                if fleet.is_frugal(old) and not fleet.is_frugal(new):
+                    profile = replace(profile, frugal=True)
                 return {old: replace(profile, label=""), new: inherit(profile, self._profiles.get(new))}
 
             await self._settings.transfer_node(old, new, who=who)
@@ -122,6 +136,13 @@ class ProfileEditor:
         if new not in nodes or nodes[new].presence is None or new in self._engine.removed:
             raise Refused(f"{new} has not reported yet: run its join line first")
         return entry
+
+    def _frugal_override(self, node: str, *, frugal: bool) -> bool | None:
+        """Return None if the node was set up with this choice, so that a later change with Ansible takes effect."""
+        rosters, state = self._engine.rosters, self._engine.fleet.nodes.get(node)
+        if frugal and (obstacle := frugality.find_obstacle(state, rosters.peers.mesh.entries.get(node))):
+            raise Refused(frugality_text.refusal(node, obstacle))
+        return None if any(each.name == node and each.wants_frugal == frugal for each in rosters.members) else frugal
 
     def _checked_label(self, node: str, typed: str) -> str:
         label = naming.clean_text("label", typed)

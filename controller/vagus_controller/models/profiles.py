@@ -16,6 +16,8 @@ class NodeProfile(Struct, frozen=True, kw_only=True, omit_defaults=True):
     label: str = ""
     # Overrides the site in the node's own settings, unless it is None.
     site: str | None = None
+    # Overrides whether the node was set up to be frugal, unless it is None.
+    frugal: bool | None = None
     # A hash of the serial number that the machine gave.
     board: str = ""
     # When the profile last changed, in Unix milliseconds. Between controllers, the later change wins.

@@ -8,11 +8,6 @@ from vagus_controller.models.records import View
 from vagus_protocol.upgrades import State
 
 
-def with_upgrade_permission(line: str) -> str:
-    """Return a join line that also allows remote upgrades. Whoever runs the line can see that."""
-    return f"{line} -s -- --allow-upgrades"
-
-
 class FollowerView(View, frozen=True, kw_only=True):
     """A node that allows remote upgrades, with the upgrade state that it last reported."""
 

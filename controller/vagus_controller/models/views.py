@@ -151,6 +151,8 @@ class NodeView(View, frozen=True, kw_only=True):
     # If a board has probably got a new card, its old node has a `successor`, and its new node a `predecessor`.
     successor: str = ""
     predecessor: str = ""
+    # Whether the node saves data: it has no peers, and reports rarely.
+    frugal: bool = False
     # This field must stay last, because api/snapshot_cache.py patches it at the end of the encoded JSON.
     drawn_s: float = 0.0
 

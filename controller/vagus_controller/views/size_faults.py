@@ -52,7 +52,8 @@ def _monitored(engine: Engine) -> Iterator[tuple[FaultText, float]]:
     if len(outside) > MAX_MONITORED_NODES:
         cause = f"The fleet has {len(outside)} monitored nodes, and vagus is tested with {MAX_MONITORED_NODES}"
         yield FaultText(cause, "Watch the controller's CPU and memory, or start a second fleet."), 0.0
-    verdicts = (engine.liveness.verdicts.get(name) for name in outside if not peers.witnesses_of(name))
+    unprobed = (name for name in outside if not (peers.witnesses_of(name) or peers.is_frugal(name)))
+    verdicts = map(engine.liveness.verdicts.get, unprobed)
     if alone := sum(verdict is not None and verdict.state == "fresh" for verdict in verdicts):
         advice = "Let each node reach a few others, for example in Tailscale's access rules."
         detail = "Their health is still checked, but their connections are not"

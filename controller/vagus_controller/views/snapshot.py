@@ -246,6 +246,7 @@ def _node_view(engine: Engine, name: str, now: float, dormant: Sequence[DormantF
         dormant_faults=tuple(dormant),
         required=rules.required,
         monitored=monitoring.covers_node(engine.fleet, name),
+        frugal=engine.fleet.is_frugal(name),
         temperature_limit_c=engine.machines.temperature_limit(name, system)
         if system is not None and system.temperature_c is not None
         else None,

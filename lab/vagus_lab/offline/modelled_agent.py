@@ -17,7 +17,7 @@ from typing import Final, Protocol
 from msgspec.structs import replace
 
 from vagus_agent.config import Config
-from vagus_agent.uplink import report, roster
+from vagus_agent.uplink import batching, report, roster
 from vagus_agent.uplink.batching import ReportBatcher, ReportTiming
 from vagus_agent.wireguard.peers import offers_relay
 from vagus_protocol import __version__, compression, topics
@@ -65,6 +65,7 @@ class ModelledAgent:
         # All members of the node's etcd cluster, if it runs etcd. The first one leads, and must stay up.
         self.etcd_members: tuple[str, ...] = ()
         self.report_s = _REPORT_S
+        self.wants_frugal = self.is_frugal = False
         self._reported_at = -math.inf
         self.disk_used, self.temperature_c = 0.31, 48.0
         self.config = self._file_config = config
@@ -121,6 +122,9 @@ class ModelledAgent:
         assert isinstance(received, m.Roster), received
         before, self.roster = self.config, received
         self.config, self.refused = roster.merge(self._file_config, received)
+        # The model also runs with release 0.7, which has no frugal nodes.
+        if (frugal := getattr(received, "frugal", False)) != self.is_frugal:
+            self.is_frugal, self._batcher = frugal, batching.FrugalBatcher() if frugal else ReportBatcher()
         if self.config != before:
             self._announce()
 
@@ -161,6 +165,7 @@ class ModelledAgent:
             },
             tailscale=m.TailscaleLogin(id=f"n{self._id.hexdigest()[:10]}CNTRL", name=self.name),
         )
+        member = replace(member, wants_frugal=True) if self.wants_frugal else member
         card = seal_card(m.Card(v=1, fleet=config.fleet, member=member), self._key)
         machine = self._id.hexdigest()[:16]
         config = replace(config, report=replace(config.report, interval_s=self.report_s))

@@ -25,13 +25,13 @@ def join_nodes(api: ApiRecorder, nodes: ScriptedNodes) -> None:
     for name, site in SITES.items():
         nodes.claim(name, api.send("POST", "/joining", name=name, site=site, endpoint=f"{name}.example:51820")["line"])
     nodes.start(api.get("/joining")["nodes"])
-    api.send("POST", "/joining", name="c", again=True, monitored=False, allow_upgrades=True)
+    api.send("POST", "/joining", name="c", again=True, monitored=False, allow_upgrades=True, frugal=False)
     api.send("POST", "/joining/b/failover", enabled=True)
     for name in ("invited", "gone", "Old card"):
         api.send("POST", "/joining", name=name, site=SITES["c"])
-    api.send("PATCH", "/nodes/invited", label="Küche", site=SITES["c"])
+    api.send("PATCH", "/nodes/invited", label="Küche", site=SITES["c"], frugal=False)
     api.send("PATCH", "/nodes/old-card", label="")
-    api.send("POST", "/join-lines", count=5, expires_in_s=_DAY_S, site="home", allow_upgrades=True)
+    api.send("POST", "/join-lines", count=5, expires_in_s=_DAY_S, site="home", allow_upgrades=True, frugal=True)
     api.send("DELETE", f"/join-lines/{api.send('POST', '/join-lines', count=1)['id']}")
     until(lambda: len(api.get("/links")) == len(SITES), "all pairs are known")
     api.send("POST", "/peers", every_pair=False)

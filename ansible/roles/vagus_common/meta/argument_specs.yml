@@ -14,6 +14,11 @@ argument_specs:
         description: >-
           Only monitor this host or group: change no route, firewall rule or interface, and ignore the backup's
           variables. The service addresses must be the node's Tailscale addresses.
+      vagus_frugal:
+        type: bool
+        description: >-
+          Save data: the node talks only to the controller, and no peer checks its connections. This implies
+          `vagus_monitor_only`. If the variable is not set, the node keeps its choice.
       vagus_release_dir:
         type: path
         required: true

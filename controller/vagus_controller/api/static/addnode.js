@@ -5,6 +5,7 @@ import { copy } from './clipboard.js';
 import { ask } from './dialog.js';
 import { h } from './dom.js';
 import { manyMachinesButton } from './joinlines.js';
+import { frugalChoice } from './frugal.js';
 import { remoteUpgradesChoice } from './remoteupgrades.js';
 
 // The controller's last answer to GET /joining.
@@ -31,6 +32,7 @@ function wanted() {
   const name = h('input', { maxlength: 63, autocomplete: 'off', spellcheck: 'false', required: true, pattern: '[a-z0-9]([a-z0-9._\\-]*[a-z0-9])?' });
   const site = h('input', { maxlength: 64, autocomplete: 'off' });
   const again = h('input', { type: 'checkbox' });
+  const frugal = frugalChoice();
   const upgrades = remoteUpgradesChoice();
   const endpoint = h('input', { maxlength: 260, autocomplete: 'off', spellcheck: 'false', placeholder: 'home.example.org:51820' });
   const kind = h('select', {}, new Option('Fail over: monitor the node, and give it a backup', 'failover'), new Option('Only monitor: leave its network alone', 'monitored'));
@@ -38,6 +40,11 @@ function wanted() {
   // Without a choice, a known node keeps its kind, and a new one follows the fleet.
   let isChosen = false;
   kind.addEventListener('change', () => {
+    isChosen = true;
+  });
+  frugal.box.addEventListener('change', () => {
+    kind.value = 'monitored';
+    kind.disabled = frugal.box.checked;
     isChosen = true;
   });
   const instead = h('button.quiet', { type: 'button', hidden: true }, 'Monitor it instead');
@@ -55,6 +62,7 @@ function wanted() {
       h('label', {}, 'Site, such as Tokyo ', site),
       h('label', { hidden: !joining.can_monitor }, 'What vagus does ', kind),
       upgrades.label,
+      ...(joining.can_monitor ? frugal.fields : []),
       h('details', {}, h('summary', {}, 'Options'), h('label', {}, 'Public endpoint, if a router forwards a port to its UDP 51820. Only one node needs one ', endpoint), h('label.check', {}, again, ' Re-enrol an existing node (new disk or new machine)')),
       instead,
       ...(joining.can_monitor ? [manyMachinesButton(told)] : []),
@@ -63,7 +71,7 @@ function wanted() {
     async act() {
       const monitored = isChosen ? kind.value === 'monitored' : null;
       try {
-        const made = await call('POST', '/joining', { name: name.value.trim(), site: site.value.trim(), endpoint: endpoint.value.trim(), again: again.checked, monitored, allow_upgrades: upgrades.box.checked });
+        const made = await call('POST', '/joining', { name: name.value.trim(), site: site.value.trim(), endpoint: endpoint.value.trim(), again: again.checked, monitored, allow_upgrades: upgrades.box.checked, frugal: frugal.box.checked });
         // When this dialog has closed.
         setTimeout(() => told(made));
       } catch (error) {

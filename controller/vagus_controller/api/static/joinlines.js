@@ -4,6 +4,7 @@ import { call } from './api.js';
 import { ask } from './dialog.js';
 import { h } from './dom.js';
 import { plural } from './format.js';
+import { frugalChoice } from './frugal.js';
 import { remoteUpgradesChoice } from './remoteupgrades.js';
 
 const DAY_S = 86400;
@@ -28,6 +29,7 @@ function askForLine(showLine) {
   const count = h('input', { type: 'number', min: 1, max: 500, value: 10, required: true });
   const days = h('input', { type: 'number', min: 1, max: 365, value: 7, required: true });
   const site = h('input', { maxlength: 64, autocomplete: 'off' });
+  const frugal = frugalChoice();
   const upgrades = remoteUpgradesChoice();
   const existing = h('div.dialog-words', { 'aria-live': 'polite' });
   ask({
@@ -38,11 +40,12 @@ function askForLine(showLine) {
       h('label', {}, 'Days until the line expires ', days),
       h('label', {}, 'Site, such as Tokyo ', site),
       upgrades.label,
+      ...frugal.fields,
       existing,
     ],
     confirm: 'Create line',
     async act() {
-      const made = await call('POST', '/join-lines', { count: Number(count.value), expires_in_s: Number(days.value) * DAY_S, site: site.value.trim(), allow_upgrades: upgrades.box.checked });
+      const made = await call('POST', '/join-lines', { count: Number(count.value), expires_in_s: Number(days.value) * DAY_S, site: site.value.trim(), allow_upgrades: upgrades.box.checked, frugal: frugal.box.checked });
       // Wait until this dialog has closed.
       setTimeout(() => showLine({ name: `up to ${plural(made.count, 'machine')}`, line: made.line }, 'Anyone who has the line can add nodes.'));
     },

@@ -9,6 +9,7 @@ import { h, icon, replaceChildren } from './dom.js';
 import { adviceFor, faultList, nodeRows } from './faultlist.js';
 import { covers, isLinkFault, machineOf } from './faults.js';
 import { bytes, closed, duration, known, plural, text, worst } from './format.js';
+import { frugalButton } from './frugal.js';
 import { healthBody, onRuleClick, runningServices } from './health.js';
 import { incidentList } from './incidentlines.js';
 import { actionMenu } from './menu.js';
@@ -128,6 +129,7 @@ function menuItems(fleet, node) {
   return [
     !fleet.monitor_only && !isPaused && pauseButton(node),
     failoverButton(node),
+    frugalButton(node),
     removeButton(name),
   ];
 }
@@ -211,6 +213,7 @@ function who(node) {
   return [
     fact('Site', text(node.site)),
     fact('Failover', node.monitored ? 'off: only monitored' : ['not reported yet', 'no backup'][node.paths.length] ?? 'on'),
+    node.frugal && fact('Frugal', 'no peer checks its connections'),
     fact('Service addresses', node.addresses.length ? node.addresses.join(', ') : 'not reported yet'),
     fact('Agent version', text(node.version)),
     fact('Uptime', since(node.stale ? null : report?.system?.uptime_s, node.heard)),

@@ -78,6 +78,7 @@ function network({ nodes, pairs: all, monitor_only: monitorOnly }) {
   const gone = new Set(nodes.filter(isGone).map(({ name }) => name));
   const pairs = gone.size ? all.filter((pair) => !pair.nodes.some((node) => gone.has(node))) : all;
   if (all.length && !pairs.length) return ['network', 'Network', 'unknown', 'Unknown', 'No pair has two running agents.'];
+  if (!pairs.length && nodes.some((node) => node.frugal)) return ['network', 'Network', 'info', 'Not probed', 'Frugal nodes have no peers.'];
   if (!pairs.length) return ['network', 'Network', 'unknown', 'No pair yet', 'A pair needs two nodes.'];
   const monitored = new Set(nodes.filter((node) => node.monitored).map(({ name }) => name));
   const [lost, ill, away, bare, single] = [

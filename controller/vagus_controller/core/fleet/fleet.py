@@ -87,6 +87,7 @@ class Fleet:
         self._removed = frozenset(removed)
         # Tells whether the leader last knew a node as only monitored, even before this controller started.
         self.was_monitored: Callable[[str], bool] = lambda _node: False
+        self.is_frugal: Callable[[str], bool] = lambda _node: False
         self.connected = False
         # When the controller last connected to or disconnected from the broker; None before the first time.
         self.session_at: float | None = None

@@ -1,7 +1,7 @@
 """Decides which members form the mesh, in which every node is a peer of every other.
 
 A small fleet is one mesh. In a large fleet, only the nodes that fail over or run etcd need the mesh, and each monitored
-node gets a few witnesses instead (see `witness_pairs.py`).
+node gets a few witnesses instead (see `witness_pairs.py`). A *frugal* node has no peers in a fleet of any size.
 
 An agent can report at most `MAX_LINKS` links, so the mesh can be full. Nodes are therefore admitted in order of
 seniority, and a node that does not fit is *left out*. A new node thus never displaces an old one.
@@ -30,12 +30,14 @@ class NodeRole(NamedTuple):
 
     `steers` is None while the node's agent has not announced its settings. `own_links` counts the links to peers that
     the node's settings file adds to the roster. `listed_by` counts the nodes that have this node as a peer now.
+    `frugal` overrides the wish in the node's card, unless it is None.
     """
 
     steers: bool | None = None
     runs_etcd: bool = False
     own_links: int = 0
     listed_by: int = 0
+    frugal: bool | None = None
 
 
 class Mesh(NamedTuple):
@@ -64,14 +66,15 @@ def form_mesh(
         steers = not is_monitored(member) or (before.steers if role.steers is None else role.steers)
         runs_etcd = role.runs_etcd or (role.steers is None and before.runs_etcd)
         is_essential = runs_etcd or any(tunnel.relay for tunnel in member.tunnels.values())
+        frugal = (member.wants_frugal if role.frugal is None else role.frugal) and not (steers or runs_etcd)
         rank = 0
-        if takes_all or steers or runs_etcd:
+        if (takes_all and not frugal) or steers or runs_etcd:
             # A node that turns failover on needs more links than before, so it queues again like a new node.
             is_new = not before.rank or (steers and not before.steers and not is_essential)
             rank = next_rank if is_new else before.rank
             # Nodes have the same rank if they appeared together, as they do after an upgrade.
             queue.append(((rank, not is_essential, not before.in_mesh, -role.listed_by, name), member, role))
-        entries[name] = PeeringEntry(name=name, rank=rank, steers=steers, runs_etcd=runs_etcd)
+        entries[name] = PeeringEntry(name=name, rank=rank, steers=steers, runs_etcd=runs_etcd, frugal=frugal)
     spare = _admit([(member, role) for _, member, role in sorted(queue, key=lambda each: each[0])])
     for name in spare:
         entries[name] = replace(entries[name], in_mesh=True)

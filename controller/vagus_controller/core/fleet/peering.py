@@ -11,6 +11,7 @@ from typing import Final, NamedTuple
 from msgspec.structs import replace
 
 from vagus_controller.core.fleet.fleet import Fleet, Pair
+from vagus_controller.core.fleet.frugality import has_old_agent
 from vagus_controller.core.fleet.mesh import Mesh, NodeRole, form_mesh
 from vagus_controller.core.fleet.node import NodeState
 from vagus_controller.core.fleet.witness_pairs import WitnessInput, WitnessPairs
@@ -70,6 +71,13 @@ class PeerPlan:
         entry = self.mesh.entries.get(node)
         return entry is not None and not (entry.steers or entry.runs_etcd)
 
+    def is_frugal(self, node: str) -> bool:
+        entry = self.mesh.entries.get(node)
+        return entry is not None and entry.frugal
+
+    def on_profiles_changed(self) -> None:
+        self._members = None
+
     def witnesses_of(self, node: str) -> Collection[str]:
         return self._witnesses.peers.get(node, ())
 
@@ -82,7 +90,9 @@ class PeerPlan:
         if members is self._members:
             return
         self._members, before = members, self.mesh.spare_links.keys()
+        frugal = set(filter(self.is_frugal, self.mesh.entries))
         self.mesh = form_mesh(members, self._roles, self.mesh.entries, every_pair=self.state.every_pair)
+        self._changed |= frugal.symmetric_difference(filter(self.is_frugal, self.mesh.entries))
         if before != self.mesh.spare_links.keys():
             self._changed.update(before, self.mesh.spare_links)
         self._is_review_wanted, self._reviewed_at = True, float("-inf")
@@ -98,7 +108,8 @@ class PeerPlan:
         if len(self.mesh.spare_links) == len(members) and not any(self._witnesses.peers.values()):
             return
         # A witness probes over its primary path. If that path is a tunnel, it works only within the mesh.
-        primary = ((member, next(iter(member.paths))) for member in members if member.paths)
+        probing = (member for member in members if member.paths and not self.is_frugal(member.name))
+        primary = ((member, next(iter(member.paths))) for member in probing)
         paths = {member.name: path for member, path in primary if path not in member.tunnels}
         states = [state for name, state in fleet.nodes.items() if name in paths and state.first_seen is not None]
         reporting = {state.name for state in states if _is_reporting(fleet, state, now)}
@@ -142,6 +153,7 @@ class PeerPlan:
                 runs_etcd=state.runs_etcd or name in etcd_members,
                 own_links=sum(len(each.paths) for each in in_file),
                 listed_by=len(fleet.watchers(name)),
+                frugal=False if has_old_agent(state) else fleet.profile_of(name).frugal,
             )
             if role._replace(listed_by=before.listed_by) != before:
                 self._members = None

@@ -246,7 +246,8 @@ class Rosters:
                 brokers=self._brokers,
                 former_brokers=self._former_brokers,
                 joined=tuple(member.name for member in members if self._has_joined(member.name)),
-                failover=failover and self._may_fail_over(node),
+                failover=failover and self._may_fail_over(node) and not self.peers.is_frugal(node),
+                frugal=self.peers.is_frugal(node),
             )
             self.sent[node] = seal_roster(roster, self._key(node))
             yield node, self.sent[node]

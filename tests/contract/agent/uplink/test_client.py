@@ -176,6 +176,14 @@ def test_agent_is_shown_as_offline_after_a_lost_connection_and_after_a_clean_sto
         assert not [message for message in watcher.drain() if message.topic == PRESENCE]
 
 
+def test_becoming_frugal_starts_a_new_session() -> None:
+    with Mosquitto() as broker, MqttRecorder(broker.port) as watcher, UplinkHarness(local_broker(broker.port)) as agent:
+        for frugal in (False, True, False):
+            agent.uplink.set_frugal(frugal=frugal)
+            agent.wait_for_session()
+            watcher.wait_for(is_presence(True), "birth")
+
+
 def _take_over(port: int) -> None:
     """Make the broker drop the agent's session by briefly connecting with the same client ID."""
     duplicate = mqtt.Client(CallbackAPIVersion.VERSION2, client_id="vagus-lab-pi")

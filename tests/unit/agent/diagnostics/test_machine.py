@@ -105,6 +105,7 @@ SHOWN = [
 ]
 NOT_SHOWN = {
     "refused-address": "the failover checks report it, as claim-refused on each node that refuses the address",
+    "stopped-tailscale": "the doctor's own check of Tailscale reports it",
     "lost-upgrade": "a card that has lost its upgrade has no trace of it",
     "failed-upgrade": "only the controller counts the attempts",
     "displaced-session": "it affects only agents of earlier releases",

@@ -83,6 +83,9 @@ _BOOT_S: Final = 60.0
 # A node that has never reported causes a warning after this many seconds. The wait is long because, during
 # installation, the controller runs for minutes before the agents are set up.
 INSTALL_S: Final = 900.0
+# A frugal node causes its warning this many seconds sooner, just when it counts as silent. A reboot is reported
+# only up to that time, so a slightly longer one would otherwise go unnoticed.
+_FRUGAL_SOONER_S: Final = 15.0
 # Agents of these releases do not ping a peer whose agent is silent.
 _RELEASES_WITHOUT_PINGS: Final = ("0.1.", "0.2.", "0.3.", "0.4.")
 
@@ -329,6 +332,8 @@ class LivenessDetector:
             status, detail = _classify_reporting(fleet, state, has_rebooted=self._reports_reboot(state, now))
             if status is LivenessState.FRESH and previous is not None and previous.state == status:
                 return previous
+        elif state.stopped_cleanly and fleet.is_frugal(name) and not is_restarting(state, now):
+            status, detail = LivenessState.UNKNOWN, None
         elif state.stopped_cleanly:
             status, detail = LivenessState.OFFLINE, None
             was_down = previous is not None and previous.state == LivenessState.DOWN
@@ -352,7 +357,7 @@ class LivenessDetector:
             facts = LivenessFacts(brief=brief, remedy=remedy, successor=fleet.successors[name])
         severity = (
             Severity.WARNING
-            if self._should_warn(state, status, contact, now) and not excused(name)
+            if self._should_warn(fleet, state, status, contact, now) and not excused(name)
             else _SEVERITY[status]
         )
         if status is LivenessState.DOWN and isinstance(detail, Overdue) and detail.answers_pings:
@@ -361,7 +366,7 @@ class LivenessDetector:
             facts = LivenessFacts(brief=facts.brief, remedy=facts.remedy, awaited=True)
         return next_verdict(previous, "liveness", name, status.value, severity, reason, evidence, now, facts)
 
-    def _should_warn(self, state: NodeState, status: LivenessState, contact: Verdict, now: float) -> bool:
+    def _should_warn(self, fleet: Fleet, state: NodeState, status: LivenessState, contact: Verdict, now: float) -> bool:
         """Return whether the node has been offline or unknown for long enough to cause a warning.
 
         If the node's agent restarts but sends no report, the wait does not start again.
@@ -373,6 +378,8 @@ class LivenessDetector:
             return False
         reports_s = _SIMULTANEOUS_INTERVALS * state.interval_s if state.silent_at == math.inf else 0.0
         limit_s = INSTALL_S if state.first_seen is None else max(UNKNOWN_S, reports_s)
+        if fleet.is_frugal(state.name) and state.report_at is not None:
+            limit_s -= _FRUGAL_SOONER_S
         return now - max(since, contact.since) >= limit_s
 
     # --- The controller's contact with the fleet ---------------------------------------------------------------------
@@ -582,5 +589,8 @@ def _classify_overdue(
         status = LivenessState.DOWN if booting else LivenessState.OFFLINE
     only_new = bool(observations) and all(_is_new_witness(state, peer.name) for peer in observations)
     return status, overdue._replace(
-        lost_connection=state.lost_connection, witnesses=observations, has_only_new_witnesses=only_new
+        lost_connection=state.lost_connection,
+        witnesses=observations,
+        has_only_new_witnesses=only_new,
+        is_frugal=fleet.is_frugal(state.name),
     )

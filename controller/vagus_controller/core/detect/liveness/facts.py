@@ -91,6 +91,7 @@ class Overdue(NamedTuple):
     witnesses: tuple[PeerObservation, ...] = ()
     # True if the node knows none of its witnesses. Even a running agent then ignores their probes.
     has_only_new_witnesses: bool = False
+    is_frugal: bool = False
 
     @property
     def answers_pings(self) -> bool:

@@ -40,6 +40,8 @@ def describe(state: LivenessState, detail: LivenessDetail) -> tuple[str, tuple[s
             return _overdue(state, detail), limit_lines(views)
     if state is LivenessState.DOWN:
         return "its agent has shut down, and the machine answers no pings on any path", ()
+    if state is LivenessState.UNKNOWN:
+        return "its agent has shut down. No peer probes a frugal node, so the machine may be on or off", ()
     return "its agent was stopped" if state is LivenessState.OFFLINE else "reports on time", ()
 
 
@@ -65,6 +67,8 @@ def _overdue(state: LivenessState, overdue: Overdue) -> str:
             return f"the machine answers pings again, but its agent has not started yet; {last}"
         case LivenessState.DOWN, _:
             return f"no peer reaches it on any path, and {last}{lost}"
+        case LivenessState.UNKNOWN, _ if overdue.is_frugal:
+            return f"{last}. No peer probes a frugal node, so the cause may be its power, its network or its agent"
         case LivenessState.UNKNOWN, _:
             peers = (
                 "its peers disagree on whether it is reachable" if overdue.witnesses else "no reporting peer probes it"

@@ -47,6 +47,8 @@ class Surroundings(NamedTuple):
     failed_upgrade: str = ""
     # Whether another client seems to keep taking over the node's session on the broker.
     is_displaced: bool = False
+    # A frugal node has no links that would show a fault of its Tailscale.
+    is_frugal: bool = False
 
 
 class Observation(Struct, frozen=True, kw_only=True):

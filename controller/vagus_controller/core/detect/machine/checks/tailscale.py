@@ -1,4 +1,7 @@
-"""The checks for faults of Tailscale that vagus' own addresses, routes, rules and names would hide."""
+"""The checks for faults of Tailscale that vagus' own addresses, routes, rules and names would hide.
+
+On a frugal node, no link shows that Tailscale has stopped, so that is a check too.
+"""
 
 from __future__ import annotations
 
@@ -20,6 +23,19 @@ class BrokenTailscale(NamedTuple):
 
 class NoMagicDns(NamedTuple):
     pass
+
+
+class StoppedTailscale(NamedTuple):
+    """`state` is Tailscale's own name for its state, or "" if tailscaled does not answer."""
+
+    state: str
+
+
+def _stopped(seen: Observation) -> Iterator[tuple[str, StoppedTailscale]]:
+    status = seen.report.tailscale
+    is_watched = seen.around.is_frugal or seen.is_open("stopped-tailscale", "tailscale-state")
+    if is_watched and status is not None and (status.error or status.backend_state != "Running"):
+        yield "tailscale-state", StoppedTailscale("" if status.error else status.backend_state)
 
 
 def current_gaps(report: Report) -> tuple[str, ...] | None:
@@ -53,6 +69,22 @@ CHECKS: Final[tuple[Check[Any], ...]] = (
         remedy=lambda broken: tailscale_gaps.remedy(broken.gaps),
         ends_with_repair=True,
         explains=dict.fromkeys(("dns-failure", "magicdns-failure"), always),
+    ),
+    Check(
+        code="stopped-tailscale",
+        find=_stopped,
+        facts=StoppedTailscale,
+        fixed_subject="tailscale-state",
+        is_hidden=lambda seen, _: seen.report.tailscale is None,
+        timing=Timing(hold_s=60.0, clear_s=10.0, counts_during_boot=True),
+        title="Tailscale is not working on {node}",
+        recovery="Tailscale works again on {node}",
+        detail=lambda stopped: f"its state is {stopped.state}" if stopped.state else "tailscaled does not answer",
+        impact="the tailnet may not reach the node",
+        remedy=lambda stopped: (
+            "run `sudo tailscale up`" if stopped.state else "run `sudo systemctl restart tailscaled`"
+        ),
+        explains=dict.fromkeys(("dns-failure", "failing-check"), always),
     ),
     Check(
         code="magicdns-failure",

@@ -108,6 +108,10 @@ def _leave_out(harness: HealthHarness) -> None:
     harness.engine.rosters.peers.is_left_out = lambda node: node == "a"
 
 
+def _make_frugal(harness: HealthHarness) -> None:
+    harness.engine.fleet.is_frugal = lambda node: node == "a"
+
+
 def _certificate(expires_s: float) -> dict[str, Any]:
     return {"cluster_certificates": (Certificate(where="127.0.0.1:6443", expires_s=expires_s),)}
 
@@ -187,6 +191,11 @@ SAMPLES = (
     Sample("full-conntrack-table", "FullConntrack", "conntrack", {"conntrack_used": 0.95}),
     Sample(
         "broken-tailscale", "BrokenTailscale", "tailscale-routing", {"tailscale": replace(_RUNNING, gaps=("ipv6",))}
+    ),
+    Sample(
+        *("stopped-tailscale", "StoppedTailscale", "tailscale-state"),
+        {"tailscale": Tailscale(backend_state="NeedsLogin")},
+        prepare=_make_frugal,
     ),
     Sample("magicdns-failure", "NoMagicDns", "magicdns", {"tailscale": replace(_RUNNING, names_fail=True)}),
     Sample("dns-failure", "DnsFailure", "dns", {"dns": False}),

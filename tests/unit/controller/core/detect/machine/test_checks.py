@@ -26,6 +26,8 @@ LONGEST_HOLD_S = 4000.0
 ROWS = {(check.code, check.facts.__name__): check for check in CHECKS}
 # The pairs of rows that cannot both apply, or that are two stages of one fault.
 EXCLUSIVE = (
+    {"stopped-tailscale-StoppedTailscale", "broken-tailscale-BrokenTailscale"},
+    {"stopped-tailscale-StoppedTailscale", "magicdns-failure-NoMagicDns"},
     # The owner's threshold replaces the default limit.
     {"full-disk-FullDisk", "low-disk-space-LowSpace"},
     {"full-disk-FullDisk", "low-disk-space-NearEviction"},
