@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Final, NamedTuple
 
+from rich.cells import cell_len, set_cell_size
 from rich.console import Console
 from rich.text import Text
 
@@ -34,6 +35,8 @@ Cell = Text | str
 
 # The notes name this many faults of a machine. `vagusctl why` lists them all.
 _MAX_FAULTS: Final = 3
+# One long label must not push the other columns out of a terminal.
+_MAX_LABEL_WIDTH: Final = 24
 
 
 class NodeColumn(NamedTuple):
@@ -87,6 +90,11 @@ def _pressure(_node: NodeView, system: System) -> Cell:
     return "/".join(shares) if any(kinds) else ABSENT
 
 
+def _short_label(node: NodeView) -> str:
+    label = node.display_name
+    return label if cell_len(label) <= _MAX_LABEL_WIDTH else set_cell_size(label, _MAX_LABEL_WIDTH - 3) + "..."
+
+
 def _marked(value: str, *, too_high: bool) -> Cell:
     return text(f"{value}!", Severity.WARNING) if too_high and value != ABSENT else value
 
@@ -111,7 +119,7 @@ def _sensor_column(sensor: Sensor) -> NodeColumn:
 
 
 COLUMNS: Final = (
-    NodeColumn("label", lambda node: node.display_name, drop_order=1),
+    NodeColumn("label", _short_label, drop_order=1),
     NodeColumn("site", lambda node: node.site, drop_order=2, watch_width=12, watch_from=110),
     NodeColumn("state", _liveness, drop_order=0),
     NodeColumn("state", _condition, watch_width=13, with_symbol=True),
@@ -140,6 +148,7 @@ def describe_problems(node: NodeView) -> list[str]:
         for verdict in node.verdicts
         if verdict.severity is not Severity.OK and not (titles and verdict is node.machine)
     ]
+    notes += [f"probably replaced by {node.successor}"] * bool(node.successor)
     titles += [fault.title for fault in node.dormant_faults]
     titles += [f"ignored: {fault.title}" for fault in node.ignored_faults]
     return [*notes, *limit_lines(titles, _MAX_FAULTS), *(f"drift: {item}" for item in node.drift)]

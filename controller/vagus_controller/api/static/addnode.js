@@ -6,6 +6,7 @@ import { ask } from './dialog.js';
 import { h } from './dom.js';
 import { manyMachinesButton } from './joinlines.js';
 import { frugalChoice } from './frugal.js';
+import { labelOf } from './labels.js';
 import { remoteUpgradesChoice } from './remoteupgrades.js';
 
 // The controller's last answer to GET /joining.
@@ -29,7 +30,7 @@ export async function offer(button) {
 }
 
 function wanted() {
-  const name = h('input', { maxlength: 63, autocomplete: 'off', spellcheck: 'false', required: true, pattern: '[a-z0-9]([a-z0-9._\\-]*[a-z0-9])?' });
+  const name = h('input', { maxlength: 64, autocomplete: 'off', spellcheck: 'false', required: true });
   const site = h('input', { maxlength: 64, autocomplete: 'off' });
   const again = h('input', { type: 'checkbox' });
   const frugal = frugalChoice();
@@ -58,8 +59,8 @@ function wanted() {
     title: 'Add a node',
     consequence: [
       'You get a line to paste on the machine. It works once, for an hour.',
-      h('label', {}, 'Name, such as tokyo ', name),
-      h('label', {}, 'Site, such as Tokyo ', site),
+      h('label', {}, 'Name, such as Garage ', name),
+      h('label', {}, 'Site, such as Home ', site),
       h('label', { hidden: !joining.can_monitor }, 'What vagus does ', kind),
       upgrades.label,
       ...(joining.can_monitor ? frugal.fields : []),
@@ -72,8 +73,9 @@ function wanted() {
       const monitored = isChosen ? kind.value === 'monitored' : null;
       try {
         const made = await call('POST', '/joining', { name: name.value.trim(), site: site.value.trim(), endpoint: endpoint.value.trim(), again: again.checked, monitored, allow_upgrades: upgrades.box.checked, frugal: frugal.box.checked });
+        const typed = name.value.trim();
         // When this dialog has closed.
-        setTimeout(() => told(made));
+        setTimeout(() => told({ ...made, name: typed === made.name ? typed : `${typed} (${made.name})` }));
       } catch (error) {
         await load().catch(() => {});
         instead.hidden = !(kind.value === 'failover' && joining.can_monitor && joining.failover_refusal);
@@ -86,7 +88,7 @@ function wanted() {
 function told(made, effect = 'The node appears here a few seconds later.') {
   const line = h('code.secret', { tabindex: 0 }, made.line);
   ask({
-    title: `Run this on ${made.name}`,
+    title: `Run this on ${labelOf(made.name)}`,
     consequence: [line, `${effect} This line is shown only once.`],
     confirm: 'Copy and close',
     async act() {
@@ -120,7 +122,7 @@ document.addEventListener('click', (event) => {
   const name = button.dataset.failoverNode;
   const enabled = button.dataset.turn === 'on';
   ask({
-    title: enabled ? `Turn failover on for ${name}` : `Only monitor ${name}`,
+    title: enabled ? `Turn failover on for ${labelOf(name)}` : `Only monitor ${labelOf(name)}`,
     consequence: [
       enabled ? 'The node gets a backup, and its traffic moves there when Tailscale fails.' : 'The node loses its backup, and is cut off when Tailscale fails.',
       'You get a line to paste on the node. Open connections survive the change.',
@@ -140,7 +142,7 @@ document.addEventListener('click', (event) => {
   const name = event.target.closest('button[data-remove]')?.dataset.remove;
   if (!name) return;
   ask({
-    title: `Remove ${name}`,
+    title: `Remove ${labelOf(name)}`,
     consequence: [
       'Within seconds the other nodes drop it, vagus stops routing its traffic, and its broker password is revoked. Files on the node stay.',
       'The controller restarts for a second, which moves no traffic.',

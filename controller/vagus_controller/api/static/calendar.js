@@ -1,6 +1,7 @@
 // A week of maintenance windows: a line a day, a bar a window. Minutes are those on the clock of the zone shown.
 
 import { h } from './dom.js';
+import { placeLabel } from './labels.js';
 import { inUtc, onClock, withZone } from './zones.js';
 
 const DAY_MIN = 24 * 60;
@@ -58,7 +59,7 @@ function day(name, begin, bars, now) {
       HOURS.map((hour) => h('line.hour', { x1: percent(begin + hour * 60), x2: percent(begin + hour * 60), y1: 0, y2: height })),
       placed.map(([{ window, from, to }, lane]) => {
         const [x, end] = [from, to].map((minute) => Number.parseFloat(percent(minute)));
-        const words = `${window.reason} (${window.target || 'fleet'})`;
+        const words = `${window.reason} (${placeLabel(window.scope, window.target) || 'fleet'})`;
         return h(
           `svg.bar-of-window${window.open ? '.open' : ''}${window.id === null ? '.of-file' : ''}`,
           { x: `${x}%`, y: 2 + lane * BAR, width: `${Math.max(end - x, 0.4)}%`, height: BAR - 3 },

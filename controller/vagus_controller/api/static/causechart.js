@@ -4,6 +4,7 @@ import * as api from './api.js';
 import { Chart } from './chart.js';
 import { h, replaceChildren } from './dom.js';
 import { duration, share, subjectWords } from './format.js';
+import { labelOf } from './labels.js';
 import { SENSORS } from './metrics.js';
 import { MACHINE, seriesOf } from './nodecharts.js';
 import { incidentSpans } from './occurrences.js';
@@ -49,7 +50,7 @@ function describeChart(data, metric) {
   // Each path has the same colour as on the pair's page.
   const paths = [...new Set([firstPath, ...links.map((link) => link.path)])];
   const series = links
-    .map((link) => ({ ...link, name: `${pathLabel(link.path)}, from ${link.node}`, colour: paths.indexOf(link.path), dash: Number(link.node > link.peer) }))
+    .map((link) => ({ ...link, name: `${pathLabel(link.path)}, from ${labelOf(link.node)}`, colour: paths.indexOf(link.path), dash: Number(link.node > link.peer) }))
     .sort((a, b) => a.colour - b.colour || a.dash - b.dash);
   return metric === 'loss' ? { title: 'Packet loss', unit: 'share', format: share, series } : { title: 'Round trip', unit: 's', format: duration, series };
 }

@@ -1,6 +1,8 @@
 // Elements from data, and the least change that turns what is shown into what should be shown.
 // Data from the network becomes text nodes and attribute values only; there is no way from here to markup.
 
+import { labelRevision } from './labels.js';
+
 const SVG = 'http://www.w3.org/2000/svg';
 const SVG_TAGS = new Set(['svg', 'path', 'circle', 'rect', 'line', 'g', 'title', 'text', 'foreignObject']);
 
@@ -73,7 +75,8 @@ export function place(parent, element, before) {
 const drawn = new WeakMap();
 
 // The same, unless `inputs` are what they were when `target` was drawn last: then nothing is built.
-export function redraw(target, inputs, build) {
+export function redraw(target, given, build) {
+  const inputs = [...given, labelRevision()];
   const before = drawn.get(target);
   if (before && before.length === inputs.length && before.every((one, at) => one === inputs[at])) return;
   drawn.set(target, inputs);

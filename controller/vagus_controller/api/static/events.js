@@ -3,6 +3,7 @@
 import * as api from './api.js';
 import { replaceChildren } from './dom.js';
 import { emptyText, eventsList, ledgerList, merged } from './history.js';
+import { labelOf, nameOf } from './labels.js';
 import { Period } from './period.js';
 import { page } from './shell.js';
 import { drawNow, drawSoon, listen } from './store.js';
@@ -36,7 +37,7 @@ class Column {
     this.#asked += 1;
     const asked = this.#asked;
     try {
-      const found = await this.read({ limit: PAGE, before, subject: subject.value.trim(), ...period.query });
+      const found = await this.read({ limit: PAGE, before, subject: nameOf(subject.value.trim()), ...period.query });
       if (asked !== this.#asked) return;
       this.entries = merged(this.entries, found);
       if (before !== undefined || this.entries.length <= PAGE) this.more = found.length === PAGE;
@@ -59,7 +60,7 @@ class Column {
 const columns = [new Column('events', api.events, eventsList), new Column('ledger', api.ledger, ledgerList)];
 
 let limit = PAGE;
-const timeline = new Timeline(place('timeline'), () => ({ subject: subject.value.trim(), limit, ...period.query }));
+const timeline = new Timeline(place('timeline'), () => ({ subject: nameOf(subject.value.trim()), limit, ...period.query }));
 place('timeline-older').addEventListener('click', () => {
   limit = Math.min(limit + PAGE, MAX_ENTRIES);
   timeline.load();
@@ -67,7 +68,7 @@ place('timeline-older').addEventListener('click', () => {
 
 // As the API has it: a node with its pairs, or a pair with its paths.
 function concerns(entry) {
-  const wanted = subject.value.trim();
+  const wanted = nameOf(subject.value.trim());
   const [name] = entry.subject.split('/');
   return wanted === '' || entry.subject === wanted || name === wanted || name.split('--').includes(wanted);
 }
@@ -81,7 +82,7 @@ function concerns(entry) {
 );
 
 function search() {
-  period.remember(subject.value.trim());
+  period.remember(nameOf(subject.value.trim()));
   limit = PAGE;
   timeline.load();
   for (const column of columns) {
@@ -100,7 +101,7 @@ subject.addEventListener('search', search);
 function draw(fleet) {
   const names = [...fleet.nodes.map((node) => node.name), ...fleet.pairs.slice(0, 500).map((pair) => pair.name)];
   const options = place('subjects');
-  if (options.children.length !== names.length) options.replaceChildren(...names.map((name) => new Option(name)));
+  if (options.children.length !== names.length) options.replaceChildren(...names.map((name) => new Option(labelOf(name))));
   const wanted = subject.value.trim();
   timeline.draw(emptyText('events', wanted, period.suffix));
   place('timeline-older').hidden = timeline.length < limit || limit === MAX_ENTRIES;

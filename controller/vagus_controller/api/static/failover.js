@@ -8,6 +8,7 @@ import { isLinkFault } from './faults.js';
 import { closed, known, plural, sentence, text, worst } from './format.js';
 import { asked, choices, complain, drawTargets, where } from './forms.js';
 import { aboutFleet, foldedLedger, merged } from './history.js';
+import { labelOf, pairLabel } from './labels.js';
 import { moveButtons, onMoveClick } from './moves.js';
 import { moveWarnings } from './movewarnings.js';
 import { actualPath, matches, moved, pairUrl, standing, summaryOf } from './pairs.js';
@@ -27,7 +28,7 @@ const ENTRIES = 200;
 const WATCH_MS = 1000;
 
 const place = (id) => document.getElementById(id);
-const joined = (pair) => pair.nodes.join(' ↔ ');
+const joined = (pair) => pairLabel(pair.name);
 
 let plans = [];
 let drills = [];
@@ -114,7 +115,7 @@ function draw(fleet) {
   replaceChildren(place('asked'), h('ul.asked', {}, asked.map(askedLine)));
   replaceChildren(place('progress'), ...progressBody(plans, drills));
   const every = place('all').checked || place('filter').value !== '';
-  const shown = fleet.pairs.filter((pair) => (every || restless(pair)) && matches(place('filter').value, ...pair.nodes));
+  const shown = fleet.pairs.filter((pair) => (every || restless(pair)) && matches(place('filter').value, ...pair.nodes, ...pair.nodes.map(labelOf)));
   place('no-pairs').textContent = place('filter').value !== '' ? 'No pair matches the filter.' : 'No pair has moved or is waiting to move.';
   place('no-pairs').hidden = shown.length > 0;
   assignments.show(shown);
@@ -210,7 +211,7 @@ place('drill').addEventListener('submit', (event) => {
   const inScope = (name) => covering([{ scope, target }], named(store.fleet.nodes, name) ?? { name }).length > 0;
   const pairs = (store.fleet?.pairs ?? []).filter((pair) => (scope === 'pair' ? pair.name === target : pair.nodes.some(inScope)));
   ask({
-    title: `Drill ${scope === 'pair' ? target.replace('--', ' ↔ ') : where({ scope, target })}`,
+    title: `Drill ${scope === 'pair' ? pairLabel(target) : where({ scope, target })}`,
     consequence: [
       'One pair at a time moves to the backup for about 5 s and back. Both ends verify the path and measure any gap in traffic.',
       `The drill stops at the first problem, with traffic back on ${primaryLabel()}. It starts only in a healthy fleet.`,

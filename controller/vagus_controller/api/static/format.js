@@ -1,5 +1,6 @@
 // Numbers and words for people. An absent value is a dash, never a zero.
 
+import { labelOf, pairLabel } from './labels.js';
 import { pathLabel } from './pathlabels.js';
 
 // A fleet of more nodes than this is large: its lists start with what is wrong, and are cut short.
@@ -89,7 +90,7 @@ export function plural(count, one, many = `${one}s`) {
 // A subject as people read it: "a--b/overlay" → "a ↔ b (Tailscale)".
 export function subjectWords(subject) {
   const [name, path] = subject.split('/');
-  return name.includes('--') ? `${name.replace('--', ' ↔ ')}${path ? ` (${pathLabel(path)})` : ''}` : subject;
+  return name.includes('--') ? `${pairLabel(name)}${path ? ` (${pathLabel(path)})` : ''}` : labelOf(subject);
 }
 
 // Words that keep their case at the start of a sentence.

@@ -1,5 +1,7 @@
 // Forms that ask for the fleet, a site or a node.
 
+import { placeLabel } from './labels.js';
+
 // Case and spacing do not tell sites or nodes apart.
 const nameKey = (name) => name.normalize('NFKC').toLowerCase().replace(/\s/g, '');
 export const sameName = (one, other) => nameKey(one) === nameKey(other);
@@ -22,11 +24,11 @@ export function drawTargets(form, fleet) {
     node: () => fleet.nodes.map((node) => node.name),
     pair: () => fleet.pairs.map((pair) => pair.name),
   }[scope]();
-  choices(form.elements.target, names.map((name) => [name, name.replace('--', ' ↔ ')]));
+  choices(form.elements.target, names.map((name) => [name, placeLabel(scope, name)]));
   form.querySelector('[data-target]').hidden = scope === 'fleet';
 }
 
-export const where = ({ scope, target }) => (scope === 'fleet' ? 'the whole fleet' : `${scope} ${target}`);
+export const where = ({ scope, target }) => (scope === 'fleet' ? 'the whole fleet' : `${scope} ${placeLabel(scope, target)}`);
 
 export function asked(form) {
   const { scope, target } = form.elements;

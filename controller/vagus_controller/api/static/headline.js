@@ -7,6 +7,7 @@ import { faultFacts, remarks } from './faultlist.js';
 import { acknowledgedBy, details, healthFaultOf, inOrder, isLastKnown, machineOf } from './faults.js';
 import { closed, known, plural, sentence } from './format.js';
 import { ignoreButton } from './health.js';
+import { labelOf } from './labels.js';
 import { nodeUrl } from './nodes.js';
 import { MOODS } from './shell.js';
 import { named } from './store.js';
@@ -93,7 +94,7 @@ function otherRows(fleet, faults) {
     const same = node ? faults.filter((other) => machineOf(other) === node) : [];
     const sign = icon(known(fault.severity), known(fault.severity), 16);
     if (same.length > MOST_OF_A_MACHINE && fault !== same[0]) {
-      const more = h('p', {}, h('strong', {}, h('a', { href: nodeUrl(node) }, `${plural(same.length - 1, 'more fault')} on ${node}`)));
+      const more = h('p', {}, h('strong', {}, h('a', { href: nodeUrl(node) }, `${plural(same.length - 1, 'more fault')} on ${labelOf(node)}`)));
       return fault === same[1] ? [h('li', { 'data-key': node, 'data-faults': same.length - 1 }, sign, more)] : [];
     }
     const facts = remarks(faultFacts(fleet, fault, fleet.heard, details(fault)));

@@ -6,6 +6,7 @@ import { withAdvice } from './commands.js';
 import { h, icon } from './dom.js';
 import { bytes, known, plural, sentence, share, worst } from './format.js';
 import { sameName, where } from './forms.js';
+import { labelOf } from './labels.js';
 import { level } from './machine.js';
 import { SUBJECTS } from './metrics.js';
 import { named, store } from './store.js';
@@ -112,7 +113,7 @@ async function changeRule(kind, node, name, title) {
   const undo = kind === 'ignore' ? () => changeRule('unignore', node, name, title) : undefined;
   const apply = async (/** @type {{scope: string, target: string}} */ { scope, target }) => {
     await api.setHealthRule({ scope, target, name, action });
-    const what = title && scope === 'node' ? `“${title}”` : `On ${scope === 'node' ? node : where({ scope, target })}, ${subject}`;
+    const what = title && scope === 'node' ? `“${title}”` : `On ${scope === 'node' ? labelOf(node) : where({ scope, target })}, ${subject}`;
     toast(`${what} ${result}.`, 'ok', undo);
   };
   try {

@@ -3,6 +3,7 @@
 import { withAdvice } from './commands.js';
 import { h, icon, withCode } from './dom.js';
 import { clock, closed, known, plural, sentence, subjectWords } from './format.js';
+import { labelOf } from './labels.js';
 
 // `entries` with `more` in their places: by id, newest first, none twice, at most `most`.
 export function merged(entries, more, most = Infinity) {
@@ -31,7 +32,7 @@ export const entrySummary = (subject, words, note) => h('summary', {}, entryBody
 
 function eventLine(entry) {
   const severity = known(entry.severity);
-  const source = entry.source !== entry.subject && entry.source !== 'controller' && `Reported by ${entry.source}.`;
+  const source = entry.source !== entry.subject && entry.source !== 'controller' && `Reported by ${labelOf(entry.source)}.`;
   return h(
     'li',
     { 'data-key': entry.id },
@@ -88,7 +89,7 @@ function runLine(run) {
   const subjects = [...new Set(run.map((entry) => entry.subject))];
   const reasons = new Set(run.map((entry) => entry.reason));
   const shared = subjects[0].split('--').find((node) => subjects.every((subject) => subject.split('--').includes(node)));
-  const several = shared ? `${shared} ↔ ${plural(subjects.length, 'peer')}` : plural(subjects.length, 'pair');
+  const several = shared ? `${labelOf(shared)} ↔ ${plural(subjects.length, 'peer')}` : plural(subjects.length, 'pair');
   const title = subjects.length === 1 ? subjectWords(subjects[0]) : several;
   const words = reasons.size === 1 ? closed(sentence(newest.reason, newest.subject)) : `For ${subjectWords(newest.subject)}, ${closed(newest.reason)}`;
   return h(

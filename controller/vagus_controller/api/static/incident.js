@@ -10,6 +10,7 @@ import { atMost, clock, closed, known, plural, sentence, subjectWords } from './
 import { onRuleClick } from './health.js';
 import { entryBody, entrySummary, when } from './history.js';
 import { causesOf, describeStart, isMachineFault, machineRows, severityOf, standing, subjectLink, troubleList } from './incidentlines.js';
+import { labelOf } from './labels.js';
 import { incidentTargets, muteButton, muteList, mutesOf, onMuteClick } from './mutes.js';
 import { isDormant, occurrenceList } from './occurrences.js';
 import { MOODS, page } from './shell.js';
@@ -241,14 +242,14 @@ const commands = {
   restart() {
     const nodes = incident.stuck_tailscaled;
     ask({
-      title: nodes.length === 1 ? `Restart tailscaled on ${nodes[0]}` : 'Restart tailscaled',
+      title: nodes.length === 1 ? `Restart tailscaled on ${labelOf(nodes[0])}` : 'Restart tailscaled',
       consequence: ['The node restarts tailscaled if its own settings allow that, at most twice in six hours. It refuses while Tailscale carries traffic.'],
-      choice: nodes.length === 1 ? null : { title: 'Node', options: nodes.map((node) => [node, node]), first: 0 },
+      choice: nodes.length === 1 ? null : { title: 'Node', options: nodes.map((node) => [node, labelOf(node)]), first: 0 },
       reason: true,
       confirm: 'Restart',
       async act({ reason, choice }) {
         const { node } = await api.restartTailscaled(choice || nodes[0], reason);
-        toast(`Restart ordered on ${node}. This page will show the result.`, 'info');
+        toast(`Restart ordered on ${labelOf(node)}. This page will show the result.`, 'info');
       },
     });
   },

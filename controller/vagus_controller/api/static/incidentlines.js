@@ -6,6 +6,7 @@ import { remarks } from './faultlist.js';
 import { atMost, closed, duration, known, sentence, subjectWords } from './format.js';
 import { ignoreButton } from './health.js';
 import { when } from './history.js';
+import { labelOf } from './labels.js';
 import { isDormant } from './occurrences.js';
 import { named } from './store.js';
 
@@ -17,7 +18,7 @@ const pairOf = (subject) => subject.split('/')[0];
 export function subjectLink(subject, fleet) {
   const name = pairOf(subject);
   if (fleet && named(fleet.pairs, name)) return h('a', { href: `/pairs/${encodeURIComponent(name)}` }, subjectWords(subject));
-  return fleet?.nodes.some((node) => node.name === subject) ? h('a', { href: `/nodes/${encodeURIComponent(subject)}` }, subject) : subject;
+  return fleet?.nodes.some((node) => node.name === subject) ? h('a', { href: `/nodes/${encodeURIComponent(subject)}` }, labelOf(subject)) : subject;
 }
 
 // When the incident began. Every list and page shows this one time.
@@ -92,7 +93,7 @@ export function machineRows(incident, fleet) {
       facts: [
         one.is_cause && causesOf(incident) === 1 ? describeStart(incident) : describeOwnStart(one, incident),
         isIgnored ? 'ignored' : isOver && incident.state === 'open' && !isDormant(incident) && 'ended',
-        node && one.is_cause && h('a', { href: `/nodes/${encodeURIComponent(node.name)}` }, `Show ${node.name}`),
+        node && one.is_cause && h('a', { href: `/nodes/${encodeURIComponent(node.name)}` }, `Show ${labelOf(node.name)}`),
       ],
       detail: detail && isOver ? `At the time: ${detail}` : detail,
       advice: isOver || isIgnored ? '' : one.advice,

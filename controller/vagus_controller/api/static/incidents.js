@@ -6,6 +6,7 @@ import { closed, plural, rank, SMALL_FLEET } from './format.js';
 import { merged } from './history.js';
 import { faultKey, groupedList } from './incidentgroups.js';
 import { incidentList } from './incidentlines.js';
+import { labelOf, nameOf } from './labels.js';
 import { Period } from './period.js';
 import { page } from './shell.js';
 import { drawSoon, listen, store } from './store.js';
@@ -36,7 +37,7 @@ let like = Number(new URLSearchParams(location.search).get('like')) || 0;
 async function load(before) {
   asked += 1;
   const mine = asked;
-  const words = { subject: subject.value.trim(), ...period.query, overlapping: true };
+  const words = { subject: nameOf(subject.value.trim()), ...period.query, overlapping: true };
   // The newest incidents may all be open, so ask for enough to fill a page of past ones too.
   const openCount = store.fleet?.incidents.length ?? 0;
   const limit = like ? MOST : Math.min(PAGE + (before || openCount < SMALL_FLEET ? 0 : openCount), MOST);
@@ -67,7 +68,7 @@ listen('incident', () => {
 
 function search() {
   like = 0;
-  period.remember(subject.value.trim());
+  period.remember(nameOf(subject.value.trim()));
   load();
 }
 
@@ -94,10 +95,10 @@ place('acknowledge-all').addEventListener('click', async () => {
 
 function draw(fleet) {
   const options = place('subjects');
-  if (options.children.length !== fleet.nodes.length) options.replaceChildren(...fleet.nodes.map((node) => new Option(node.name)));
+  if (options.children.length !== fleet.nodes.length) options.replaceChildren(...fleet.nodes.map((node) => new Option(labelOf(node.name))));
   place('trouble').textContent = trouble;
   place('trouble').hidden = trouble === '';
-  const about = subject.value.trim() && ` about ${subject.value.trim()}`;
+  const about = subject.value.trim() && ` about ${labelOf(subject.value.trim())}`;
   const open = all.filter((one) => one.state === 'open').sort((a, b) => rank(b.severity) - rank(a.severity) || b.id - a.id);
   const list = fleet.nodes.length > SMALL_FLEET && !like && !about ? groupedList : incidentList;
   const inputs = [all, list, about, period.suffix];

@@ -5,6 +5,7 @@ import { since } from './ages.js';
 import { h, icon, redraw, replaceChildren, withCode } from './dom.js';
 import { covers } from './faults.js';
 import { ABSENT, closed, duration, known, plural, rank, sentence, share, worst } from './format.js';
+import { labelOf, pairLabel } from './labels.js';
 import { figures, matches, moved, needsAttention, pairUrl, pathShape, pathState, senders, standing, standingAge, summaryOf } from './pairs.js';
 import { pathLabel, primaryLabel } from './pathlabels.js';
 import { isShownBySite, OTHER_NODES, siteNames } from './sites.js';
@@ -38,7 +39,7 @@ export function drawLinks(place, fleet, ui) {
       (!many || ui.all || isSelection || (isNotable(pair) && !explained(pair))) &&
       (ui.site === null || pair.nodes.some((name) => siteOf(name) === ui.site)) &&
       (!ui.sites || sameSites(ui.sites, siteOf(pair.nodes[0]), siteOf(pair.nodes[1]))) &&
-      (!ui.filter || matches(ui.filter, ...pair.nodes, ...pair.nodes.map(siteOf))),
+      (!ui.filter || matches(ui.filter, ...pair.nodes, ...pair.nodes.map(labelOf), ...pair.nodes.map(siteOf))),
   );
   const words = counted(fleet.pairs, isSelection ? wanted.length : 0);
   redraw(place('links-count'), [words], () => [h('span', {}, words)]);
@@ -129,7 +130,7 @@ function pairRow(pair, paths) {
   return h(
     'tr',
     { role: 'row', 'data-key': pair.name },
-    h('th', { scope: 'row', role: 'rowheader' }, h('a.pair-name', { href: pairUrl(pair) }, h('span', {}, a), h('span.between', { 'aria-label': 'and' }, ' ↔ '), h('span', {}, b))),
+    h('th', { scope: 'row', role: 'rowheader' }, h('a.pair-name', { href: pairUrl(pair) }, h('span', {}, labelOf(a)), h('span.between', { 'aria-label': 'and' }, ' ↔ '), h('span', {}, labelOf(b)))),
     paths.map((name) => pathCell(pair, pair.paths.find((path) => path.path === name), name)),
     standingCell(pair),
   );
@@ -265,7 +266,7 @@ function nodeMatrix(pairs, [one, other]) {
   const lines = new Set();
   const columns = new Set();
   for (const pair of pairs) {
-    const [a, b] = siteOf(pair.nodes[0]) === one ? pair.nodes : [pair.nodes[1], pair.nodes[0]];
+    const [a, b] = (siteOf(pair.nodes[0]) === one ? pair.nodes : [pair.nodes[1], pair.nodes[0]]).map(labelOf);
     lines.add(a);
     columns.add(b);
     cells.set(`${a}\n${b}`, pair);
@@ -292,7 +293,7 @@ function nodeMatrix(pairs, [one, other]) {
 
 function pairLink(pair) {
   const states = pair.paths.map((path) => `${pathLabel(path.path)} ${path.verdict.state}${path.transport ? `, ${transport(path)}` : ''}${senders(pair, path.path).length ? ', traffic' : ''}`);
-  const label = `${pair.nodes.join(' ↔ ')}: ${states.join('; ')}`;
+  const label = `${pairLabel(pair.name)}: ${states.join('; ')}`;
   return h(
     `a.cell.${pair.severity}`,
     { href: pairUrl(pair), 'aria-label': label, title: label },

@@ -4,6 +4,7 @@ import { since } from './ages.js';
 import { withAdvice } from './commands.js';
 import { h, icon } from './dom.js';
 import { ABSENT, bytes, celsius, closed, duration, joinAnd, known, number, plural, sentence, share, text } from './format.js';
+import { labelOf } from './labels.js';
 import { reading, SENSORS } from './metrics.js';
 import { pathLabel } from './pathlabels.js';
 
@@ -105,7 +106,7 @@ export function agentBody(node, agent) {
     h('ol.list', {}, agent.paths.map((path) => h('li', { 'data-key': path.name }, h('span.grow', {}, h('strong', {}, pathLabel(path.name)), path.metered ? ' metered' : ''), h('span.muted', {}, `probed every ${duration(path.idle_interval_s)} while in use`)))),
     h('h3', {}, plural(agent.peers.length, 'peer')),
     agent.peers.length
-      ? h('ul.list', {}, agent.peers.map((peer) => h('li', { 'data-key': peer.name }, h('span', {}, h('strong', {}, peer.name), ` ${[...peer.addresses, ...peer.prefixes].join(', ')} via ${joinAnd(peer.paths.map(pathLabel))}`))))
+      ? h('ul.list', {}, agent.peers.map((peer) => h('li', { 'data-key': peer.name }, h('span', {}, h('strong', {}, labelOf(peer.name)), ` ${[...peer.addresses, ...peer.prefixes].join(', ')} via ${joinAnd(peer.paths.map(pathLabel))}`))))
       : none('No peers are configured.'),
   ];
 }
@@ -122,7 +123,7 @@ function assignments(node, { state, reason }) {
 export function servicesBody(node) {
   const services = node.report?.services ?? [];
   return [
-    h('ul.list', {}, services.map((one) => h('li', { 'data-key': `${one.name} ${one.peer ?? ''}` }, icon(one.ok ? 'ok' : 'down', one.ok ? 'ok' : 'warning', 14), h('span.grow', {}, h('strong', {}, one.name), one.peer ? ` at ${one.peer}` : '', one.ok ? '' : `: ${closed(one.reason || 'no answer')}`), h('span.muted', {}, one.ok ? duration(one.latency_s) : '')))),
+    h('ul.list', {}, services.map((one) => h('li', { 'data-key': `${one.name} ${one.peer ?? ''}` }, icon(one.ok ? 'ok' : 'down', one.ok ? 'ok' : 'warning', 14), h('span.grow', {}, h('strong', {}, one.name), one.peer ? ` at ${labelOf(one.peer)}` : '', one.ok ? '' : `: ${closed(one.reason || 'no answer')}`), h('span.muted', {}, one.ok ? duration(one.latency_s) : '')))),
   ];
 }
 

@@ -5,6 +5,7 @@ import { ask } from './dialog.js';
 import { h, icon, withCode } from './dom.js';
 import { isGone } from './faults.js';
 import { closed, sentence } from './format.js';
+import { labelOf, pairLabel } from './labels.js';
 import { moveWarnings } from './movewarnings.js';
 import { allPathsDown, home, notProven, pairUrl, summaryOf } from './pairs.js';
 import { pathLabel, pathName, primaryLabel } from './pathlabels.js';
@@ -46,7 +47,7 @@ export function blockedList(fleet) {
         'li',
         { 'data-key': pair.name },
         icon(severity, severity, 16),
-        h('p', {}, h('strong', {}, pair.status === 'waiting' ? 'Failover blocked: ' : 'Needs approval: ', h('a', { href: pairUrl(pair) }, pair.nodes.join(' ↔ ')), '. '), withCode(summaryOf(pair).text)),
+        h('p', {}, h('strong', {}, pair.status === 'waiting' ? 'Failover blocked: ' : 'Needs approval: ', h('a', { href: pairUrl(pair) }, pairLabel(pair.name)), '. '), withCode(summaryOf(pair).text)),
         h('div.actions', { 'data-command': true }, moveButtons(pair)),
       );
     }),
@@ -58,13 +59,13 @@ export function askApproval(name) {
   const pair = store.fleet && named(store.fleet.pairs, name);
   if (!pair) return;
   ask({
-    title: `Approve the move of ${pair.nodes.join(' ↔ ')}`,
+    title: `Approve the move of ${pairLabel(pair.name)}`,
     consequence: [closed(sentence(pair.reason)), `Traffic leaves ${pathName(pair.assigned)} within about a second. Both nodes test the new path with real packets, and go back if it fails.`, ...moveWarnings([pair])],
     reason: true,
     confirm: 'Approve',
     async act({ reason }) {
       await api.approve(name, reason);
-      toast(`The move of ${pair.nodes.join(' ↔ ')} has started.`);
+      toast(`The move of ${pairLabel(pair.name)} has started.`);
     },
   });
 }
@@ -74,7 +75,7 @@ export function askDrill(name) {
   const pair = store.fleet && named(store.fleet.pairs, name);
   if (!pair) return;
   ask({
-    title: `Drill ${pair.nodes.join(' ↔ ')}`,
+    title: `Drill ${pairLabel(pair.name)}`,
     consequence: [
       'This pair moves to the backup for about 5 s and back. Both ends verify the path and measure any gap in traffic.',
       `The drill stops at the first problem, with traffic back on ${primaryLabel()}. It starts only in a healthy fleet.`,
@@ -84,7 +85,7 @@ export function askDrill(name) {
     confirm: 'Start the drill',
     async act({ reason }) {
       await api.drill('pair', name, reason);
-      toast(`The drill of ${pair.nodes.join(' ↔ ')} has started.`);
+      toast(`The drill of ${pairLabel(pair.name)} has started.`);
     },
   });
 }
@@ -105,7 +106,7 @@ function button(pair, path, words) {
 export function askMove(name, to) {
   const pair = store.fleet && named(store.fleet.pairs, name);
   if (!pair) return;
-  const [a, b] = pair.nodes;
+  const [a, b] = pair.nodes.map(labelOf);
   const back = to === home(pair);
   const target = pair.paths.find((path) => path.path === to);
   const warnings = moveWarnings([pair]);

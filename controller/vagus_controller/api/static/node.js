@@ -1,6 +1,7 @@
 // One node: who it is, how it is and what to do, its figures over time, its links, and what its agent is set to do.
 
 import { failoverButton, learn, removeButton } from './addnode.js';
+import { labelOf } from './labels.js';
 import { agentBody, machineBody, overlayBody, servicesBody } from './machine.js';
 import { since } from './ages.js';
 import * as api from './api.js';
@@ -18,6 +19,7 @@ import { notes } from './nodes.js';
 import { NodeCharts } from './nodecharts.js';
 import { NodeLimits } from './nodelimits.js';
 import { linksBody } from './nodelinks.js';
+import { labelButton, replaceButton, sameBoardNote } from './nodeprofile.js';
 import { OverTime, beside, ofNode } from './overtime.js';
 import { moved, needsAttention, sitesOf } from './pairs.js';
 import { primaryLabel } from './pathlabels.js';
@@ -77,7 +79,7 @@ function draw(fleet) {
   place('missing').hidden = Boolean(node);
   place('known').hidden = !node;
   replaceChildren(place('brief'), node && brief(node));
-  place('name').textContent = name;
+  place('name').textContent = labelOf(name);
   if (!node) {
     replaceChildren(place('actions'));
     const words = myPairs(fleet).length ? `${name} has not reported yet, although its peers expect it. Check that the machine is on, and that its agent is installed and running. ` : `There is no node ${name}. A node appears when its agent has reported once. `;
@@ -101,7 +103,7 @@ function draw(fleet) {
   const faults = faultsOf(fleet, pairs);
   const rows = nodeRows(fleet, node, faults.own, faults.related);
   replaceChildren(place('standing'), ...standing(fleet, node, pairs, faults, rows));
-  replaceChildren(place('pauses'), muteList(mutesOf(fleet, targets)), heldList(fleet, node));
+  replaceChildren(place('pauses'), sameBoardNote(node), muteList(mutesOf(fleet, targets)), heldList(fleet, node));
   replaceChildren(place('who'), ...who(node));
   replaceChildren(place('links'), ...linksBody(node, pairs, agent));
   place('relay-card').hidden = !node.relaying.length;
@@ -127,9 +129,11 @@ function draw(fleet) {
 function menuItems(fleet, node) {
   const isPaused = covering(fleet.pauses, node).some(({ scope }) => scope === 'node');
   return [
+    labelButton(node),
     !fleet.monitor_only && !isPaused && pauseButton(node),
     failoverButton(node),
     frugalButton(node),
+    removeButton(name) && replaceButton(node),
     removeButton(name),
   ];
 }
@@ -161,7 +165,7 @@ function standing(fleet, node, pairs, { own, related }, rows) {
   return [
     h('p.state-line', {}, icon(severity, severity, 24), h('span', {}, heading(severity, pairs, node))),
     faultList(rows),
-    h('p', { 'data-key': 'traffic' }, fleet.observer.state === 'blind' ? `The state of ${name} is unknown.` : describe(node, pairs, own)),
+    h('p', { 'data-key': 'traffic' }, fleet.observer.state === 'blind' ? `The state of ${labelOf(name)} is unknown.` : describe(node, pairs, own)),
     whatIsNext(pairs, [...own, ...related].filter((fault) => adviceFor(name, fault))),
     remarks.length > 0 && h('ul.troubles', { 'data-key': 'notes' }, remarks.map(([one, words]) => h('li', {}, icon(one, one, 14), h('span', {}, withAdvice(words))))),
   ];
@@ -188,7 +192,7 @@ const LIVENESS = {
 function describe({ liveness: { state } }, pairs, own) {
   const words = LIVENESS[state] ?? (pairs.some(needsAttention) && 'is running and reports to the controller');
   const isListed = own.some(({ kind }) => kind === 'liveness');
-  return [words && !isListed && `${name} ${words}.`, state !== 'node down' && describeTraffic(pairs)].filter(Boolean).join(' ');
+  return [words && !isListed && `${labelOf(name)} ${words}.`, state !== 'node down' && describeTraffic(pairs)].filter(Boolean).join(' ');
 }
 
 function describeTraffic(pairs) {
@@ -203,7 +207,7 @@ function describeTraffic(pairs) {
 // The line below the node's name.
 function brief(node) {
   const system = node.report?.system;
-  const facts = [node.addresses[0], system && plural(system.cores, 'core'), system?.memory_bytes && bytes(system.memory_bytes)];
+  const facts = [node.display_name && node.name, node.addresses[0], system && plural(system.cores, 'core'), system?.memory_bytes && bytes(system.memory_bytes)];
   return h('span', {}, facts.filter(Boolean).join(' · '), !node.stale && system?.uptime_s != null && [' · up ', since(system.uptime_s, node.heard)]);
 }
 
@@ -258,6 +262,6 @@ page({
     askedFor = '';
     watching = false;
   },
-  title: () => name,
+  title: () => labelOf(name),
 });
 

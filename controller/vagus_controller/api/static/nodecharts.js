@@ -3,6 +3,7 @@
 import { Chart, extent } from './chart.js';
 import { h, replaceChildren } from './dom.js';
 import { bytes, celsius, duration, number, share } from './format.js';
+import { labelOf } from './labels.js';
 import { reading, SENSORS } from './metrics.js';
 import { pathLabel } from './pathlabels.js';
 
@@ -86,8 +87,8 @@ export class NodeCharts {
     replaceChildren(
       this.compared,
       h('label', { for: 'compare' }, 'Compare with'),
-      h('select', { id: 'compare', disabled: full }, [['', 'another node'], ...left.map((name) => [name, name])].map(([value, words]) => h('option', { value, 'data-key': value }, words))),
-      this.others.map((other) => h('button', { type: 'button', 'data-other': other, 'data-key': other, 'aria-label': `Stop comparing with ${other}` }, `${other} ×`)),
+      h('select', { id: 'compare', disabled: full }, [['', 'another node'], ...left.map((name) => [name, labelOf(name)])].map(([value, words]) => h('option', { value, 'data-key': value }, words))),
+      this.others.map((other) => h('button', { type: 'button', 'data-other': other, 'data-key': other, 'aria-label': `Stop comparing with ${labelOf(other)}` }, `${labelOf(other)} ×`)),
     );
   }
 
@@ -125,7 +126,7 @@ export class NodeCharts {
     return found.map((column) => {
       const dash = seen.get(column.node) ?? 0;
       seen.set(column.node, dash + 1);
-      return { ...column, name: [column.node ?? this.node.name, column.of, name].filter(Boolean).join(' '), colour: nodes.indexOf(column.node), dash };
+      return { ...column, name: [labelOf(column.node ?? this.node.name), column.of, name].filter(Boolean).join(' '), colour: nodes.indexOf(column.node), dash };
     });
   }
 
@@ -139,7 +140,7 @@ export class NodeCharts {
     for (const [title, metric] of [['Round trip, by link', 'rtt'], ['Loss, by link', 'loss']]) {
       const series = links
         .filter((link) => link.metric === metric && chosen.includes(link.peer))
-        .map((link) => ({ ...link, name: `${link.peer} via ${pathLabel(link.path)}`, colour: chosen.indexOf(link.peer), dash: paths.indexOf(link.path) }))
+        .map((link) => ({ ...link, name: `${labelOf(link.peer)} via ${pathLabel(link.path)}`, colour: chosen.indexOf(link.peer), dash: paths.indexOf(link.path) }))
         .sort((a, b) => a.colour - b.colour || a.dash - b.dash);
       this.#charts.get(title).show({ ...common, series });
     }
@@ -148,7 +149,7 @@ export class NodeCharts {
   #drawChoice(peers) {
     this.choice.hidden = peers.length <= MOST_PEERS;
     if (this.choice.hidden) return;
-    const options = [['', `the ${MOST_PEERS} peers with the worst links${this.#known ? ' now' : ''}`], ...peers.map((peer) => [peer, peer])];
+    const options = [['', `the ${MOST_PEERS} peers with the worst links${this.#known ? ' now' : ''}`], ...peers.map((peer) => [peer, labelOf(peer)])];
     replaceChildren(this.choice, h('label', { for: 'peer' }, 'Links to'), h('select', { id: 'peer' }, options.map(([value, words]) => h('option', { value, selected: value === this.#peer }, words))));
   }
 }

@@ -3,6 +3,7 @@
 import { withAdvice } from './commands.js';
 import { h, icon } from './dom.js';
 import { ABSENT, closed, duration, rank, sentence, share, stateLabel } from './format.js';
+import { labelOf } from './labels.js';
 import { nodeUrl } from './nodes.js';
 import { pairUrl, roundTrip, standing } from './pairs.js';
 import { pathLabel, pathName } from './pathlabels.js';
@@ -25,7 +26,7 @@ export function linksBody(node, pairs, agent) {
 function table(node, pairs, agent) {
   return h(
     'table.cards',
-    { role: 'table', 'aria-label': `Links of ${node.name}`, 'data-key': 'table' },
+    { role: 'table', 'aria-label': `Links of ${labelOf(node.name)}`, 'data-key': 'table' },
     h('thead', { role: 'rowgroup' }, h('tr', { role: 'row' }, COLUMNS.map((title, column) => h('th', { scope: 'col', role: 'columnheader', 'data-failover': isAboutFailover(column) }, title)))),
     h('tbody', { role: 'rowgroup' }, pairs.map((pair) => row(node, pair, agent))),
   );
@@ -42,7 +43,7 @@ function row(node, pair, agent) {
   return h(
     'tr',
     { role: 'row', 'data-key': pair.name },
-    h('th', { scope: 'row', role: 'rowheader' }, h('a', { href: nodeUrl(peer) }, peer)),
+    h('th', { scope: 'row', role: 'rowheader' }, h('a', { href: nodeUrl(peer) }, labelOf(peer))),
     cell(1, observed ? pathLabel(observed) : h('span.warn-text', {}, 'no vagus route'), observed && observed !== pair.assigned && h('span.warn-text.below', {}, 'not the assigned path'), reflex && h('span.muted.below', {}, 'moved by the agent')),
     cell(2, h('span.status-line', {}, icon(shape, severity, 14), pathLabel(pair.assigned)), pair.status !== 'settled' && h('span.muted.below', {}, words)),
     cell(3, h('ul.list', {}, pair.paths.map((path) => pathLine(node, path, end)))),

@@ -4,6 +4,7 @@ import { since } from './ages.js';
 import { withAdvice } from './commands.js';
 import { h, icon } from './dom.js';
 import { ABSENT, bytes, celsius, closed, known, number, plural, rank, sentence, share, SMALL_FLEET, text } from './format.js';
+import { labelOf } from './labels.js';
 import { matches } from './pairs.js';
 import { isShownBySite, OTHER_NODES, siteNames } from './sites.js';
 import { store } from './store.js';
@@ -21,7 +22,7 @@ const system = (node) => (node.stale ? null : node.report?.system ?? null);
 const perCore = (node) => (system(node) ? system(node).load1 / system(node).cores : null);
 
 const COLUMNS = [
-  { title: 'Node', value: (node) => node.name, cell: named },
+  { title: 'Node', value: (node) => labelOf(node.name), cell: named },
   { title: 'Site', value: (node) => node.site || null, cell: (node) => h('span.muted', {}, text(node.site)) },
   { title: 'State', value: (node) => -rank(node.severity), cell: state },
   { title: 'Load per core', value: perCore, first: 'desc', cell: load },
@@ -81,7 +82,7 @@ export class Nodes {
     const all = [...fleet.nodes, ...unreportedNodes(fleet)];
     this.#chooseColumns(all);
     const sites = site === null ? null : siteNames(fleet.nodes);
-    const found = all.filter((node) => matches(filter, node.name, node.site) && (!sites || (sites.get(node.name) ?? OTHER_NODES) === site));
+    const found = all.filter((node) => matches(filter, node.name, labelOf(node.name), node.site) && (!sites || (sites.get(node.name) ?? OTHER_NODES) === site));
     const places = placesOf(all);
     // A small fleet fits on a screen, so each node keeps its place. In a large one, the troubled nodes come first.
     const ranks = new Map(found.map((node) => [node, all.length > SMALL_FLEET ? rank(node.severity) : 0]));
@@ -100,9 +101,9 @@ let order = { of: '', places: null };
 
 // Each node's place by site and name. Collating is slow, so it is done only when these change.
 function placesOf(nodes) {
-  const of = nodes.map(({ site, name }) => `${site}\n${name}`).join('\n');
+  const of = nodes.map(({ site, name }) => `${site}\n${name}\n${labelOf(name)}`).join('\n');
   if (of !== order.of || !order.places) {
-    const sorted = [...nodes].sort((a, b) => ORDER.compare(a.site, b.site) || ORDER.compare(a.name, b.name));
+    const sorted = [...nodes].sort((a, b) => ORDER.compare(a.site, b.site) || ORDER.compare(labelOf(a.name), labelOf(b.name)));
     order = { of, places: new Map(sorted.map(({ name }, index) => [name, index])) };
   }
   return order.places;
@@ -111,7 +112,7 @@ function placesOf(nodes) {
 function named(node) {
   const { leader, members } = store.fleet.quorum;
   return [
-    h('a.node-name', { href: nodeUrl(node.name), title: [node.name, ...node.addresses].join(', ') }, node.name),
+    h('a.node-name', { href: nodeUrl(node.name), title: [node.display_name, node.name, ...node.addresses].filter(Boolean).join(', ') }, labelOf(node.name)),
     members.some((member) => member.node === node.name) && [' ', node.name === leader ? h('span.tag', { title: 'etcd leader' }, '★ etcd') : h('span.chip', { title: 'etcd member' }, 'etcd')],
   ];
 }
@@ -154,7 +155,7 @@ export function notes(node, kinds = []) {
   else if (tailscale && tailscale.backend_state !== 'Running') found.push(['warning', `Tailscale is ${tailscale.backend_state}.`]);
   for (const line of isListed('tailscale') ? [] : (tailscale?.health ?? [])) found.push(['warning', `Tailscale: ${closed(line)}`]);
   for (const service of node.report?.services ?? []) {
-    if (!service.ok && !isListed(`check:${service.name}`)) found.push(['warning', `Service ${service.name}${service.peer ? ` at ${service.peer}` : ''}: ${closed(service.reason || 'no answer')}`]);
+    if (!service.ok && !isListed(`check:${service.name}`)) found.push(['warning', `Service ${service.name}${service.peer ? ` at ${labelOf(service.peer)}` : ''}: ${closed(service.reason || 'no answer')}`]);
   }
   return found;
 }

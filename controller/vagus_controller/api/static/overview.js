@@ -5,6 +5,7 @@ import { h, icon, redraw, withCode } from './dom.js';
 import { isGone } from './faults.js';
 import { closed, joinAnd, known, plural, rank, sentence, worst } from './format.js';
 import { when } from './history.js';
+import { labelOf, placeLabel } from './labels.js';
 import { covered, dead, moved } from './pairs.js';
 import { hasEtcd, margin } from './quorum.js';
 import { named } from './store.js';
@@ -64,7 +65,7 @@ function vital(key, title, severity, strong, ...words) {
 function observer(fleet) {
   const { observer: seen } = fleet;
   const all = [...fleet.nodes, ...unreportedNodes(fleet)];
-  const silent = all.filter((node) => node.stale || !node.report).map(({ name }) => name);
+  const silent = all.filter((node) => node.stale || !node.report).map(({ name }) => labelOf(name));
   const word = seen.state === 'blind' ? (fleet.broker ? 'Too few nodes reporting' : 'Lost its MQTT broker') : seen.state === 'settling' ? 'Just connected' : `${all.length - silent.length} of ${plural(all.length, 'node')} reporting`;
   if (seen.state === 'connected' && silent.length) {
     const names = silent.length > 2 ? `${silent[0]} and ${silent.length - 1} more` : joinAnd(silent);
@@ -116,7 +117,7 @@ const worstStatus = (pairs) => worst(pairs.map((pair) => pair.status_severity));
 function deeds(fleet, ledger, moving, blocked, asked) {
   const held = [...fleet.pauses, ...(fleet.windows ?? [])];
   const off = held.some((one) => one.scope === 'fleet');
-  const places = [...new Set(held.map(({ scope, target }) => `${scope} ${target}`))];
+  const places = [...new Set(held.map(({ scope, target }) => `${scope} ${placeLabel(scope, target)}`))];
   const paused = held.length && !off ? ` Off for ${places.length > 2 ? `${plural(places.length, 'site or node', 'sites and nodes')}` : places.join(' and ')}.` : '';
   const severity = known(fleet.failover_severity);
   if (moving.length) return ['deeds', 'Failover', worstStatus(moving), `Moving ${plural(moving.length, 'pair')}`, h('a', { href: '/failover' }, 'Show progress'), '.', paused];

@@ -6,6 +6,7 @@ import { withAdvice } from './commands.js';
 import { h, icon, replaceChildren } from './dom.js';
 import { covers } from './faults.js';
 import { ABSENT, closed, duration, plural, sentence, share, text } from './format.js';
+import { labelOf, pairLabel } from './labels.js';
 import { moveButtons, onMoveClick } from './moves.js';
 import { OverTime, ofPair } from './overtime.js';
 import { PairCharts } from './paircharts.js';
@@ -92,7 +93,7 @@ function draw(fleet) {
   place('all').href = `/events?${new URLSearchParams({ subject: pair.name })}`;
 }
 
-const joined = ([a, b]) => [h('a', { href: `/nodes/${encodeURIComponent(a)}` }, a), h('span.between', { 'aria-label': 'and' }, ' ↔ '), h('a', { href: `/nodes/${encodeURIComponent(b ?? '')}` }, b ?? '')];
+const joined = ([a, b]) => [h('a', { href: `/nodes/${encodeURIComponent(a)}` }, labelOf(a)), h('span.between', { 'aria-label': 'and' }, ' ↔ '), h('a', { href: `/nodes/${encodeURIComponent(b ?? '')}` }, labelOf(b ?? ''))];
 
 function standingBody(fleet, pair) {
   const [shape, severity, words] = standing(pair);
@@ -156,12 +157,12 @@ function pathCard(pair, path) {
       h(
         'table.ends',
         { role: 'table', 'aria-label': `${pair.name} over ${pathLabel(path.path)}, both ends` },
-        h('thead', {}, h('tr', {}, h('td', {}), path.ends.map((end) => h('th', { scope: 'col' }, `seen from ${end.node}`)))),
+        h('thead', {}, h('tr', {}, h('td', {}), path.ends.map((end) => h('th', { scope: 'col' }, `seen from ${labelOf(end.node)}`)))),
         h('tbody', {}, FIGURES.map(([title, show]) => h('tr', { 'data-key': title }, h('th', { scope: 'row' }, title), path.ends.map((end) => h('td', {}, end.link ? show(end.link, pair, end.severity) : title === 'State' ? 'no report' : ABSENT))))),
       ),
       path.idle_interval_s > 1 && h('p.muted.below', {}, `This ${path.metered ? 'metered ' : ''}path is probed every ${duration(path.idle_interval_s)} while idle, so detecting a cut can take that much longer.`),
       // The evidence has their reasons.
-      path.ends.map((end) => [!proof && end.link?.reason, end.link?.obstacle].filter(Boolean).map((words) => h('p.muted.below', {}, withAdvice(`${end.node}: ${closed(words)}`)))),
+      path.ends.map((end) => [!proof && end.link?.reason, end.link?.obstacle].filter(Boolean).map((words) => h('p.muted.below', {}, withAdvice(`${labelOf(end.node)}: ${closed(words)}`)))),
       proof,
     ),
   );
@@ -205,4 +206,4 @@ function opened() {
   if (drawn) timeline.load();
 }
 
-page({ draw, opened, title: () => asked.replace('--', ' ↔ ') });
+page({ draw, opened, title: () => pairLabel(asked) });

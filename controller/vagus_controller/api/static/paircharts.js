@@ -3,6 +3,7 @@
 import { Chart } from './chart.js';
 import { h, replaceChildren } from './dom.js';
 import { duration, joinAnd, share } from './format.js';
+import { labelOf } from './labels.js';
 import { pathLabel, primaryLabel } from './pathlabels.js';
 
 const NONE = 'This pair was not measured in this period.';
@@ -39,7 +40,7 @@ export class PairCharts {
     for (const [chart, metric] of [[this.rtt, 'rtt'], [this.loss, 'loss']]) {
       const links = [...data.columns.values()].filter((column) => column.metric === metric);
       const series = links
-        .map((link) => ({ ...link, name: `${pathLabel(link.path)}, from ${link.node}`, colour: Math.max(paths.indexOf(link.path), 0), dash: pair.nodes.indexOf(link.node) }))
+        .map((link) => ({ ...link, name: `${pathLabel(link.path)}, from ${labelOf(link.node)}`, colour: Math.max(paths.indexOf(link.path), 0), dash: pair.nodes.indexOf(link.node) }))
         .sort((a, b) => a.colour - b.colour || a.dash - b.dash);
       chart.show({ ...common, series });
     }
@@ -52,7 +53,7 @@ export class PairCharts {
 
   #drawShares(pair, data) {
     const [a, b] = pair.nodes.map((node) => describeShares(node, data));
-    const lines = a === b ? [`Traffic ${a}`] : [`Traffic from ${pair.nodes[0]} ${a}`, `Traffic from ${pair.nodes[1]} ${b}`];
+    const lines = a === b ? [`Traffic ${a}`] : [`Traffic from ${labelOf(pair.nodes[0])} ${a}`, `Traffic from ${labelOf(pair.nodes[1])} ${b}`];
     replaceChildren(this.ways, lines.map((line) => h('p', {}, line)));
   }
 }

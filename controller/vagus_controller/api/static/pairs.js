@@ -1,6 +1,7 @@
 // What there is to say of a pair of nodes, from its view; see views.py.
 
 import { ago, closed, duration, rank, sentence, stateLabel } from './format.js';
+import { labelOf } from './labels.js';
 import { pathLabel, pathName } from './pathlabels.js';
 import { named, serverTime } from './store.js';
 
@@ -15,7 +16,7 @@ export const roundTrip = (link) => (link.state === 'down' ? null : link.rtt_s);
 export const needsAttention = (pair) => rank(pair.severity) > 0;
 
 // Which of the pair's nodes send their traffic by `path` now.
-export const senders = (pair, path) => pair.nodes.filter((_, end) => pair.observed[end] === path);
+export const senders = (pair, path) => pair.nodes.filter((_, end) => pair.observed[end] === path).map(labelOf);
 
 // The worst of both ends' figures: null when neither has one.
 export function figures(path) {
@@ -90,7 +91,7 @@ export function actualPath(fleet, pair) {
   const [first, second] = pair.observed;
   if (first && first === second) return `both nodes use ${pathName(first)}`;
   const uses = (node, path) => (path ? `uses ${pathName(path)}` : named(fleet.nodes, node) ? 'has no vagus route' : 'has not reported');
-  return pair.nodes.map((node, end) => `${node} ${uses(node, pair.observed[end])}`).join(', and ');
+  return pair.nodes.map((node, end) => `${labelOf(node)} ${uses(node, pair.observed[end])}`).join(', and ');
 }
 
 export function notProven({ path, unproven }) {

@@ -5,11 +5,12 @@ import { ask } from './dialog.js';
 import { h, icon } from './dom.js';
 import { closed, duration, sentence } from './format.js';
 import { where } from './forms.js';
+import { labelOf, placeLabel } from './labels.js';
 import { elapsed, named, store } from './store.js';
 import { toast } from './toast.js';
 import { withZone } from './zones.js';
 
-const SCOPES = { __proto__: null, fleet: () => 'The whole fleet', site: (target) => `Site ${target}`, node: (target) => `Node ${target}` };
+const SCOPES = { __proto__: null, fleet: () => 'The whole fleet', site: (target) => `Site ${target}`, node: (target) => `Node ${labelOf(target)}` };
 // As on the failover console.
 const LASTS = [['900', '15 minutes'], ['3600', '1 hour'], ['14400', '4 hours'], ['86400', '1 day']];
 
@@ -87,7 +88,7 @@ function askResume(id) {
   const pause = store.fleet.pauses.find((one) => one.id === id);
   ask({
     title: 'Resume',
-    consequence: [`Automatic failover of ${pause?.target || 'the whole fleet'} starts again at once, so traffic may move within seconds.`],
+    consequence: [`Automatic failover of ${placeLabel(pause?.scope, pause?.target) || 'the whole fleet'} starts again at once, so traffic may move within seconds.`],
     confirm: 'Resume',
     async act() {
       await api.resume(id);
@@ -98,15 +99,15 @@ function askResume(id) {
 
 function askPause(node) {
   ask({
-    title: `Pause node ${node}`,
-    consequence: [`During the pause, ${pauseMeans(`node ${node}`)}`],
+    title: `Pause node ${labelOf(node)}`,
+    consequence: [`During the pause, ${pauseMeans(`node ${labelOf(node)}`)}`],
     warn: true,
     choice: { title: 'For', options: LASTS, first: 1 },
     reason: 'required',
     confirm: 'Pause',
     async act({ reason, choice }) {
       await api.pause('node', node, reason, Number(choice));
-      toast(`Node ${node} is paused for ${LASTS.find(([value]) => value === choice)[1]}.`);
+      toast(`Node ${labelOf(node)} is paused for ${LASTS.find(([value]) => value === choice)[1]}.`);
     },
   });
 }

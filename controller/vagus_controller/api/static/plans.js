@@ -3,6 +3,7 @@
 import { since } from './ages.js';
 import { h, icon, withCode } from './dom.js';
 import { closed, duration, joinAnd, plural, sentence } from './format.js';
+import { pairLabel } from './labels.js';
 import { pathLabel, pathName } from './pathlabels.js';
 
 const LATEST = 5;
@@ -93,7 +94,7 @@ function stepLine(step) {
     'li',
     { 'data-key': step.pair },
     icon(shape, severity, 15),
-    h('span', {}, h('a', { href: `/pairs/${encodeURIComponent(step.pair)}` }, step.pair.replace('--', ' ↔ ')), ` ${pathLabel(step.was)} → ${pathLabel(step.path)}: ${label(step.state)}.`, step.reason && h('span.muted', {}, ` ${closed(sentence(step.reason))}`)),
+    h('span', {}, h('a', { href: `/pairs/${encodeURIComponent(step.pair)}` }, pairLabel(step.pair)), ` ${pathLabel(step.was)} → ${pathLabel(step.path)}: ${label(step.state)}.`, step.reason && h('span.muted', {}, ` ${closed(sentence(step.reason))}`)),
   );
 }
 
@@ -113,7 +114,7 @@ function drillBody(drill) {
       {},
       drill.pairs.map((one) => {
         const [shape, severity] = STATES[one.state] ?? ['unknown', 'unknown'];
-        return h('li', { 'data-key': one.pair }, icon(shape, severity, 15), h('span', {}, `${withPairs(one.pair)} via ${one.path ? pathName(one.path) : 'the backup'}: ${label(one.state)}.${describeGaps(one)}`, one.reason && h('span.muted', {}, ` ${closed(sentence(one.reason))}`)));
+        return h('li', { 'data-key': one.pair }, icon(shape, severity, 15), h('span', {}, `${pairLabel(one.pair)} via ${one.path ? pathName(one.path) : 'the backup'}: ${label(one.state)}.${describeGaps(one)}`, one.reason && h('span.muted', {}, ` ${closed(sentence(one.reason))}`)));
       }),
     ),
   );

@@ -5,6 +5,7 @@ import { withAdvice } from './commands.js';
 import { h, icon, redraw } from './dom.js';
 import { isGone } from './faults.js';
 import { closed, duration, known, number, plural, sentence, text } from './format.js';
+import { labelOf } from './labels.js';
 import { named } from './store.js';
 
 // The margin in words: how many more members may fail.
@@ -36,7 +37,7 @@ function card(fleet, slow) {
     h(
       'dl.facts',
       {},
-      fact('Leader', text(quorum.leader)),
+      fact('Leader', text(labelOf(quorum.leader))),
       fact('Raft term', number(quorum.term)),
       fact(quorum.verdict.state === 'unknown' ? 'Known to answer' : 'Members answering', `${quorum.answering} of ${quorum.voters}`),
       fact('Leader changes', `${quorum.leader_changes_1h} in the last hour`),
@@ -51,8 +52,8 @@ function card(fleet, slow) {
 function slowDisks(fleet) {
   const found = [];
   for (const { node: name, etcd, busy_disk: disk, busy_share: busy, slow_read: slowRead } of fleet.quorum.members) {
-    if (disk) found.push(`etcd on ${name} is waiting for its disk ${disk}, which is busy ${Math.round(busy * 100)} % of the time.`);
-    else if (slowRead) found.push(`A read through ${name} takes ${duration(etcd.read_s)}. Its disk or one of its links may be slow.`);
+    if (disk) found.push(`etcd on ${labelOf(name)} is waiting for its disk ${disk}, which is busy ${Math.round(busy * 100)} % of the time.`);
+    else if (slowRead) found.push(`A read through ${labelOf(name)} takes ${duration(etcd.read_s)}. Its disk or one of its links may be slow.`);
   }
   return found;
 }
@@ -82,7 +83,7 @@ function memberLine(member, fleet) {
     'li',
     { 'data-key': member.node },
     icon(shape, severity, 14),
-    h('a.member-name', { href: `/nodes/${encodeURIComponent(member.node)}` }, member.node),
+    h('a.member-name', { href: `/nodes/${encodeURIComponent(member.node)}` }, labelOf(member.node)),
     leader && h('span.tag', {}, 'leader'),
     h('span.muted.grow', {}, facts.join(' · '), member.age_s !== null && [facts.length ? ' · ' : '', 'checked ', since(member.age_s, quorum.heard, 'ago')]),
   );

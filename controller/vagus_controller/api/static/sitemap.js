@@ -3,6 +3,7 @@
 
 import { h, icon, redraw } from './dom.js';
 import { duration, known, plural, rank } from './format.js';
+import { labelOf } from './labels.js';
 import { nodeUrl } from './nodes.js';
 import { labelPlace, linksOf, MOST_LINKED, NARROW, ring, sitesOf } from './sites.js';
 import { unreportedNodes } from './unreported.js';
@@ -65,7 +66,7 @@ function card(fleet, site, links, linked) {
   if (marked.length && fleet.observer.state !== 'blind') {
     const [{ name, severity, label }] = marked;
     const more = marked.length > 1 ? ` +${marked.length - 1}` : '';
-    notes.push({ severity, words: dots.length === 1 ? label : `${name}${more}: ${label}` });
+    notes.push({ severity, words: dots.length === 1 ? label : `${labelOf(name)}${more}: ${label}` });
   }
   if (!notes.length) {
     const own = linked ? [lan] : links.filter(({ a, b }) => a === site.name || b === site.name);
@@ -95,7 +96,7 @@ const isCrowded = (/** @type {Card} */ { dots }) => dots.length > 10;
 /** @param {Card} site */
 function cardBody(site) {
   const dot = (/** @type {Dot} */ { name, severity, label, role }) => {
-    const words = `${name}: ${label}${role && `, etcd ${role}`}`;
+    const words = `${labelOf(name)}: ${label}${role && `, etcd ${role}`}`;
     // The dots are left out of the tab order, because keyboard users reach the nodes through the table next to the map.
     return h('a.dot', { href: nodeUrl(name), title: words, 'aria-label': words, 'data-etcd': role || null, 'data-key': name, tabindex: -1 }, icon(severity === 'ok' ? 'up' : severity, severity));
   };
@@ -103,7 +104,7 @@ function cardBody(site) {
     `div.site.${site.severity}${isCrowded(site) ? '.crowded' : ''}`,
     { 'data-key': site.name, 'data-site': site.name },
     h('p.site-head', {}, h('strong', { title: site.name }, site.name), site.lan && h('span.muted', { title: 'Round trip within the site' }, site.lan)),
-    h('p.dots', {}, site.dots.map(dot), site.dots.length === 1 && site.dots[0].name !== site.name && h('span.site-note.muted', {}, site.dots[0].name)),
+    h('p.dots', {}, site.dots.map(dot), site.dots.length === 1 && labelOf(site.dots[0].name) !== site.name && h('span.site-note.muted', {}, labelOf(site.dots[0].name))),
     site.notes.map(({ severity, words }) => h(`p.site-note.${severity === 'ok' ? 'muted' : `text-${severity}`}`, { title: words }, words)),
   );
 }

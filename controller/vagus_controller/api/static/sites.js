@@ -2,6 +2,7 @@
 
 import { isGone } from './faults.js';
 import { rank, SMALL_FLEET } from './format.js';
+import { labelOf } from './labels.js';
 import { figures, moved } from './pairs.js';
 
 /**
@@ -59,7 +60,7 @@ export const isShownBySite = ({ nodes, pairs }) => nodes.length > SMALL_FLEET &&
  */
 export function siteNames(nodes) {
   const few = nodes.filter(({ site }) => !site).length <= MOST_UNGROUPED;
-  return new Map(nodes.map(({ name, site }) => [name, site || (few ? name : OTHER_NODES)]));
+  return new Map(nodes.map(({ name, site }) => [name, site || (few ? labelOf(name) : OTHER_NODES)]));
 }
 
 /**
@@ -76,7 +77,7 @@ export function sitesOf(reported, unreported) {
   /** @type {Map<string, Site>} */
   const found = new Map();
   for (const node of nodes) {
-    const name = single ? node.name : names.get(node.name) ?? OTHER_NODES;
+    const name = single ? labelOf(node.name) : names.get(node.name) ?? OTHER_NODES;
     const site = found.get(name) ?? { name, nodes: [] };
     site.nodes.push(node);
     found.set(name, site);

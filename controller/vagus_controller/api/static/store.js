@@ -4,6 +4,7 @@
 // `heard`, the page's own time when it was so: its ages (`*_s`) count from then.
 
 import { keepCase } from './format.js';
+import { learnLabels } from './labels.js';
 import { learnPathNames } from './pathlabels.js';
 import { Stream } from './stream.js';
 
@@ -39,8 +40,9 @@ function take(fleet) {
   fleet.heard = fleet.quorum.heard = heard;
   for (const part of [...fleet.nodes, ...fleet.pairs]) part.heard = heard - 1000 * part.drawn_s;
   keepCase(fleet.fleet, fleet.controller);
-  for (const node of fleet.nodes) keepCase(node.name, node.site);
+  for (const node of fleet.nodes) keepCase(node.name, node.site, node.display_name?.split(' ')[0]);
   learnPathNames(fleet.nodes);
+  learnLabels(fleet.nodes);
   store.fleet = fleet;
 }
 
@@ -49,10 +51,11 @@ function change({ head, nodes, pairs, gone_nodes: goneNodes, gone_pairs: gonePai
   if (!fleet) return;
   const heard = performance.now();
   for (const part of [head, head.quorum, ...nodes, ...pairs]) part.heard = heard;
-  for (const node of nodes) keepCase(node.name, node.site);
+  for (const node of nodes) keepCase(node.name, node.site, node.display_name?.split(' ')[0]);
   head.nodes = merged(fleet.nodes, nodes, goneNodes);
   head.pairs = merged(fleet.pairs, pairs, gonePairs);
   learnPathNames(head.nodes);
+  learnLabels(nodes);
   store.fleet = head;
 }
 

@@ -4,6 +4,7 @@ import { foldedAdvice, withCommands } from './commands.js';
 import { h, withCode } from './dom.js';
 import { details } from './faults.js';
 import { closed, rank } from './format.js';
+import { pairLabel } from './labels.js';
 
 // More advice than this hides the most urgent step.
 const MAX_FAULTS = 3;
@@ -53,5 +54,5 @@ export function whatIsNext(pairs, faults) {
   if (!pending.length) return null;
   const next = pending[0].summary?.next;
   const shared = pending.every((pair) => pair.summary?.next === next);
-  return labelled(shared ? 'Next' : `Next for ${pending[0].nodes.join(' ↔ ')}`, withCode(next ?? ''));
+  return labelled(shared ? 'Next' : `Next for ${pairLabel(pending[0].name)}`, withCode(next ?? ''));
 }

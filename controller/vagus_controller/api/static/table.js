@@ -2,6 +2,7 @@
 // what can be seen of them. A row is built anew only when its item is another object.
 
 import { h, place, replaceChildren } from './dom.js';
+import { labelRevision } from './labels.js';
 
 const BATCH = 40;
 
@@ -78,7 +79,8 @@ export class Table {
         row = { item: null, element: h('tbody', { role: 'rowgroup' }) };
         this.#rows.set(name, row);
       }
-      if (row.item !== item) {
+      if (row.item !== item || row.labels !== labelRevision()) {
+        row.labels = labelRevision();
         row.item = item;
         replaceChildren(row.element, ...this.#build(item));
       }

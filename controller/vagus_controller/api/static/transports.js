@@ -2,6 +2,7 @@
 
 import { h } from './dom.js';
 import { ABSENT, bytes, joinAnd, plural, relay, sentence } from './format.js';
+import { labelOf, pairLabel } from './labels.js';
 import { nodeUrl } from './nodes.js';
 import { pairUrl } from './pairs.js';
 import { pathName } from './pathlabels.js';
@@ -13,7 +14,7 @@ const MOST_PAIRS = 12;
 
 // Of a pair's path, or of one end's link: "LAN", "direct", "via vps". Older agents report only `relay`.
 export function transport(of) {
-  if (of.transport === 'relayed' && of.relayed_by) return `via ${of.relayed_by}`;
+  if (of.transport === 'relayed' && of.relayed_by) return `via ${labelOf(of.relayed_by)}`;
   return WORDS[of.transport] ?? relay(of.relay);
 }
 
@@ -31,7 +32,7 @@ export function transportLines(fleet) {
     const parts = kinds.map((how) => `${count[how]} ${HOW[how]}`);
     const total = kinds.reduce((sum, how) => sum + count[how], 0);
     const relays = fleet.nodes.flatMap(({ name, relaying }) =>
-      relaying.filter((one) => one.path === path && one.pairs.length).map((one) => [' ', h('a', { href: nodeUrl(name) }, name), ` relays ${load(one)}.`]),
+      relaying.filter((one) => one.path === path && one.pairs.length).map((one) => [' ', h('a', { href: nodeUrl(name) }, labelOf(name)), ` relays ${load(one)}.`]),
     );
     return parts.length > 0 && h('p.muted.transports', { 'data-key': path }, h('strong', {}, sentence(pathName(path))), ` is up for ${plural(total, 'pair')}${parts.length > 1 ? `: ${joinAnd(parts)}` : `, ${HOW[kinds[0]]}`}.`, relays);
   });
@@ -42,7 +43,7 @@ const load = ({ pairs, bps }) => `${plural(pairs.length, 'pair')}${bps === null 
 export function relayBody(node) {
   const fact = (term, value) => h('div', {}, h('dt', {}, term), h('dd', {}, value));
   return node.relaying.map(({ path, pairs, bps, bytes: total }) => {
-    const list = h('ul.relayed-pairs', {}, pairs.map((name) => h('li', { 'data-key': name }, h('a', { href: pairUrl({ name }) }, name.replace('--', ' ↔ ')))));
+    const list = h('ul.relayed-pairs', {}, pairs.map((name) => h('li', { 'data-key': name }, h('a', { href: pairUrl({ name }) }, pairLabel(name)))));
     return h(
       'div',
       { 'data-key': path },

@@ -5,6 +5,7 @@ import { withCommands } from './commands.js';
 import { ask } from './dialog.js';
 import { h, icon, replaceChildren } from './dom.js';
 import { closed } from './format.js';
+import { labelOf } from './labels.js';
 import { drawSoon } from './store.js';
 import { toast } from './toast.js';
 
@@ -28,7 +29,7 @@ export async function loadUpgrades() {
 setInterval(() => shown?.version && !document.hidden && loadUpgrades().catch(() => {}), REFRESH_MS);
 
 /** @param {string[]} names */
-const listed = (names) => names.slice(0, NAMES_SHOWN).join(', ') + (names.length > NAMES_SHOWN ? ` and ${names.length - NAMES_SHOWN} more` : '');
+const listed = (names) => names.slice(0, NAMES_SHOWN).map(labelOf).join(', ') + (names.length > NAMES_SHOWN ? ` and ${names.length - NAMES_SHOWN} more` : '');
 /** @type {(severity: string, words: string) => HTMLElement} */
 const status = (severity, words) => h('p.status-line', {}, icon(severity, severity, 14), closed(words));
 

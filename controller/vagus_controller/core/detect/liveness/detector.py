@@ -353,7 +353,6 @@ class LivenessDetector:
             facts = Facts(brief=certificates.brief(expired), remedy=certificates.remedy(expired))
         if name in fleet.successors and status in (LivenessState.DOWN, LivenessState.UNKNOWN, LivenessState.OFFLINE):
             brief, remedy = text.same_board(name, fleet.successors[name])
-            reason += f"; {brief}"
             facts = LivenessFacts(brief=brief, remedy=remedy, successor=fleet.successors[name])
         severity = (
             Severity.WARNING

@@ -1,0 +1,98 @@
+"""Tests labels and replacements on the page and with vagusctl, against the real engine."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from typing import Any
+from unittest import mock
+
+import pytest
+from playwright.sync_api import BrowserContext, expect
+
+from browser.gallery import capture
+from browser.gallery.site import TOKEN, GallerySite, run_vagusctl
+from browser.gallery.situations import SITUATIONS, Situation
+from browser.reference_fleet import THREE
+from profiles_under_test import ProfileParts
+from vagus_controller.api import operator
+from vagus_controller.api.app import create_app
+
+LABELS = {"austin-1": "Küche", "berlin-1": "<i>St. Mary</i>", "tokyo-1": "Front door"}
+
+
+@contextmanager
+def labelled(situation: Situation, folder: Path) -> Iterator[tuple[GallerySite, ProfileParts]]:
+    """Label the nodes with vagusctl, and then play the situation."""
+    parts: list[ProfileParts] = []
+
+    def with_profiles(live: Any, *arguments: Any, **options: Any) -> Any:
+        parts.append(ProfileParts(folder, live._engine, options["settings"], operator.monotonic))
+        return create_app(live, *arguments, **options, enrolment=parts[0], profiles=parts[0].editor)
+
+    def story(site: GallerySite) -> None:
+        for name, label in LABELS.items():
+            assert label in run_vagusctl(f"nodes label {name} '{label}'", site.url)
+        situation.story(site)
+
+    with (
+        mock.patch("browser.gallery.site.create_app", with_profiles),
+        capture.play(situation._replace(story=story, sites=THREE)) as site,
+    ):
+        yield site, parts[0]
+
+
+def lines_with_names(text: str) -> list[str]:
+    return [line for line in re.sub(r"`.*?`|http\S+", "", text).splitlines() if re.search("|".join(LABELS), line)]
+
+
+@pytest.mark.parametrize("name", ["three-nodes", "lossy", "quorum-lost"])
+def test_only_commands_and_links_have_names(name: str, tmp_path: Path) -> None:
+    with labelled(SITUATIONS[name], tmp_path) as (site, _):
+        texts = [f"{fault.text}\n{fault.advice}" for fault in site.operator.fleet().faults]
+    texts += [f"{sent.title}\n{sent.text}" for sent in site.fleet.controller.notifications]
+    text = "\n".join(texts)
+    assert LABELS["tokyo-1"] in text
+    assert lines_with_names(text) == []
+    assert not re.search("|".join(LABELS.values()), " ".join(re.findall("`.*?`", text)))
+
+
+def test_owner_labels_moves_replaces_and_adds_a_node(context: BrowserContext, tmp_path: Path) -> None:
+    def story(site: GallerySite) -> None:
+        site.fleet.power_off("tokyo-1")
+        site.fleet.run(60)
+
+    context.set_extra_http_headers({"Authorization": f"Bearer {TOKEN}"})
+    with labelled(Situation(story), tmp_path) as (site, parts), context.new_page() as page:
+        for node in ("tokyo-1", "berlin-1"):
+            parts.boards.record(node, "c0ffee")
+        parts.tick()
+        site.stream()
+        page.goto(site.url)
+        expect(page.locator(".node-name")).to_have_text(list(LABELS.values()))
+        page.get_by_role("button", name="Add node").first.click()
+        dialog = page.get_by_role("dialog")
+        dialog.get_by_label("Name").fill("Back door")
+        dialog.get_by_role("button", name="Create line").click()
+        expect(dialog).to_contain_text("the line of back-door")
+        assert parts.store.get("back-door").label == "Back door"
+
+        page.goto(f"{site.url}/nodes/tokyo-1")
+        page.get_by_text("Manage", exact=True).click()
+        page.get_by_role("button", name="Change label or site").click()
+        dialog.get_by_label("Label, such").fill("Garage")
+        dialog.get_by_label("Site").fill("Osaka")
+        dialog.get_by_role("button", name="Save").click()
+        expect(dialog).to_be_hidden()
+        site.advance(2)
+        expect(page.locator("h1")).to_have_text("Garage")
+        page.get_by_role("button", name="Replace the old node").click()
+        dialog.get_by_role("button", name="Replace node").click()
+        page.wait_for_url("**/nodes/berlin-1")
+        site.advance(2)
+        expect(page.locator("h1")).to_have_text("Garage")
+        expect(page.locator("#site")).to_have_text("Osaka")
+        assert parts.engine.removed == {"tokyo-1"}
+        assert run_vagusctl("nodes site berlin-1 --reset", site.url) == "berlin-1 is now at site berlin\n"
