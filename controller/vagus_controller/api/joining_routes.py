@@ -30,7 +30,7 @@ class AddAsk(RequestModel, frozen=True, kw_only=True):
     A `frugal` node is a monitored node that saves data, and talks only to the controller.
     """
 
-    name: Annotated[str, Meta(min_length=1, max_length=64)]
+    name: str
     site: Annotated[str, Meta(max_length=64)] = ""
     endpoint: Annotated[str, Meta(max_length=260)] = ""
     again: bool = False

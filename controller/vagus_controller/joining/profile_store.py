@@ -49,7 +49,8 @@ class ProfileStore:
         self._clock = clock
         self._lock = asyncio.Lock()
         self.profiles: Profiles = {}
-        self._saved = self._published = self.profiles
+        self._saved: Profiles = self.profiles
+        self._published: Profiles = self.profiles
         self._saving: asyncio.Task[None] | None = None
         # A file that could not be read must not be overwritten.
         self.is_loaded = False
