@@ -15,6 +15,7 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from vagus_controller.core.assessment.problem import nodes_of
+from vagus_controller.models.profiles import NodeProfile
 from vagus_lab.offline.modelled_fleet import HUB, ModelledFleet
 
 CLUSTER: Final = (HUB, "berlin", "tokyo")
@@ -86,6 +87,8 @@ def _add_monitored_nodes(fleet: ModelledFleet, chance: random.Random) -> None:
             begins = chance.choice((shared_at, chance.uniform(40, _ENDS_S), _BEGINS_S + chance.uniform(-10, 10)))
             lost = chance.choice(("has_overlay", "has_power", "is_running"))
             _schedule(fleet, agent.name, lost, begins, begins + chance.choice((20, 120, _RUN_S)))
+    frugal = [name for name in fleet.agents if name not in CLUSTER and chance.random() < 0.4]
+    fleet.engine.set_profiles(dict.fromkeys(frugal, NodeProfile(frugal=True)))
 
 
 def _schedule(fleet: ModelledFleet, name: str, lost: str, begins_s: float, ends_s: float) -> None:
