@@ -36,7 +36,7 @@ function wanted() {
   const frugal = frugalChoice();
   const upgrades = remoteUpgradesChoice();
   const endpoint = h('input', { maxlength: 260, autocomplete: 'off', spellcheck: 'false', placeholder: 'home.example.org:51820' });
-  const kind = h('select', {}, new Option('Fail over: monitor the node, and give it a backup', 'failover'), new Option('Only monitor: leave its network alone', 'monitored'));
+  const kind = h('select', {}, new Option('Monitor and fail over', 'failover'), new Option('Only monitor', 'monitored'));
   kind.value = joining.monitor_only ? 'monitored' : 'failover';
   // Without a choice, a known node keeps its kind, and a new one follows the fleet.
   let isChosen = false;

@@ -16,7 +16,7 @@ const DAY_S = 86400;
  * @param {ShowLine} showLine displays a new line
  */
 export function manyMachinesButton(showLine) {
-  const button = h('button.quiet', { type: 'button' }, 'Add many machines, or revoke their line');
+  const button = h('button.quiet', { type: 'button' }, 'Add many machines…');
   button.addEventListener('click', () => {
     button.closest('dialog').close();
     askForLine(showLine);

@@ -4,5 +4,5 @@ import { h } from './dom.js';
 
 export function remoteUpgradesChoice() {
   const box = /** @type {HTMLInputElement} */ (h('input', { type: 'checkbox' }));
-  return { box, label: h('label.check', {}, box, ' Allow remote upgrades. This gives the controller root access') };
+  return { box, label: h('label.check', {}, box, ' Allow remote upgrades (gives the controller root access)') };
 }
