@@ -130,7 +130,7 @@ function menuItems(fleet, node) {
   const isPaused = covering(fleet.pauses, node).some(({ scope }) => scope === 'node');
   return [
     labelButton(node),
-    !fleet.monitor_only && !isPaused && pauseButton(node),
+    !fleet.monitor_only && !node.monitored && !isPaused && pauseButton(node),
     failoverButton(node),
     frugalButton(node),
     removeButton(name) && replaceButton(node),
@@ -189,10 +189,10 @@ const LIVENESS = {
 };
 
 // That the node runs is worth saying only if its traffic has a problem. A fault already says that it does not.
-function describe({ liveness: { state } }, pairs, own) {
+function describe({ liveness: { state }, frugal }, pairs, own) {
   const words = LIVENESS[state] ?? (pairs.some(needsAttention) && 'is running and reports to the controller');
   const isListed = own.some(({ kind }) => kind === 'liveness');
-  return [words && !isListed && `${labelOf(name)} ${words}.`, state !== 'node down' && describeTraffic(pairs)].filter(Boolean).join(' ');
+  return [words && !isListed && `${labelOf(name)} ${words}.`, state !== 'node down' && (frugal && !pairs.length ? 'It is frugal, so its connections to other nodes are not checked.' : describeTraffic(pairs))].filter(Boolean).join(' ');
 }
 
 function describeTraffic(pairs) {

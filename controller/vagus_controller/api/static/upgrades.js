@@ -1,7 +1,7 @@
 // Shows the release that the controller offers, the nodes that do not run it yet, and the rollout's progress.
 
 import * as api from './api.js';
-import { withCommands } from './commands.js';
+import { foldedAdvice, withCommands } from './commands.js';
 import { ask } from './dialog.js';
 import { h, icon, replaceChildren } from './dom.js';
 import { closed } from './format.js';
@@ -44,11 +44,12 @@ export function drawUpgrades(fleet) {
   const done = fleet.nodes.length - behind.length;
   const closedOff = behind.filter((name) => online.has(name) && !nodes.some((node) => node.name === name));
   const tooOld = fleet.nodes.some((node) => closedOff.includes(node.name) && BEFORE_UPGRADE_COMMAND.test(node.version));
-  const hint = tooOld ? [' Releases before 0.3 lack that command. To see how to upgrade those nodes, run ', withCommands('`sudo vagusctl upgrade --dry-run`'), '.'] : [];
+  const hint = tooOld ? ' For releases before 0.3, see `sudo vagusctl upgrade --dry-run`.' : '';
+  const remedy = `Run \`sudo vagus-agent upgrade --allow-remote\` there, which gives this controller root access.${hint}`;
   replaceChildren(
     place('upgrades'),
     behind.length ? status('unknown', `Not on release ${version}: ${listed(behind)}`) : status('ok', `All nodes run release ${version}`),
-    closedOff.length > 0 && h('p.muted', {}, `To include ${listed(closedOff)}, run `, withCommands('`sudo vagus-agent upgrade --allow-remote`'), ' there. That gives this controller root on the node.', ...hint),
+    closedOff.length > 0 && h('p.muted', {}, `Not accepting remote upgrades: ${listed(closedOff)}. `, foldedAdvice(remedy) || withCommands(remedy)),
     waiting.length > 0 && h('p.muted', {}, `Upgrading on return: ${listed(waiting)}.`),
     forgetful.length > 0 && status('warning', `Losing each upgrade at boot, and left out: ${listed(forgetful)}`),
     rollout && status(...STATES[rollout.state]),

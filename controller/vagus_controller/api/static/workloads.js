@@ -18,7 +18,7 @@ function row(node, { name, runtime, state, cpu, memory_bytes: memory }) {
     'li',
     { 'data-key': `${runtime} ${name}` },
     icon(severity, severity, 14),
-    h('div.container', {}, h('strong', {}, name.slice(PREFIX.length)), h('span.muted', {}, details)),
+    h('div.container', {}, h('strong', {}, name.slice(PREFIX.length).split(/(?<=[_/])/).map((part) => [part, h('wbr')])), h('span.muted', {}, details)),
     ruleButton(node.required.includes(name) ? 'unrequire' : 'require', node.name, name),
   );
 }
