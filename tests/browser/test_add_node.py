@@ -136,7 +136,7 @@ def test_add_node_button_is_hidden_when_joining_is_not_configured(page: Page, si
     expect(page.get_by_role("button", name="Add node")).to_be_hidden()
 
 
-def test_a_frugal_line_says_what_the_owner_gives_up(page: Page, enrolment: FakeEnrolment, site: SiteHarness) -> None:
+def test_frugal_option_shows_its_drawbacks(page: Page, enrolment: FakeEnrolment, site: SiteHarness) -> None:
     site.publish("fleet", samples.empty())
     site.open(page, "/")
     page.get_by_role("button", name="Add node").click()
