@@ -69,6 +69,8 @@ def test_owner_labels_moves_replaces_and_adds_a_node(context: BrowserContext, tm
         for node in ("tokyo-1", "berlin-1"):
             parts.boards.record(node, "c0ffee")
         parts.tick()
+        assert "Front door is unreachable" in run_vagusctl("why 'front door'", site.url)
+        assert re.search("tokyo-1 +Front door", run_vagusctl("nodes", site.url))
         site.stream()
         page.goto(site.url)
         expect(page.locator(".node-name")).to_have_text(list(LABELS.values()))

@@ -260,7 +260,10 @@ def api_routes(operator: Operator, history: HistoryReader, changes: ChangeFeed) 
 
     @get("/why/{subject:path}", summary="Explain the state of a node, pair, link, the quorum or the fleet")
     async def why(subject: FromPath[str]) -> WhyView:
-        return await _explain(operator, history, normalize_subject(subject.strip("/ ").lower()))
+        typed = subject.strip("/ ").lower()
+        return await _explain(
+            operator, history, _node_with_label(operator.snapshot(), typed) or normalize_subject(typed)
+        )
 
     @post("/switchover", status_code=202, sync_to_thread=False, summary="Move a pair to a path, and hold it there")
     def switchover(request: ApiRequest, data: RequestBody[SwitchoverAsk]) -> LedgerEntry:
@@ -570,10 +573,16 @@ def find_target(snapshot: Snapshot, scope: str, typed: str) -> str:
     for name in sorted(candidates):
         if same_name(name, typed):
             return name
-    for name in candidates if scope == "node" else ():
-        if fold(node_label(name)) == fold(typed):
-            return name
+    if scope == "node" and (labelled := _node_with_label(snapshot, typed)):
+        return labelled
     raise not_found(scope, typed, candidates)
+
+
+def _node_with_label(snapshot: Snapshot, typed: str) -> str:
+    """Return the node that has this label, or "". A node's name and the words of `vagusctl why` come first."""
+    if typed in (*snapshot.names, "fleet", "quorum"):
+        return ""
+    return next((name for name in snapshot.names if fold(node_label(name)) == fold(typed)), "")
 
 
 def get_actor(request: ApiRequest) -> str:
