@@ -129,7 +129,7 @@ def test_device_stays_signed_in_until_it_is_signed_out(page: Page, context: Brow
     assert context.request.get(f"{site.url}/api/v1/me").status == 401
 
 
-def test_invalid_field_says_what_to_enter_and_can_be_corrected(page: Page, site: SiteHarness) -> None:
+def test_invalid_field_shows_its_format_and_can_be_corrected(page: Page, site: SiteHarness) -> None:
     for path in ("/settings", "/account"):
         site.open(page, path)
         expect(page.locator("[pattern]:not([data-format])")).to_have_count(0)

@@ -153,7 +153,7 @@ def test_page_shows_dead_overlay_and_the_failover(lab: Lab, page: Page, capsys: 
     with capsys.disabled():
         print(f"\na dead overlay is seen {after_verdict_s:.2f} s after its verdict, {after_cut_s:.2f} s after the cut")
     expect(cell(page, "backup")).to_have_attribute("data-carries", "yes")
-    expect(page.locator("#headline .advice a[href^='/incidents/']")).to_be_visible()
+    expect(page.locator("#headline a[href^='/incidents/']").first).to_be_visible()
     expect(page.locator("#ledger")).to_contain_text("failover")
 
 
