@@ -26,6 +26,7 @@ REPORTED_AS = {
     "check_etcd": "EtcdMember.path",
     "_check_keys": "a running agent has its keys; one that cannot start is offline",
     "_check_conntrack": "Link.obstacles",
+    "_check_tailscale": "Report.tailscale, which raises stopped-tailscale on a frugal node",
     "_check_cgnat": "only that the doctor cannot read the firewall; probes show the effect",
 }
 # Maps each of the agent's checks that the doctor skips to the stricter function that the doctor runs instead.
