@@ -14,6 +14,7 @@ from vagus_controller.models.names import fold, same_name
 from vagus_controller.models.phrases import printable
 from vagus_controller.models.records import Refused
 from vagus_protocol.messages import Name
+from vagus_protocol.schemas import prepared
 
 MAX_LENGTH: Final = 64
 # Characters of a derived name, without its number. A node's name may have 63.
@@ -26,7 +27,7 @@ _PLAIN: Final = str.maketrans(
 
 def is_name(text: str) -> bool:
     try:
-        msgspec.convert(text, Name)
+        msgspec.convert(text, prepared(Name))
     except msgspec.ValidationError:
         return False
     return True

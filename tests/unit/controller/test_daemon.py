@@ -24,6 +24,7 @@ def test_broken_store_is_reported_as_a_single_warning_event(tmp_path: Path) -> N
     settings = replace(config(), store=StoreConfig(url=url), http=replace(config().http, accounts_dir=str(tmp_path)))
     controller = Controller(tmp_path / "controller.toml", settings, b"k" * 32)
     controller._settings.read()
+    controller._profiles.read()
     controller._health.access = SimpleNamespace(notes=[], read_error="")
     controller._store.start()
     try:
