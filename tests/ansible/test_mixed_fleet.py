@@ -103,6 +103,17 @@ def test_host_returns_to_monitoring_without_a_broken_connection(
     assert set(changed_tasks(fleet.play("site.yml")).values()) == {0}
 
 
+def test_frugal_host_has_no_peers_until_the_owner_undoes_the_choice(fleet: PlaybookFleet) -> None:
+    kiosk = {"vagus_frugal": True, "vagus_backup_addresses": None}
+    fleet.write_inventory({"vagus_cluster_manage": True}, {"kiosk": kiosk})
+    fleet.play("site.yml")
+    # The manual says that a running agent notices the choice within two minutes.
+    fleet.until("/links", lambda pairs: [pair["name"] for pair in pairs] == ["tokyo--vps"], timeout_s=150)
+    fleet.vps.ssh("vagusctl nodes frugal off kiosk")
+    fleet.until("/links", lambda pairs: len(pairs) == 3 and all_proven(pairs))
+    assert past_incidents(fleet.vps) == []
+
+
 def test_cluster_fails_over_while_the_monitored_host_keeps_reporting(fleet: PlaybookFleet) -> None:
     tokyo = fleet.hosts["tokyo"]
     fleet.hosts.kill_overlay()
