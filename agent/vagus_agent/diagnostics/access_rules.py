@@ -13,12 +13,12 @@ from vagus_agent.access.plan import AccessPlan, Grant, access_state, managed_pat
 from vagus_agent.access.saved import PolicyFile
 from vagus_agent.config import Config, Network
 from vagus_agent.diagnostics import status
-from vagus_agent.diagnostics.wrapping import wrap
 from vagus_agent.kernel import interfaces
 from vagus_agent.overlay.policy import ALL_PORTS, ICMP, ICMPV6, SCTP, TCP, UDP, TailnetPolicy
 from vagus_agent.routing.layout import format_destination
 from vagus_protocol.messages import AccessState
 from vagus_protocol.phrases import join_names
+from vagus_runtime.wrapping import wrap
 
 _PROTOCOL_NAMES: Final = {ICMP: "icmp", ICMPV6: "icmp", TCP: "tcp", UDP: "udp", SCTP: "sctp"}
 _EXPLANATIONS: Final = {

@@ -45,7 +45,6 @@ from vagus_agent.diagnostics.finding import STOPS_PROGRAMS, Finding
 from vagus_agent.diagnostics.machine import blind_spots, causes, faults, reading
 from vagus_agent.diagnostics.model import ANSWERING_STATES, AgentStatus, HostFacts
 from vagus_agent.diagnostics.routes_command import current_wanted_routes
-from vagus_agent.diagnostics.wrapping import terminal_width
 from vagus_agent.kernel import host
 from vagus_agent.kernel.routes import Kernel, Netlink, SteeringError
 from vagus_agent.links import pace
@@ -66,6 +65,7 @@ from vagus_protocol.messages import CopyState, CopySupport, EtcdMember, Link, Li
 from vagus_protocol.path_names import path_label, path_name
 from vagus_protocol.phrases import count, join_names
 from vagus_runtime import threads
+from vagus_runtime.wrapping import terminal_width
 
 _CAP_NET_ADMIN: Final = 12
 # Right after the agent starts, it does not know yet whether its links are up or down. The doctor asks the agent once

@@ -10,9 +10,9 @@ from typing import Final
 from vagus_agent.config import Config
 from vagus_agent.diagnostics.access_checks import NOT_ENFORCED
 from vagus_agent.diagnostics.finding import BLIND_SPOT, FAULT, UNCHECKED, Finding
-from vagus_agent.diagnostics.wrapping import wrap
 from vagus_protocol.messages import UnprotectedCode
 from vagus_protocol.phrases import count, join_and
+from vagus_runtime.wrapping import wrap
 
 # The number of findings that are printed for one remedy, unless --verbose is given.
 _MAX_PER_REMEDY: Final = 3

@@ -13,7 +13,6 @@ import msgspec
 from vagus_agent.cluster import changes, lent_address
 from vagus_agent.config import Config
 from vagus_agent.diagnostics import access_rules
-from vagus_agent.diagnostics.wrapping import terminal_width, wrap
 from vagus_agent.kernel.entries import Route
 from vagus_agent.kernel.routes import Kernel, Netlink, SteeringError
 from vagus_agent.routing import layout
@@ -22,6 +21,7 @@ from vagus_agent.routing.new_address import rules_for_new_address
 from vagus_agent.routing.steering import clear as clear_kernel
 from vagus_agent.routing.steering import installed_overrides, rules_ahead
 from vagus_protocol.phrases import count
+from vagus_runtime.wrapping import terminal_width, wrap
 
 _NOTES = {"ok": "", "missing": "MISSING", "left-over": "left over"}
 

@@ -14,7 +14,7 @@ from vagus_agent.__main__ import main
 from vagus_agent.config import Config, MqttConfig, PathConfig, Peer, SteeringConfig
 from vagus_agent.diagnostics.doctor_text import render
 from vagus_agent.diagnostics.finding import Finding
-from vagus_agent.diagnostics.wrapping import wrap
+from vagus_runtime.wrapping import wrap
 
 CONFIG = Config(
     fleet="f",

@@ -3,8 +3,11 @@
 from __future__ import annotations
 
 import io
+import shlex
+import subprocess
 from collections.abc import Callable
 from functools import partial
+from itertools import pairwise
 from typing import Any
 
 import pytest
@@ -147,7 +150,11 @@ def test_output_fits_the_terminal(cut: FleetView, width: int, verbose: bool) -> 
             *show(print_why, why(fleet, fleet.pairs[-1].name), fleet),
             *shown(print_nodes, fleet.nodes, width=width),
         ]
-        assert [line for line in lines if len(line) > width or line != line.rstrip()] == []
+        assert [line for line in lines if line != line.rstrip()] == []
+        for before, line in pairwise(["", *lines]):
+            # An argument of a command stays whole, so that it can be pasted.
+            is_one_argument = before.endswith(" \\") and len(line.split()) == 1
+            assert len(line) <= width or is_one_argument, line
 
 
 def test_wrapping_keeps_commands_and_units_on_one_line() -> None:
@@ -157,3 +164,12 @@ def test_wrapping_keeps_commands_and_units_on_one_line() -> None:
         "within the next",
         "42 min.",
     ]
+
+
+@pytest.mark.parametrize("width", [20, 40, 80])
+def test_command_that_is_wider_than_the_terminal_can_be_pasted(width: int) -> None:
+    arguments = ["--node", "tokyo-1", "/mnt/Ann's old  photos and videos", "x" * 90, "--reason", "a new disk"]
+    message = f"Run `printf %s, {shlex.join(arguments)}`, and wait."
+    before, command, after = "\n".join(shown(print_wrapped, message, width=width, first="- ", rest="  ")).split("`")
+    assert subprocess.check_output(["sh", "-c", command], text=True).split(",")[:-1] == arguments
+    assert (before + after).split() == ["-", "Run", ",", "and", "wait."]

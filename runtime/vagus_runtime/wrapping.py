@@ -8,7 +8,9 @@ from typing import Final
 
 _MAX_WIDTH: Final = 100
 # A word, or a command in backticks together with the punctuation around it.
-_TOKEN: Final = re.compile(r"(?:`[^`]*`|\S)+")
+TOKEN: Final = re.compile(r"(?:`[^`]*`|\S)+")
+# A line break inside quotes would become part of the argument.
+_ARGUMENT: Final = re.compile(r"""(?:\\.|'[^']*'|"(?:\\.|[^"\\])*"|\S)+""")
 
 
 def terminal_width() -> int:
@@ -23,7 +25,7 @@ def wrap(text: str, width: int, first: str = "", rest: str = "") -> list[str]:
     Control characters are replaced, because the text may quote other programs.
     """
     lines: list[str] = []
-    for token in _TOKEN.findall("".join(char if char.isprintable() else " " for char in text)):
+    for token in TOKEN.findall("".join(char if char.isprintable() else " " for char in text)):
         if lines and len(lines[-1]) + 1 + len(token) <= width:
             lines[-1] += f" {token}"
             continue
@@ -31,12 +33,13 @@ def wrap(text: str, width: int, first: str = "", rest: str = "") -> list[str]:
         if len(prefix) + len(token) <= width:
             lines.append(prefix + token)
         else:
-            lines += _split_command(token, width, prefix, rest)
+            lines += split_command(token, width, prefix, rest)
     return lines
 
 
-def _split_command(command: str, width: int, first: str, rest: str) -> list[str]:
-    head, *words = command.split()
+def split_command(command: str, width: int, first: str = "", rest: str = "") -> list[str]:
+    """Break a command between its arguments. An argument that is wider than `width` stays whole."""
+    head, *words = _ARGUMENT.findall(command)
     lines = [first + head]
     for word in words:
         if len(f"{lines[-1]} {word} \\") <= width:
