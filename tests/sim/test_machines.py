@@ -21,7 +21,7 @@ from vagus_agent.collectors.units import UnitProbe
 from vagus_controller.core.detect.machine import checks, detector, fault
 from vagus_controller.core.detect.machine.check import never
 from vagus_controller.core.detect.machine.tracker import FaultTracker
-from vagus_controller.core.incidents import lifecycle, machine_causes
+from vagus_controller.core.incidents import lifecycle, machine_causes, occurrences
 from vagus_controller.core.incidents.incident import Incident
 from vagus_controller.core.notifications.manager import IncidentManager
 from vagus_controller.core.notifications.policy import NotificationPolicy
@@ -42,6 +42,11 @@ CASES = {
     "early crash": "controller-crash::130:220 unmounted:berlin:230:400 low-memory:berlin:300:330",
     "summary waits": "channel-down::0:700 raid:oslo:0:400 conntrack:oslo:0:1000",
     "acknowledged neighbour": "job-fails:oslo:100:4100 raid:oslo:200:4000 ack-job-fails:oslo:400:10",
+    # Seed 262794004 found this case. The last fault keeps the run going until the job's recovery is due.
+    "acknowledged repeat": "job-fails:oslo:100:300 ack-job-fails:oslo:300:10 job-fails:oslo:600:300 raid:oslo:9500:10",
+    "delayed recovery": "pressure:oslo:540:180 crash-before-send::670:700 channel-down::1310:200 "
+    "crash-before-send::1460:700 pressure:oslo:2130:180",
+    "lasting blind spot": "sensors-fail:oslo:100:4000",
     "unreadable sensor": "hot:oslo:100:900 sensors-fail:oslo:500:300",
     "hanging disk": "disk-full:oslo:100:700 disk-hangs:oslo:200:400",
     "hanging systemd": "unit-fails:oslo:100:700 systemd-hangs:oslo:300:400",
@@ -122,6 +127,7 @@ MUTANTS: list[tuple[str, str, Patch]] = [
     ("false-recovery", "silent peer", never_hidden("failing-check")),
     ("false-recovery", "crash while hidden", sets(detector.MachineDetector, "restore_fault", lambda *_: None)),
     ("false-recovery", "new agent", sets(UnitProbe, "_undecided", lambda *_: set())),
+    ("missed-recovery", "acknowledged repeat", sets(occurrences, "MIN_QUIET_S", inf)),
     ("missed-recovery", "voltage dips", sets(FaultTracker, "_has_ended", lambda *_: False)),
 ]
 

@@ -8,12 +8,14 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
+from itertools import pairwise
 from math import inf
 from typing import Final, NamedTuple
 
 from sim.machines.controller import REPEAT_S
 from sim.machines.schedule import CHECKED, CHECKER, KINDS, LOOPS, NODES, STEP_S
 from vagus_controller.core.notifications.notification import Notification
+from vagus_lab.offline.notifications import NOON
 
 CHECKS: Final = {
     "missed-fault": "A lasting fault is notified by name, unless a fault that the owner knows of explains it.",
@@ -32,6 +34,8 @@ _OUTLASTS_S: Final = 240
 _RECOVERY_S: Final = 1500
 # An agent remembers restarts for an hour, and a new agent may need that hour to rule out a loop.
 _LOOP_RECOVERY_S: Final = 3600 + _RECOVERY_S
+# A recurring fault ends once it has stayed away for at most this many of the gaps between its beginnings.
+_RECURRING_GAPS: Final = 16
 # A consequence begins at most this many seconds before its cause is seen, and after it.
 _HOLD_S, _EXPLAINS_WITHIN_S = 120, 1800
 # The faults of a node's first minute may wait for each other until this many seconds after it has joined.
@@ -53,6 +57,8 @@ _EXPLAINS: Final = {
 }
 # If several nodes lose one of these servers, the notification about one node names the others.
 _SHARED: Final = ("dns-failure", "kubernetes-api-failure", "no-coordination-server")
+# What vagus cannot check is notified only once.
+_WITHOUT_REMINDERS: Final = ("blind-spot", "unknown-service-state")
 _WITH_SUBJECT: Final = {kind.code for kind in KINDS.values() if kind.subject}
 
 
@@ -127,6 +133,21 @@ class _History:
     began_at: float = inf
     known_at: float = inf
     acknowledged_at: float = inf
+    # The beginning of each occurrence, and whether the owner has been told that the fault keeps returning.
+    beginnings: list[int] = field(default_factory=list)
+    is_recurring: bool = False
+    was_acknowledged: bool = False
+
+    @property
+    def is_reminder_due(self) -> bool:
+        # An acknowledgement also holds for the repeats of a recurring fault.
+        is_acknowledged = self.acknowledged_at < inf or (self.is_recurring and self.was_acknowledged)
+        return self.unmentioned_s > REPEAT_S + _DELAY_S and not is_acknowledged
+
+    @property
+    def recovery_s(self) -> int:
+        gap_s = max((b - a for a, b in pairwise(self.beginnings)), default=0) if self.is_recurring else 0
+        return (_LOOP_RECOVERY_S if self.seen & LOOPS.keys() else _RECOVERY_S) + _RECURRING_GAPS * gap_s
 
     @property
     def is_due(self) -> bool:
@@ -146,6 +167,7 @@ class _Judge:
         for node, kind in moment.acknowledged:
             history = self._history(fault_id(node, *KINDS[kind][:2]))
             history.acknowledged_at = min(history.acknowledged_at, moment.at)
+            history.was_acknowledged = True
         for notification in moment.notifications:
             yield from self._read(notification)
         for fault, history in self._faults.items():
@@ -156,10 +178,9 @@ class _Judge:
             if history.is_due and history.unexplained_s > _OUTLASTS_S and not awaits_summary:
                 if not history.is_notified:
                     yield "missed-fault", fault
-                elif history.unmentioned_s > REPEAT_S + _DELAY_S and history.acknowledged_at == inf:
+                elif history.is_reminder_due and fault.code not in _WITHOUT_REMINDERS:
                     yield "missed-reminder", fault
-            recovery_s = _LOOP_RECOVERY_S if history.seen & LOOPS.keys() else _RECOVERY_S
-            if history.is_notified and history.unbroken_absent_s > recovery_s:
+            if history.is_notified and history.unbroken_absent_s > history.recovery_s:
                 yield "missed-recovery", fault
 
     def _history(self, fault: FaultId) -> _History:
@@ -185,6 +206,8 @@ class _Judge:
         }
         history.unmentioned_s += STEP_S * moment.is_watching
         if history.visible_s:
+            if not before:
+                history.beginnings.append(moment.at)
             if history.was_over and not history.is_notified:
                 history.began_at, history.known_at, history.seen = moment.at, inf, set()
             history.seen.update(history.visible_s)
@@ -204,13 +227,16 @@ class _Judge:
             recovered |= {fault for fault, history in self._faults.items() if history.is_notified}
         for fault in sorted(recovered - named):
             history = self._history(fault)
-            if not history.was_over:
+            # A delayed notification states its delay, and may arrive before the fault's return has been found.
+            has_returned_since = any(NOON + at > (notification.at or inf) for at in history.beginnings)
+            if not history.was_over and (history.is_due or not has_returned_since):
                 yield "false-recovery", fault
             history.is_notified, history.known_at, history.acknowledged_at = False, inf, inf
-            history.incident = None
+            history.incident, history.is_recurring = None, False
         for fault in named:
             history = self._history(fault)
             history.is_notified, history.unmentioned_s = True, 0
+            history.is_recurring |= notification.times > 0
             if len(named) == 1:
                 history.incident = notification.incident or history.incident
 
