@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable
 from dataclasses import replace
 from functools import cache
+from itertools import pairwise
 
 import pytest
 
@@ -33,7 +35,12 @@ CASES = {
         "overlay-cut:d:0:10 backup-cut:c:20:150 power-cut:b:30:170 overlay-cut:b,c,d,e:38:150",
     ),
     "recurring outage": (0, "uplink-down:c:0:85 uplink-down:c:140:85 uplink-down:c:280:85 uplink-down:c:450:250"),
-    "node of a stuck pair dies": (0, "overlay-pair:b,e:0:300 backup-cut:e:0:300 uplink-down:e:130:170"),
+    "node of a stuck pair dies": (0, "overlay-pair:b,e:0:470 backup-cut:e:0:470 uplink-down:e:130:340"),
+    "both nodes of a stuck pair die": (
+        262793986,
+        "overlay-cut:b,c,d,e:0:10 backup-cut:e:90:150 overlay-cut:e:130:90 controller-kill::170:20 "
+        "agent-stop:d:211:150 power-cut:e:221:90 backup-cut:d:241:10 power-shutdown:c:264:45",
+    ),
     "lost quorum": (1, "etcd-stop:c:0:130 etcd-stop:d:0:130"),
 }
 
@@ -86,10 +93,18 @@ def play(seed: int, faults: str) -> RunRecord:
     return storms.StormFleet(seed).play(schedule.parse(faults, storms.CHOICES))
 
 
+def repeated_updates(record: RunRecord) -> list[SentNotification]:
+    """Return the updates that differ from their incident's previous notification only in its age."""
+    in_order = sorted(record.notifications, key=lambda sent: sent.incident)
+    ageless = [sent._replace(at=0, text=re.sub("Open for .*", "", sent.text)) for sent in in_order]
+    return [sent for before, sent in pairwise(ageless) if sent == before and "] update" in sent.title]
+
+
 def assert_truthful(seed: int, faults: str) -> None:
     parsed = schedule.parse(faults, storms.CHOICES)
     if failures := judge(play(seed, faults)):
         pytest.fail("\n".join(storms.explain(seed, parsed, failure) for failure in failures), pytrace=False)
+    assert repeated_updates(play(seed, faults)) == []
 
 
 @pytest.mark.parametrize("seed", sixth(SEEDS))

@@ -24,6 +24,7 @@ current faults have differed from the channel's record in `sent.py` for long eno
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from typing import Final
 
 from vagus_controller.config import Channel
@@ -59,6 +60,7 @@ _HARMLESS_DELAY_S: Final = 900.0
 # `_differs_since` records when each fault changed. This extra key records when the incident as a whole became less
 # severe than in its last notification.
 _MILDER: Final = ""
+_NOT_RESUMED: Final = (PairTraffic.LOST, PairTraffic.PARTLY_LOST, PairTraffic.UNKNOWN)
 
 
 class ChannelNews:
@@ -122,10 +124,7 @@ class ChannelNews:
         channel, previous = settings.name, sent.faults or {}
         is_first = sent.over and kind != "update"
         listed = {} if is_first else {key: view.faults[key] for key in reported_faults(view)}
-        # A pair also stops being stuck when one of its nodes dies, which is no recovery.
-        views = self._incidents.by_id.values() if any(key.startswith("stuck:") for key in previous) else ()
-        faults = (fault for each in views for fault in each.faults.values())
-        cut_off = {f"stuck:{each.subject.partition('/')[0]}" for each in faults if each.traffic is PairTraffic.LOST}
+        cut_off = self._still_cut_off(previous)
         return IncidentChanges(
             new=tuple(fault for key, fault in listed.items() if previous.get(key) != fault.grade),
             recovered=tuple(
@@ -154,6 +153,17 @@ class ChannelNews:
         }
         self._worse_since = {key: since for key, since in self._worse_since.items() if key[1] in self._incidents.by_id}
 
+    def _still_cut_off(self, keys: Iterable[str]) -> set[str]:
+        """Return the keys of stuck pairs whose traffic is not known to have resumed.
+
+        A pair also stops being stuck when its nodes die or fall silent, which is neither a recovery nor news.
+        """
+        stuck = {key for key in keys if key.startswith("stuck:")}
+        if not stuck:
+            return stuck
+        faults = (fault for view in self._incidents.by_id.values() for fault in view.faults.values())
+        return stuck & {f"stuck:{each.subject.partition('/')[0]}" for each in faults if each.traffic in _NOT_RESUMED}
+
     def _is_outdated(
         self, channel: Channel, view: IncidentReport, sent: SentRecord, now: float, *, wanted: bool
     ) -> bool:
@@ -178,6 +188,7 @@ class ChannelNews:
             ].is_evidence:
                 del sent.faults[key]
         ended = sent.faults.keys() - self._incidents.active_faults.keys()
+        ended -= self._still_cut_off(ended)
         waits = {key: relapsing.get(key, _RECOVERY_DELAY_S) for key in ended}
         if SEVERITY_ORDER.index(view.severity) < SEVERITY_ORDER.index(sent.severity):
             waits[_MILDER] = max(relapsing.values(), default=_RECOVERY_DELAY_S)
