@@ -42,7 +42,8 @@ class NotificationInbox:
         for controller in self._world.controllers.values():
             if controller.is_active_leader and controller.engine is not None:
                 for link in self._dead_links():
-                    if controller.engine.incidents.tracker._correlation.active_trouble(("link", link)) is None:
+                    trouble = controller.engine.incidents.tracker._correlation.active_trouble(("link", link))
+                    if trouble is None or trouble.grade == "impaired":
                         return link
         return ""
 

@@ -125,4 +125,7 @@ REGRESSIONS: Final[dict[str, FaultSchedule]] = {
         5784, probed=False, only=(1, 7, 14, 15)
     ),
     "an incident whose outage had continued in another one was announced as new again": draw(646, probed=False),
+    "the run ended before the next probe of a lossy standby path that had died": draw(
+        262794707, only=(0, 1, 2, 4, 5, 6, 7)
+    ),
 }
