@@ -41,6 +41,10 @@ CASES = {
         "overlay-cut:b,c,d,e:0:10 backup-cut:e:90:150 overlay-cut:e:130:90 controller-kill::170:20 "
         "agent-stop:d:211:150 power-cut:e:221:90 backup-cut:d:241:10 power-shutdown:c:264:45",
     ),
+    "agent stops during a blip of the backup, and then Tailscale fails": (
+        9011,
+        "uplink-down:d:0:10 backup-cut:e:90:10 agent-stop:d:91:160 overlay-cut:e:111:140",
+    ),
     "lost quorum": (1, "etcd-stop:c:0:130 etcd-stop:d:0:130"),
 }
 

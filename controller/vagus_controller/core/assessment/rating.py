@@ -190,8 +190,14 @@ def _with_node_cause(
         not problem.is_outage or (best.is_outage and problem.since >= best.since)
     )
     is_away = is_rebooting or is_down or cause.state == LivenessState.DUPLICATE
-    # A relay keeps forwarding without its agent, and its absence does not imply that other pairs lose traffic.
-    implied = is_away or not problem.is_outage if cause.subject in ends else is_away and not problem.is_outage
+    if cause.subject in ends:
+        # Without the agent, a standby path cannot be probed. A later loss of traffic says nothing about that path.
+        is_standby = isinstance(facts, LinkFacts) and not (problem.in_use or problem.cut_by_move)
+        is_unprobed = is_standby and node.report_at is not None and problem.since > node.report_at
+        implied = is_away or not problem.is_outage or (is_unprobed and cause.state != LivenessState.DOWN)
+    else:
+        # A relay keeps forwarding without its agent, and its absence does not imply that other pairs lose traffic.
+        implied = is_away and not problem.is_outage
     severity = min(problem.severity, cause.severity, Severity.WARNING, key=rank) if implied else problem.severity
     return replace(problem, severity=severity, cause=("liveness", cause.subject), implied=implied)
 
