@@ -138,7 +138,7 @@ def _measure_vagus(lab: HomesLab, workers: Sequence[LabHost], options: argparse.
     for row in processes.values():
         row["cpu_ratio"] = row["cpu_percent"] / processes[_EXPORTER]["cpu_percent"]
     mb_per_day = window.mb_per_day()
-    visit_page(lab)
+    visit_page(lab.urls["controller"], lab.password, fleet(lab)["pairs"][0]["name"])
     return {
         "peers": len(lab.hosts) - 1,
         "seconds": options.seconds,

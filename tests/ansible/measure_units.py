@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import argparse
 import os
+import secrets
 import tempfile
 import time
 from pathlib import Path
@@ -19,7 +20,9 @@ from typing import Final, NamedTuple
 import table
 from joined_fleet import JoinedFleet, joined_fleet
 from other_version import BUILT_VERSION
+from page_visit import visit_page
 from playbook_fleet import REPOSITORY
+from vagus_lab.harness.hosts import HERE
 
 _DISCOVER_EVERY_S, _DISCOVER_RUNS = 300, 5
 # Prints a line for each running unit: its name, its CPU time in clock ticks, and its resident memory in kB.
@@ -57,6 +60,16 @@ def install(fleet: JoinedFleet) -> None:
     fleet.wait_for_versions(**dict.fromkeys(fleet.hosts, BUILT_VERSION))
 
 
+def use_controller(fleet: JoinedFleet) -> None:
+    """Deliver a notification and visit the page. The controller loads the code for each when it is first needed."""
+    host, password = fleet.hosts["austin"], secrets.token_hex(12)
+    host.python(HERE / "webhook.py", 8300, fleet.hosts.dir / "webhook.jsonl", name="webhook")
+    fleet.until(lambda: host.is_listening(8300))
+    fleet.run_on("austin", "echo json://127.0.0.1:8300 | vagusctl notify add phone; vagusctl notify test phone")
+    fleet.run_on("austin", f"echo {password} | vagus-controller users set-password operator")
+    visit_page("http://127.0.0.1:8118", password, "austin--tokyo", network_of=host.pid)
+
+
 def read_units(fleet: JoinedFleet) -> dict[str, Usage]:
     return {
         f"{name}: {unit.removesuffix('.service')}": Usage(int(ticks) / os.sysconf("SC_CLK_TCK"), int(kb) / 1024)
@@ -74,6 +87,7 @@ def main() -> None:
         parser.error("--seconds must be above 0, and --settle at least 0")
     with joined_fleet() as fleet:
         install(fleet)
+        use_controller(fleet)
         for host in fleet.hosts.values():
             host.ssh("systemctl stop vagus-discover.timer")
         time.sleep(options.settle)
