@@ -61,11 +61,12 @@ def install(fleet: JoinedFleet) -> None:
 
 
 def use_controller(fleet: JoinedFleet) -> None:
-    """Deliver a notification and visit the page. The controller loads the code for each when it is first needed."""
+    """Send a notification and a heartbeat, and visit the page. The controller loads the code for each on demand."""
     host, password = fleet.hosts["austin"], secrets.token_hex(12)
     host.python(HERE / "webhook.py", 8300, fleet.hosts.dir / "webhook.jsonl", name="webhook")
     fleet.until(lambda: host.is_listening(8300))
     fleet.run_on("austin", "echo json://127.0.0.1:8300 | vagusctl notify add phone; vagusctl notify test phone")
+    fleet.run_on("austin", "echo http://127.0.0.1:8118/healthz | vagusctl heartbeat set; vagusctl heartbeat test")
     fleet.run_on("austin", f"echo {password} | vagus-controller users set-password operator")
     visit_page("http://127.0.0.1:8118", password, "austin--tokyo", network_of=host.pid)
 
