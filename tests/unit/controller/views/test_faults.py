@@ -5,6 +5,7 @@ from __future__ import annotations
 from itertools import combinations
 
 import pytest
+from msgspec.structs import replace
 
 from browser import scenes
 from browser.reference_fleet import REFERENCE, THREE, SimulatedFleet
@@ -174,7 +175,8 @@ def test_availability_totals_do_not_change_while_the_broker_is_down() -> None:
     fleet.run(20)
     assert [fault.kind for fault in fleet.view().faults] == ["controller"]
     assert fleet.view().summary.startswith("The controller lost its MQTT broker. Not connected")
-    assert availability_total(fleet) == before
+    # The start of the 24-hour window moves every half hour.
+    assert replace(availability_total(fleet), at=before.at) == before
 
 
 SITE_OF = {node: site for site, nodes in REFERENCE.items() for node in nodes}
