@@ -42,7 +42,7 @@ def print_wrapped(
 
 
 def _wrap(console: Console, message: str, width: int) -> list[str]:
-    """A command that is too wide gets its own lines, which a shell joins again."""
+    """Wrap a paragraph. A command wider than `width` continues with backslashes, so that it can be pasted."""
     lines: list[str] = []
     start = 0
     for token in TOKEN.finditer(message):

@@ -57,7 +57,7 @@ _EXPLAINS: Final = {
 }
 # If several nodes lose one of these servers, the notification about one node names the others.
 _SHARED: Final = ("dns-failure", "kubernetes-api-failure", "no-coordination-server")
-# What vagus cannot check is notified only once.
+# These codes mean that vagus cannot check something. They get one notification and no reminders.
 _WITHOUT_REMINDERS: Final = ("blind-spot", "unknown-service-state")
 _WITH_SUBJECT: Final = {kind.code for kind in KINDS.values() if kind.subject}
 
@@ -227,7 +227,7 @@ class _Judge:
             recovered |= {fault for fault, history in self._faults.items() if history.is_notified}
         for fault in sorted(recovered - named):
             history = self._history(fault)
-            # A delayed notification states its delay, and may arrive before the fault's return has been found.
+            # Accept a delayed recovery if the fault returned after it was queued, and no new alert is due yet.
             has_returned_since = any(NOON + at > (notification.at or inf) for at in history.beginnings)
             if not history.was_over and (history.is_due or not has_returned_since):
                 yield "false-recovery", fault
