@@ -180,7 +180,12 @@ class Controller:
             monotonic(),
             lambda state: self._store.save_state("upgrade-backlog", state),
         )
-        self._rollout = RolloutProcess(config.http, self._outbox.decision)
+        self._rollout = RolloutProcess(
+            config.http,
+            self._outbox.decision,
+            __version__,
+            lambda state: self._store.save_state("upgrade-rollout", state),
+        )
         self._replica = RegistryReplica(config, fleet_key, self._publish_retained)
         self._fleet_key = fleet_key
         expected = (*config.nodes, *self._joiner.names) if config.nodes and self._joiner.is_loaded else ()
@@ -323,6 +328,7 @@ class Controller:
         load_state = self._store.load_state
         self._checklist.restore(load_state("upgrade-steps"), first_start=load_state("controller") is None)
         self._upgrades.backlog.restore(load_state("upgrade-backlog"))
+        self._rollout.resume(load_state("upgrade-rollout"))
         self.state.restore()
         self._deliveries.restore(self._settings.url_set_at(), self.operator.incidents())
         if restored.done() and restored.result():
@@ -369,6 +375,7 @@ class Controller:
         finally:
             if not self.restart_requested:
                 self._notifier.stopping()
+            self._rollout.suspend()
             for task in (stopping, *tasks):
                 task.cancel()
             await asyncio.gather(stopping, *tasks, return_exceptions=True)

@@ -5,6 +5,7 @@ The tests share the hosts and must run in order.
 
 from __future__ import annotations
 
+import json
 import shutil
 import subprocess
 
@@ -19,7 +20,7 @@ from monitored_host import MonitoredHost, build_release
 from vagus_controller.upgrade.orders import SETTLE_S
 from vagus_lab.polling import until
 
-NEW, LABEL, SITE = "9.1", "Front door", "Station"
+NEW, NEWER, LABEL, SITE = "9.1", "9.2", "Front door", "Station"
 # The host is a container, so this unit supplies a board's serial number. It then logs in to Tailscale, as images do.
 FIRST_BOOT = f"""\
 [Unit]
@@ -122,3 +123,22 @@ def test_reflashed_kiosk_replaces_the_old_node_in_one_step(fleet):
     [rule] = [line for line in fleet.run_on("austin", "vagusctl health").splitlines() if "player" in line]
     assert new in rule
     fleet.until(lambda: not any(each["severity"] == "critical" for each in fleet.ctl_json("incidents")))
+
+
+def test_rollout_from_the_page_continues_after_a_restart_of_the_controller(fleet, tmp_path):
+    fleet.send_release(other_version.copy_source(tmp_path / "source", NEWER), tmp_path / "new")
+    fleet.run_on("austin", f"cd vagus-{NEWER} && ./install-release --release . --upgrade")
+    api = 'curl -fsS -H "Authorization: Bearer $(cat /var/lib/vagus-controller/token)" 127.0.0.1:8118/api/v1/upgrades'
+
+    def rollout():
+        return json.loads(fleet.hosts["austin"].ssh(api, check=False).stdout or "{}").get("rollout") or {}
+
+    fleet.until(lambda: fleet.hosts["austin"].ssh("vagusctl upgrade --dry-run", check=False).returncode == 0)
+    fleet.run_on("austin", api + "/rollout --json {}")
+    fleet.until(lambda: any("[1/1]" in line for line in rollout()["lines"]))
+    fleet.run_on("austin", "systemctl restart vagus-controller")
+
+    fleet.wait_slowly(lambda: rollout().get("state") in ("done", "failed"))
+    assert rollout()["state"] == "done", rollout()
+    assert [node["version"] for node in fleet.kiosks().values()] == [NEWER]
+    assert not (fleet.kiosk.directory / "up/opt/vagus/trial").is_symlink()
