@@ -45,6 +45,19 @@ CASES = {
         9011,
         "uplink-down:d:0:10 backup-cut:e:90:10 agent-stop:d:91:160 overlay-cut:e:111:140",
     ),
+    "Tailscale fails everywhere, and a silent node's links are noticed last": (
+        223884072,
+        "mqtt-cut:e:298:150 overlay-cut:b,c,d,e:345:90",
+    ),
+    "the same while another node's backup is down": (
+        223884072,
+        "overlay-cut:b,c,d,e:0:10 backup-cut:b:257:90 mqtt-cut:e:298:150 overlay-cut:b,c,d,e:345:90",
+    ),
+    "the same just after one node's Tailscale has recovered": (
+        223884072,
+        "overlay-cut:b,c,d,e:0:10 overlay-cut:c:90:240 power-cut:d:91:10 uplink-down:c:104:150 backup-cut:b:257:90 "
+        "mqtt-cut:e:298:150 overlay-cut:b,c,d,e:345:90",
+    ),
     "lost quorum": (1, "etcd-stop:c:0:130 etcd-stop:d:0:130"),
 }
 

@@ -184,6 +184,7 @@ class Correlation:
                 self._absorb_overloaded(trouble, incident, at)
             elif trouble.key[0] == "machine":
                 self._absorb_effects(trouble, at)
+        self._widen_blame(new_troubles, now, at)
         if not released:
             self._move_witness_links(now, at)
             self._review_blame(now, at)
@@ -211,7 +212,11 @@ class Correlation:
     def has_new_cause(self, trouble: Trouble) -> bool:
         """Return whether a problem that has come back has a different cause than last time."""
         incident = self._incident_by_key[trouble.key]
-        if incident.no_longer_explains(trouble):
+        # A link that had recovered stays in its incident when that is merged, or gets another cause.
+        is_stray = trouble.key[0] == incident.cause.kind == "link" and not (
+            trouble.because or incident.is_cause(trouble)
+        )
+        if is_stray or incident.no_longer_explains(trouble):
             return True
         return any(
             self._incident_by_key[key] is not incident
@@ -255,6 +260,13 @@ class Correlation:
             keys = self.scopes.fresh(cause)
             if any(self._incident_by_key[key] is not incident for key in keys):
                 self._gather(cause, keys, {}, now, at)
+        self._widen_blame([trouble], now, at)
+
+    def _widen_blame(self, troubles: Iterable[Trouble], now: float, at: float) -> None:
+        """Blame a site or the fleet if a silent node's links were the last ones there that still worked."""
+        explained = (each for each in troubles if each.key[0] == "link" and each.because == "silent node")
+        for cause in self.scopes.completed_by(explained):
+            self._gather(cause, self.scopes.fresh(cause), {}, now, at)
 
     def on_cause_found(self, quorum: Trouble, now: float, at: float) -> None:
         """Move etcd's quorum problem to the incident that caused it. Call this when a new cause is reported."""

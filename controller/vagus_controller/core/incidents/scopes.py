@@ -25,7 +25,7 @@ from __future__ import annotations
 
 import math
 from collections import Counter, deque
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from typing import Final, Literal, NamedTuple
 
 from vagus_controller.core.assessment.places import MIN_SCOPE_SHARE, SiteLayout, has_failed
@@ -417,6 +417,16 @@ class Scopes:
             wider = [candidate for candidate in candidates if candidate[0] == best[0] and candidate[3].scope == "fleet"]
             return max(wider, default=best)[3]
         return best[3]
+
+    def completed_by(self, explained: Iterable[Trouble]) -> Iterator[IncidentCause]:
+        """Yield each site or wider scope that is the cause of other links, now that the `explained` links are down too.
+
+        These links are no evidence against the scope. But until they failed, they showed that it worked.
+        """
+        scopes = {scope for link in explained for scope in link.counted if scope.scope not in ("pair", "node")}
+        for scope in filter(self.has_failed, sorted(scopes & self._fresh.keys())):
+            if any(self.cause(link) == scope for link in self._fresh.get(scope, {}).values()):
+                yield scope
 
     def _has_evidence(self, scope: IncidentCause) -> bool:
         """Return whether the scope has failed even without the links that another fault explains."""
