@@ -419,9 +419,10 @@ class Scopes:
         return best[3]
 
     def completed_by(self, explained: Iterable[Trouble]) -> Iterator[IncidentCause]:
-        """Yield each site or wider scope that is the cause of other links, now that the `explained` links are down too.
+        """Yield each site or wider scope that has become the cause of other links because the `explained` links failed.
 
-        These links are no evidence against the scope. But until they failed, they showed that it worked.
+        These links have another cause, so their failure does not prove that the scope is down. But while they worked,
+        they proved that it was up.
         """
         scopes = {scope for link in explained for scope in link.counted if scope.scope not in ("pair", "node")}
         for scope in filter(self.has_failed, sorted(scopes & self._fresh.keys())):
