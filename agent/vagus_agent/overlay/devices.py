@@ -27,6 +27,8 @@ class ListedDevice(Struct, frozen=True, kw_only=True, omit_defaults=True, gc=Fal
     addresses: tuple[str, ...] = ()
     routes: tuple[str, ...] = ()
     online: bool = False
+    # A device whose key has expired can still be online.
+    expired: bool = False
     is_self: bool = False
     # This node's own approved routes. Empty for the other devices.
     own_routes: tuple[str, ...] = ()

@@ -51,9 +51,9 @@ class GapFinder:
             return None
         if gaps := tuple(_compare(setup, devices)):
             return gaps
-        online = [device for device in devices if device.online and not device.is_self]
-        hosts = {f"{address}/32" for device in online for address in device.addresses if ":" not in address}
-        subnets = {route for device in online for route in device.routes if not route.endswith("/0")}
+        routed = _routed(devices)
+        hosts = {f"{address}/32" for device in routed for address in device.addresses if ":" not in address}
+        subnets = {route for device in routed for route in device.routes if not route.endswith("/0")}
         earlier = self._seen if setup.ifindex == self._ifindex else set()
         self._ifindex, self._seen = setup.ifindex, (earlier | setup.routes) & (hosts | subnets)
         if (self._seen & subnets) - setup.routes:
@@ -81,9 +81,14 @@ def uses_kernel(devices: Sequence[ListedDevice]) -> bool:
     return any(device.has_interface for device in devices)
 
 
+def _routed(devices: Sequence[ListedDevice]) -> list[ListedDevice]:
+    """Return the devices that must have routes. tailscaled removes those of a device whose key has expired."""
+    return [device for device in devices if device.online and not (device.is_self or device.expired)]
+
+
 def _compare(setup: KernelSetup, devices: Sequence[ListedDevice]) -> Iterator[TailscaleGap]:
     own = {_version(address): address for device in devices if device.is_self for address in device.addresses}
-    needed = _versions([address for each in devices if each.online and not each.is_self for address in each.addresses])
+    needed = _versions([address for each in _routed(devices) for address in each.addresses])
 
     def first_gap(version: int) -> TailscaleGap | None:
         if own[version] not in setup.addresses:

@@ -336,6 +336,7 @@ def _device(
         addresses=addresses,
         routes=tuple(route for route in allowed if route.partition("/")[0] not in addresses),
         online=peer.online,
+        expired=peer.expired,
         is_self=is_self,
         own_routes=tuple(peer.allowed_ips or ()) if is_self else (),
         dns_name=peer.dns_name[:_MAX_TEXT].rstrip(".").lower() if named else "",

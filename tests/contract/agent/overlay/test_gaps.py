@@ -8,13 +8,14 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
+from msgspec.structs import replace
 
 from contract.fake_tailscaled import NODE, PEER, FakeTailscaled
 from vagus_agent.overlay.devices import ListedDevice
 from vagus_agent.overlay.gaps import GapFinder, read_gaps
 from vagus_agent.settings.loader import load
 
-NODE6, SUBNET = "fd7a:115c:a1e0::1", "192.168.7.0/24"
+NODE6, LAPTOP, SUBNET = "fd7a:115c:a1e0::1", "100.64.0.77", "192.168.7.0/24"
 FLUSH = "address flush dev tailscale0"
 
 
@@ -50,6 +51,25 @@ def test_tailscaled_that_should_have_no_address_has_no_gap(tailscaled: FakeTails
     tailscaled.node.ip(FLUSH)
     tailscaled.status.update(status)
     assert gaps(tailscaled) == ()
+
+
+def test_peer_with_an_expired_key_needs_no_route(tailscaled: FakeTailscaled) -> None:
+    tailscaled.node.ip("route flush table 52")
+    assert gaps(tailscaled) == ("routes",)
+    tailscaled.status["Peer"]["key"]["Expired"] = True
+    assert gaps(tailscaled) == ()
+
+
+def test_routes_of_a_device_are_not_missed_once_its_key_expires(tailscaled: FakeTailscaled) -> None:
+    finder, config = GapFinder(), load(tailscaled.settings)
+    own = ListedDevice(id="1", addresses=(NODE,), is_self=True)
+    laptop = ListedDevice(id="3", addresses=(LAPTOP,), routes=(SUBNET,), online=True)
+    tailscaled.answers["prefs"]["RouteAll"] = True
+    tailscaled.node.ip(*(f"route add {route} dev tailscale0 table 52" for route in (LAPTOP, SUBNET)))
+    assert asyncio.run(finder.find(config, (own, laptop))) == ()
+    tailscaled.node.ip(*(f"route del {route} table 52" for route in (LAPTOP, SUBNET)))
+    assert asyncio.run(finder.find(config, (own, laptop))) == ("some-routes",)
+    assert asyncio.run(finder.find(config, (own, replace(laptop, expired=True)))) == ()
 
 
 def test_ipv6_counts_only_where_tailscale_has_set_it_up(tailscaled: FakeTailscaled) -> None:
