@@ -184,7 +184,7 @@ def test_node_with_an_expired_key_fails_over_and_is_named(lab: JoinedLab) -> Non
         assert_fails_over_and_is_named(lab, "the Tailscale key of pi1 has expired")
         peers = json.loads(lab.tailscale(lab["vps"], "status", "--json").stdout)["Peer"].values()
         assert [peer["HostName"] for peer in peers if peer.get("Expired")] == ["pi1"]
-        # The other nodes' tailscaled has removed its routes to pi1, which is no fault of theirs.
+        # Tailscale removes the routes to an expired node, so their absence on the VPS must not raise an alarm.
         assert "broken-tailscale" not in doctor(lab["vps"])
         assert not [text for text in notifications(lab) if "routing is broken" in text]
     finally:

@@ -27,7 +27,7 @@ class ListedDevice(Struct, frozen=True, kw_only=True, omit_defaults=True, gc=Fal
     addresses: tuple[str, ...] = ()
     routes: tuple[str, ...] = ()
     online: bool = False
-    # A device whose key has expired can still be online.
+    # True if the device's Tailscale key has expired. Tailscale may still list the device as online.
     expired: bool = False
     is_self: bool = False
     # This node's own approved routes. Empty for the other devices.

@@ -82,7 +82,7 @@ def uses_kernel(devices: Sequence[ListedDevice]) -> bool:
 
 
 def _routed(devices: Sequence[ListedDevice]) -> list[ListedDevice]:
-    """Return the devices that must have routes. tailscaled removes those of a device whose key has expired."""
+    """Return the peers for which tailscaled should have routes: those that are online and have an unexpired key."""
     return [device for device in devices if device.online and not (device.is_self or device.expired)]
 
 

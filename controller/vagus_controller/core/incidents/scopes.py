@@ -419,10 +419,10 @@ class Scopes:
         return best[3]
 
     def completed_by(self, explained: Iterable[Trouble]) -> Iterator[IncidentCause]:
-        """Yield each site or wider scope that has become the cause of other links because the `explained` links failed.
+        """Yield each site or wider scope that counts as down now that the `explained` links have failed too.
 
-        These links have another cause, so their failure does not prove that the scope is down. But while they worked,
-        they proved that it was up.
+        `explained` holds failed links whose cause is already known, such as a silent node. While they worked, they kept
+        the scope from counting as down. A scope is yielded only if it is now blamed for at least one failed link.
         """
         scopes = {scope for link in explained for scope in link.counted if scope.scope not in ("pair", "node")}
         for scope in filter(self.has_failed, sorted(scopes & self._fresh.keys())):
