@@ -1,8 +1,8 @@
-"""Builds the root file system and the Go programs of the default tiers, so that no test has to wait for them."""
+"""Builds the root file systems and the Go programs of the default tiers, so that no test has to wait for them."""
 
 from __future__ import annotations
 
-from base_root import base_root
+from base_root import SUITES, base_root
 from vagus_lab.tailscale.fleet import HERE
 from vagus_lab.tailscale.programs import build, programs
 
@@ -10,3 +10,5 @@ if __name__ == "__main__":
     base_root()
     programs()
     build(HERE / "flannel")
+    for suite in SUITES:
+        base_root(suite)
