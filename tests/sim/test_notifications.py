@@ -58,6 +58,18 @@ CASES = {
         "overlay-cut:b,c,d,e:0:10 overlay-cut:c:90:240 power-cut:d:91:10 uplink-down:c:104:150 backup-cut:b:257:90 "
         "mqtt-cut:e:298:150 overlay-cut:b,c,d,e:345:90",
     ),
+    "node returns, and its pair stays cut off by a peer's fault": (
+        20,
+        "uplink-down:b:0:150 overlay-pair:b,c:116:240 backup-cut:c:126:90 agent-stop:c:166:20",
+    ),
+    "node returns, and its peer shuts down": (
+        53,
+        "uplink-down:e:90:240 mqtt-cut:b:113:45 overlay-pair:b,e:304:240 uplink-down:e:347:45 power-shutdown:b:350:90",
+    ),
+    "node returns to a brief outage that is never notified": (
+        223884072,
+        "overlay-cut:c:90:240 uplink-down:c:104:150 backup-cut:b:257:90",
+    ),
     "lost quorum": (1, "etcd-stop:c:0:130 etcd-stop:d:0:130"),
 }
 
@@ -156,3 +168,21 @@ def test_every_check_has_a_mutant() -> None:
 def test_link_that_failed_before_its_agent_stopped_is_notified_once_it_can_be_probed_again() -> None:
     titles = [sent.title for sent in play(0, "overlay-cut:c:0:130 agent-stop:c:15:80").notifications]
     assert "warning: the overlay of c is down" in titles[0]
+
+
+@pytest.mark.parametrize(
+    ("case", "node"),
+    [
+        ("node returns, and its pair stays cut off by a peer's fault", "b"),
+        ("node returns, and its peer shuts down", "e"),
+    ],
+)
+def test_return_of_a_node_is_notified_when_its_outage_continues_in_another_incident(case: str, node: str) -> None:
+    alert, *later = play(*CASES[case]).notifications
+    assert f"critical: {node} is unreachable" in alert.title
+    assert sum(bool(re.match(rf"Recovered: {node}(,|$)", sent.lines("Recovered"))) for sent in later) == 1
+
+
+def test_recovery_that_repeats_an_alerts_title_counts_from_the_start_of_that_outage() -> None:
+    last = play(*CASES["node returns to a brief outage that is never notified"]).notifications[-1]
+    assert last.title.endswith("resolved after 4 min: c is unreachable")

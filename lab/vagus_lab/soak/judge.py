@@ -226,8 +226,8 @@ def _false_failure(record: RunRecord, sent: SentNotification, state: TrueState) 
 
 
 def _false_recovery(record: RunRecord, sent: SentNotification, state: TrueState) -> Iterator[str]:
-    claims = [sent.title] if sent.resolves else re.findall(r"\w+ between \S+ and \S+|\S+", sent.lines("Recovered"))
-    for claim in claims:
+    listed = re.findall(r"\w+ between \S+ and \S+|\S+", sent.lines("Recovered"))
+    for claim in [sent.title] * sent.resolves + listed:
         subject = _subject(claim, record.sites)
         if subject.paths:
             yield from _unrecovered_links(record, sent, subject, state)

@@ -165,6 +165,8 @@ class IncidentChanges(NamedTuple):
     new: tuple[IncidentFault, ...] = ()
     # The keys of the faults that have cleared.
     recovered: tuple[str, ...] = ()
+    # Those of them that belonged to an earlier incident, which this incident's title therefore does not cover.
+    recovered_earlier: tuple[str, ...] = ()
     # The keys of the approvals and diagnoses that the channel has not had yet.
     advice: frozenset[str] = frozenset()
     more_severe: bool = False

@@ -42,4 +42,6 @@ class CurrentIncidents:
                 del self.by_id[view.id]
 
     def snapshot(self) -> list[IncidentReport]:
-        return [replace(view, faults={}, timeline=(), notes=(), lost=(), relapses={}) for view in self.ended()]
+        return [
+            replace(view, faults={}, timeline=(), notes=(), lost=(), relapses={}, as_of=None) for view in self.ended()
+        ]

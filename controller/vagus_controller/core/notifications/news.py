@@ -125,13 +125,16 @@ class ChannelNews:
         is_first = sent.over and kind != "update"
         listed = {} if is_first else {key: view.faults[key] for key in reported_faults(view)}
         cut_off = self._still_cut_off(previous)
+        recovered = tuple(
+            key
+            for key in previous
+            if key not in cut_off and not self._sent.is_still_active(channel, key, closing=kind == "over")
+        )
+        inherited = sent.inherited.difference(view.faults, self._incidents.active_faults)
         return IncidentChanges(
             new=tuple(fault for key, fault in listed.items() if previous.get(key) != fault.grade),
-            recovered=tuple(
-                key
-                for key in previous
-                if key not in cut_off and not self._sent.is_still_active(channel, key, closing=kind == "over")
-            ),
+            recovered=recovered,
+            recovered_earlier=tuple(key for key in recovered if key in inherited),
             advice=frozenset(advice_keys(view) - sent.advice),
             more_severe=is_more_severe(view, sent),
             quorum_lost=view.quorum_lost and not self._sent.knows_loss(channel, QUORUM),

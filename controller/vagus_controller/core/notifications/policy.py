@@ -18,8 +18,6 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 
-from msgspec.structs import replace
-
 from vagus_controller.config import Channel, NotifyConfig, SshTunnel
 from vagus_controller.core.failover.windows import Windows
 from vagus_controller.core.incidents.occurrences import Occurrences
@@ -142,6 +140,7 @@ class NotificationPolicy:
         if view.faults:
             return False
         if (successor := self._sent.successor(channel, view)) is not None:
+            self._sent.defer_recoveries(channel, view)
             self._hand_over(channel, view.id, successor)
         return self._sent.was_handed_over(channel, view.id)
 
@@ -194,7 +193,9 @@ class NotificationPolicy:
 
     def _member(self, view: IncidentReport, kind: NotificationKind, sent: SentRecord | None) -> WaveMember | None:
         if kind == "over" and sent is not None and not sent.missed:
-            return sent.member
+            # A shared recovery names only its own nodes.
+            named = {f"liveness:{node}" for node in sent.member.nodes} if sent.member else set()
+            return sent.member if sent.inherited <= named else None
         has_cause = view.is_between_occurrences or any(fault.is_cause for fault in view.faults.values())
         if kind != "over" and not has_cause:
             return None
@@ -231,7 +232,7 @@ class NotificationPolicy:
         changes = self._news.changes(channel, view, kind, sent, now)
         if kind == "over" and not (sent.missed or view.recurring) and sent.cause not in ("", view.cause.kind):
             # The incident's cause has changed, for example to a brief node outage, and the channel was not notified.
-            view = replace(view, title=sent.title, ending="")
+            view = sent.as_notified(view)
         # Even a channel without recoveries must learn that repeats will be silent.
         reports_recurrence = view.is_between_occurrences and (sent.expects_repeats or not sent.updates)
         self._news.record(channel.name, view, changes)

@@ -48,6 +48,10 @@ class SentRecord(Struct, kw_only=True):
     title: str = ""
     # The kind of the incident's cause at that time.
     cause: str = ""
+    # For how many seconds the outage had lasted at that time. Releases before 0.8 did not save this.
+    lasted_s: float | None = None
+    # Those of `faults` that recovered in an earlier incident, which sent no recovery because its outage continued here.
+    inherited: set[str] = set()
     updates: int = 0
     # `ours` is true if this controller itself sent a notification about the incident. `unconfirmed` is true if the
     # channel may not have received the latest notification. For example, this controller was a standby and relied on
@@ -71,6 +75,13 @@ class SentRecord(Struct, kw_only=True):
     @property
     def awaits_end(self) -> bool:
         return self.missed or not self.over
+
+    def as_notified(self, ended: IncidentReport) -> IncidentReport:
+        """Return the ended incident with the title and the start of the outage that the channel knows."""
+        lasted_s = ended.lasted_s
+        if self.lasted_s is not None and ended.as_of is not None:
+            lasted_s = max(lasted_s or 0.0, self.lasted_s + ended.as_of - ended.idle_s - self.at)
+        return replace(ended, title=self.title, ending="", lasted_s=lasted_s)
 
 
 class SentLog:
@@ -158,6 +169,7 @@ class SentLog:
         sent = self._sent[channel, view.id]
         sent.severity, sent.at, sent.title, sent.cause = view.severity, now, view.title, view.cause.kind
         sent.over, sent.missed = kind == "over", False
+        sent.lasted_s, sent.inherited = view.aged(now).lasted_s, set()
         sent.faults = {} if sent.over else (sent.faults or {}) | reported_faults(view)
         sent.advice = set() if sent.over else sent.advice | advice_keys(view)
         sent.losses = set(losses_of(view))
@@ -211,6 +223,12 @@ class SentLog:
                 return other
         return None
 
+    def defer_recoveries(self, channel: str, view: IncidentReport) -> None:
+        """Leave the recovered faults of an ended incident for its successor's next notification to list."""
+        sent = self._sent[channel, view.id]
+        if view.recovered:
+            sent.inherited |= (sent.faults or {}).keys() - self._incidents.active_faults.keys()
+
     def hand_over(self, channel: str, incident_id: int, into: int | None) -> None:
         """Move the channel's record of an incident to the incident with the ID `into`."""
         self._handed_over.add((channel, incident_id))
@@ -222,6 +240,7 @@ class SentLog:
             self._sent[channel, into] = sent
         else:
             other.faults = (sent.faults or {}) | (other.faults or {})
+            other.inherited |= sent.inherited
             other.advice |= sent.advice
             other.losses |= sent.losses
             other.traits |= sent.traits

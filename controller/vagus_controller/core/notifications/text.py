@@ -98,7 +98,8 @@ def describe(
     prefix, suffix = f"{label}{view.severity.value}: ", repeats_text.LONGER * is_longer
     if view.is_between_occurrences:
         news = "recovered for now; " * (kind == "update" and bool(changes.recovered))
-        has_more = any(not key.startswith(f"{view.cause.kind}:") for key in changes.recovered)
+        has_other_kinds = any(not key.startswith(f"{view.cause.kind}:") for key in changes.recovered)
+        has_more = has_other_kinds or bool(changes.recovered_earlier)
         lines = _labelled({"Recovered": join_limited(map(_subject, changes.recovered)) * has_more})
         return _join(prefix + news + view.title, [*lines, *repeats_text.between(view), _reference(view, url)])
     note = repeats_text.note(view, is_longer=changes.is_longer)
@@ -153,6 +154,7 @@ def _recovery(
     others = [each.title for each in sorted(still_open, key=lambda each: -rank(each.severity))]
     parts = {
         "Problem" if changes.missed else "Reported as": "" if is_repetition else _sentences(view, view.title),
+        "Recovered": join_limited(map(_subject, changes.recovered_earlier)),
         "Repair": " ".join(each.text for each in changes.restarts),
         "Note": " ".join(view.resolution.split()),
         "During the incident": _response(view) if changes.missed or view.rescued else "",
