@@ -49,6 +49,15 @@ def test_recovery_of_the_whole_wave_is_one_recovery(recovery):
     assert sent(fleet, 300) == [("over", OK, "abc")] * recovery
 
 
+def test_node_whose_incident_continued_another_outage_gets_a_recovery_that_names_both():
+    fleet = three_down()
+    record = fleet.notifier._sent[fleet.sent[-1].channel, fleet.sent[-1].incident]
+    record.faults["liveness:f"], record.inherited = "node down", {"liveness:f"}
+    recover(fleet, "abc")
+    assert sent(fleet, 300) == [("over", OK, "a"), ("over", OK, "bc")]
+    assert "Recovered: f\n" in fleet.sent[-2].text
+
+
 @pytest.mark.parametrize(("back", "seconds"), [("ab", 300), ("a", 1100)])
 def test_partial_recovery_is_an_update_that_stays_critical(back, seconds):
     fleet = three_down()
