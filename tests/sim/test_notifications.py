@@ -13,7 +13,7 @@ import pytest
 from seed_share import sixth
 from sim import storms
 from vagus_lab.soak import schedule
-from vagus_lab.soak.judge import CHECKS, RunRecord, SentNotification, judge
+from vagus_lab.soak.judge import CHECKS, OUTAGE_S, RunRecord, SentNotification, judge
 
 SEEDS = range(24)
 # Each case is a seed, which is odd for a fleet with etcd, and its faults.
@@ -22,6 +22,8 @@ CASES = {
     "reboot": (0, "power-shutdown:c:0:45"),
     "failover": (0, "overlay-cut:c:0:90"),
     "clean shutdown": (0, "power-shutdown:c:0:130"),
+    "clean shutdown of an etcd member": (1, "power-shutdown:c:0:130"),
+    "etcd member shuts down just before another one returns": (51, "power-shutdown:c:90:240 power-shutdown:d:329:240"),
     "stopped agent loses Tailscale": (0, "agent-stop:c:0:170 overlay-cut:c:30:140"),
     "stopped agent loses its line": (0, "agent-stop:c:0:170 uplink-down:c:30:140"),
     "agent restarts during an outage": (0, "overlay-cut:c:0:200 agent-stop:c:80:60"),
@@ -186,3 +188,10 @@ def test_return_of_a_node_is_notified_when_its_outage_continues_in_another_incid
 def test_recovery_that_repeats_an_alerts_title_counts_from_the_start_of_that_outage() -> None:
     last = play(*CASES["node returns to a brief outage that is never notified"]).notifications[-1]
     assert last.title.endswith("resolved after 4 min: c is unreachable")
+
+
+def test_etcd_member_that_is_shut_down_gets_its_critical_alert_within_two_minutes() -> None:
+    warning, alert, _ = play(*CASES["clean shutdown of an etcd member"]).notifications
+    assert not warning.critical
+    assert alert.critical
+    assert alert.at < OUTAGE_S
