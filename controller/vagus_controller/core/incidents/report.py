@@ -165,7 +165,8 @@ class IncidentChanges(NamedTuple):
     new: tuple[IncidentFault, ...] = ()
     # The keys of the faults that have cleared.
     recovered: tuple[str, ...] = ()
-    # Those of them that belonged to an earlier incident, which this incident's title therefore does not cover.
+    # The keys in `recovered` that come from an earlier incident. A recovery lists them, because its title names only
+    # this incident's own cause.
     recovered_earlier: tuple[str, ...] = ()
     # The keys of the approvals and diagnoses that the channel has not had yet.
     advice: frozenset[str] = frozenset()

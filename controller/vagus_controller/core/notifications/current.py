@@ -42,6 +42,7 @@ class CurrentIncidents:
                 del self.by_id[view.id]
 
     def snapshot(self) -> list[IncidentReport]:
+        # Drop `as_of`, because a monotonic time means nothing after a reboot.
         return [
             replace(view, faults={}, timeline=(), notes=(), lost=(), relapses={}, as_of=None) for view in self.ended()
         ]

@@ -258,9 +258,10 @@ class ChannelNews:
 
 
 def _is_long_gone(fault: IncidentFault, now: float) -> bool:
-    """Return whether the fault is an unreachable node that has used up its time to reboot.
+    """Return whether the fault is about an unreachable node that has been silent for nearly two minutes.
 
-    All of its pairs have failed long ago, and any further delay would take its alert past two minutes.
+    The critical alert for such a node skips `_WORSE_DELAY_S`. A node that was shut down gets `OFFLINE_S` seconds to
+    return, so the extra delay would make the alert arrive more than two minutes after the shutdown.
     """
     is_unreachable = fault.kind == "liveness" and fault.severity is Severity.CRITICAL
     return is_unreachable and now + _WORSE_DELAY_S - fault.began >= OFFLINE_S

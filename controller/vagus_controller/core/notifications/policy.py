@@ -193,7 +193,8 @@ class NotificationPolicy:
 
     def _member(self, view: IncidentReport, kind: NotificationKind, sent: SentRecord | None) -> WaveMember | None:
         if kind == "over" and sent is not None and not sent.missed:
-            # A shared recovery names only its own nodes.
+            # A message shared by several nodes lists only those nodes. If this incident must also report that other
+            # faults have cleared, it needs a message of its own.
             named = {f"liveness:{node}" for node in sent.member.nodes} if sent.member else set()
             return sent.member if sent.inherited <= named else None
         has_cause = view.is_between_occurrences or any(fault.is_cause for fault in view.faults.values())

@@ -48,9 +48,10 @@ class SentRecord(Struct, kw_only=True):
     title: str = ""
     # The kind of the incident's cause at that time.
     cause: str = ""
-    # For how many seconds the outage had lasted at that time. Releases before 0.8 did not save this.
+    # The incident's age in seconds when the notification was sent. None in records saved before release 0.8.
     lasted_s: float | None = None
-    # Those of `faults` that recovered in an earlier incident, which sent no recovery because its outage continued here.
+    # The keys of faults that cleared in an earlier incident, but have not been reported as recovered yet. The next
+    # notification about this incident lists them (see `SentLog.defer_recoveries`).
     inherited: set[str] = set()
     updates: int = 0
     # `ours` is true if this controller itself sent a notification about the incident. `unconfirmed` is true if the
@@ -77,7 +78,11 @@ class SentRecord(Struct, kw_only=True):
         return self.missed or not self.over
 
     def as_notified(self, ended: IncidentReport) -> IncidentReport:
-        """Return the ended incident with the title and the start of the outage that the channel knows."""
+        """Return a copy of the ended incident whose title and duration match the last alert.
+
+        Use this if the incident's cause changed after that alert, so that the reader recognises the recovery. The
+        duration runs from the start of the alerted outage to the end of the incident.
+        """
         lasted_s = ended.lasted_s
         if self.lasted_s is not None and ended.as_of is not None:
             lasted_s = max(lasted_s or 0.0, self.lasted_s + ended.as_of - ended.idle_s - self.at)
@@ -224,7 +229,11 @@ class SentLog:
         return None
 
     def defer_recoveries(self, channel: str, view: IncidentReport) -> None:
-        """Leave the recovered faults of an ended incident for its successor's next notification to list."""
+        """Remember which reported faults have cleared, so that a later notification can list them as recovered.
+
+        An incident sends no recovery if its outage continues in another incident. For example, a node is back, but
+        still cannot reach one peer. Without this, the channel would never hear that the node is back.
+        """
         sent = self._sent[channel, view.id]
         if view.recovered:
             sent.inherited |= (sent.faults or {}).keys() - self._incidents.active_faults.keys()
