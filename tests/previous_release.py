@@ -9,15 +9,17 @@ from typing import Final
 from sources import REPOSITORY
 
 # Set these two to the latest release when work on the next one begins.
-VERSION: Final = "0.7.0"
-COMMIT: Final = "d3aa7b5ba64c"
+VERSION: Final = "0.8.0"
+COMMIT: Final = "bc397556e17d"
+# The last release that kept no second copies of its files.
+COMMIT_0_7: Final = "d3aa7b5ba64c"
 _PACKAGES: Final = ("agent", "controller", "install", "protocol", "runtime")
 
 
-def extract(tree: Path) -> Path:
-    """Extract the installed packages of the previous release into `tree`."""
-    archive = subprocess.run(["git", "-C", REPOSITORY, "archive", COMMIT, *_PACKAGES], capture_output=True, check=False)
-    assert archive.returncode == 0, f"this test needs commit {COMMIT}: run `git fetch --unshallow`\n{archive.stderr!r}"
+def extract(tree: Path, commit: str = COMMIT) -> Path:
+    """Extract the installed packages of a release, by default the previous one, into `tree`."""
+    archive = subprocess.run(["git", "-C", REPOSITORY, "archive", commit, *_PACKAGES], capture_output=True, check=False)
+    assert archive.returncode == 0, f"this test needs commit {commit}: run `git fetch --unshallow`\n{archive.stderr!r}"
     subprocess.run(["tar", "-x", "-C", tree], input=archive.stdout, check=True)
     return tree
 

@@ -119,14 +119,11 @@ def test_open_incidents_survive_the_upgrade_and_a_rollback(old_tree: Path, tmp_p
 
     incidents, [warning] = run({}, "drop-out:c:600:40 drop-out:c:1800:40 drop-out:c:3000:40")
     assert "c keeps dropping out" in warning
-    assert incidents.pop("c")
-    assert incidents == known
+    assert incidents == known | {"c": incidents["c"]}
 
-    # The previous release knows no recurring incidents, and closes one whose fault is absent.
-    incidents, [recovery] = run(old, "")
-    assert "c is back" in recovery
-    assert incidents == known
-    assert run({}, "") == [known, []]
+    # Both releases keep the recurring incident open although its fault is absent, and neither repeats a message.
+    assert run(old, "") == [incidents, []]
+    assert run({}, "") == [incidents, []]
 
 
 @pytest.fixture

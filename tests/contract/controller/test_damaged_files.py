@@ -161,11 +161,12 @@ def test_changed_bit_in_a_row_is_reported_once(controller: UsedController, value
         store.stop()
 
 
-def test_access_that_the_previous_release_has_withdrawn_never_returns(
+def test_access_that_a_release_without_second_copies_has_withdrawn_never_returns(
     controller: UsedController, tmp_path: Path
 ) -> None:
-    with controller.running(previous_release.environment(previous_release.extract(tmp_path))) as api:
-        assert api.get("/fleet")["version"] == previous_release.VERSION
+    old_tree = previous_release.extract(tmp_path, previous_release.COMMIT_0_7)
+    with controller.running(previous_release.environment(old_tree)) as api:
+        assert api.get("/fleet")["version"] == "0.7.0"
         api.send("DELETE", f"/users/{usage.USER[0]}")
         api.send("PUT", "/users/operator", password="a password from the rollback")
         api.send("DELETE", f"/tokens/{api.get('/tokens')[0]['id']}")
