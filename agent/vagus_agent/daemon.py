@@ -395,7 +395,7 @@ class Agent:
             on_change=partial(self._wake, wakeups.TAILSCALE_CHANGED),
         )
         warn = partial(self._events.publish, EventKind.TAILSCALE, level=logging.WARNING)
-        self._repair = RepairService(config, self._tailscale, self._links.by_peer, warn)
+        self._repair = RepairService(config, self._tailscale, self._links.by_peer, self._units, warn)
 
     def _create_diagnostics(self, config: Config) -> None:
         self._obstacles = ObstacleWatch(

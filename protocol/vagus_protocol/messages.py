@@ -620,6 +620,9 @@ class Repair(Message, frozen=True, kw_only=True):
     refusal: RestartOutcome | None = None
     attempts_left: Count = 0
     last: RestartResult | None = None
+    # True if no peer answers inside Tailscale's tunnels, although some answer `tailscale ping`. This is not a value of
+    # `symptom`, because release 0.8 would reject the report.
+    carries_nothing: bool = False
 
 
 class Service(Message, frozen=True, kw_only=True):

@@ -5,6 +5,9 @@ from __future__ import annotations
 import re
 from typing import Final
 
+from vagus_protocol.messages import Units
+
+TAILSCALED: Final = "tailscaled.service"
 # Units that exist for one login, connection, command, container or health check, and the kernel's own mounts.
 _SHORT_LIVED: Final = re.compile(
     r"(user|user-runtime-dir|(\w+-)?getty|autovt|sshd?|systemd-coredump|vagus-(netmap|repair|workloads))@"
@@ -15,3 +18,7 @@ _SHORT_LIVED: Final = re.compile(
 
 def is_watched(unit: str) -> bool:
     return not _SHORT_LIVED.match(unit)
+
+
+def has_failed(units: Units | None, name: str) -> bool:
+    return units is not None and (name in units.failed or name in units.more_failed)

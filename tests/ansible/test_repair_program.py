@@ -131,6 +131,20 @@ def test_tailscaled_that_ignores_the_stop_signal_is_killed_and_its_hooks_run_aga
     wait_for_tailnet(pi)
 
 
+def test_tailscaled_is_started_after_its_start_limit_but_not_after_a_stop_that_failed(pi: BootedHost) -> None:
+    for setting in ("KillSignal=SIGQUIT", "KillSignal=SIGWINCH\nTimeoutStopSec=1"):
+        pi.write(DROP_IN, f"[Service]\n{setting}\n")
+        pi.ssh("systemctl daemon-reload; systemctl restart tailscaled; systemctl stop tailscaled")
+        pi.ssh("systemctl is-failed tailscaled")
+        assert_refused(pi, RestartOutcome.UNIT_STOPPED)
+    pi.write(DROP_IN, "[Unit]\nStartLimitIntervalSec=1h\n")
+    pi.ssh("systemctl daemon-reload; systemctl reset-failed; systemctl start tailscaled")
+    crash = "systemctl kill -s KILL tailscaled; sleep 1; systemctl is-failed tailscaled"
+    until(lambda: pi.ssh(crash, check=False).returncode == 0, "systemd gives up")
+    assert ask(pi) == RepairAnswer(RestartOutcome.RESTARTED, attempts_left=1)
+    wait_for_tailnet(pi)
+
+
 def test_restart_that_systemd_cannot_complete_is_a_failed_attempt(pi: BootedHost) -> None:
     pi.write(DROP_IN, "[Service]\nExecStartPre=/bin/false\n")
     pi.ssh("systemctl daemon-reload")

@@ -60,11 +60,16 @@ class UnitProbe:
         self._restarted: set[str] = set()
         self._sent: object = None
         self._sent_at = -inf
+        self._wakeup = ticks.Wakeup()
+
+    def check_soon(self) -> None:
+        """Poll systemd ahead of schedule."""
+        self._wakeup.set()
 
     async def run(self) -> None:
         while self.has_systemd:
             await threads.run("units", partial(self.poll, monotonic()))
-            await ticks.sleep(periods.UNITS_S)
+            await self._wakeup.wait(periods.UNITS_S)
         await asyncio.Event().wait()
 
     def for_report(self, receivers: object, now: float) -> Units | None:

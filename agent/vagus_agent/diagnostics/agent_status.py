@@ -46,6 +46,7 @@ async def collect_status(
         copies=copies.report(),
         access=access.report,
         repair=repair.update(monotonic()),
+        only_relays=dict(sources.tailscale.only_relays),
         etcd=etcd(),
         etcd_peers=traffic.members,
         machine=_machine_state(sources),

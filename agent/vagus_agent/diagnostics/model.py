@@ -108,6 +108,8 @@ class AgentStatus:
     copies: messages.Copies | None = None
     access: messages.Access | None = None
     repair: messages.Repair | None = None
+    # The relay of each peer that Tailscale has never reached directly.
+    only_relays: Mapping[str, str] = field(default_factory=dict)
     # This node's etcd member, and the peers that run the other members.
     etcd: messages.Etcd | None = None
     etcd_peers: frozenset[str] = frozenset()

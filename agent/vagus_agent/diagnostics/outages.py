@@ -5,7 +5,7 @@ Peers with the same symptom and the same cause share one finding.
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
 from typing import Final, NamedTuple
 
@@ -61,15 +61,19 @@ def find(config: Config, facts: HostFacts, tailscale: TailscaleView | None) -> I
             causes.setdefault(symptom, cause)
     repair = facts.agent.repair
     if unreachable:
-        yield _with_lost_peers(_unreachable(config, unreachable, facts, tailscale), repair)
+        yield _with_stuck_tailscaled(_unreachable(config, unreachable, facts, tailscale), repair)
     for symptom, peers in affected.items():
-        finding = _path_down(config, symptom, peers, causes[symptom], tailscale)
+        finding = _path_down(config, symptom, peers, causes[symptom], tailscale, facts.agent.only_relays)
         is_tailscale = config.tailscale is not None and config.tailscale.path == symptom.path.name
-        yield _with_lost_peers(finding, repair) if is_tailscale else finding
+        yield _with_stuck_tailscaled(finding, repair) if is_tailscale else finding
 
 
-def _with_lost_peers(finding: Finding, repair: Repair | None) -> Finding:
-    """Name this node's own tailscaled as the cause if it has lost its peers."""
+def _with_stuck_tailscaled(finding: Finding, repair: Repair | None) -> Finding:
+    """Name tailscaled as the cause if it has lost its peers, or carries nothing."""
+    if repair is not None and repair.carries_nothing:
+        cause = "`tailscale ping` gets replies, but nothing passes through the tunnels, whatever the access rules say."
+        remedy = f"{RESTART_TAILSCALED} on this node. If that does not help, do the same on the other end"
+        return replace(finding, remedy=remedy, evidence=(cause, *finding.evidence))
     if repair is None or repair.symptom != "no-peers":
         return finding
     cause = "This node's tailscaled has lost its list of peers."
@@ -98,7 +102,12 @@ def _unreachable(config: Config, peers: Sequence[Peer], facts: HostFacts, tailsc
 
 
 def _path_down(
-    config: Config, symptom: _Symptom, peers: Sequence[Peer], cause: Obstacle | None, tailscale: TailscaleView | None
+    config: Config,
+    symptom: _Symptom,
+    peers: Sequence[Peer],
+    cause: Obstacle | None,
+    tailscale: TailscaleView | None,
+    only_relays: Mapping[str, str],
 ) -> Finding:
     path, first = symptom.path, peers[0]
     is_tailscale = config.tailscale is not None and config.tailscale.path == path.name
@@ -121,7 +130,7 @@ def _path_down(
     if cause is not None:
         remedy = cause.remedy
     elif is_tailscale:
-        remedy = _tailscale_remedy(config, peers, tailscale)
+        remedy = _tailscale_remedy(config, peers, tailscale, only_relays)
     else:
         remedy = _tunnel_remedy(config, symptom, peers)
     return Finding(
@@ -176,7 +185,9 @@ def _describe_peer(peer: TailscalePeer | None) -> str:
     return f"Tailscale reports {{}} as online {connection.get(peer.relay, 'and directly connected')}."
 
 
-def _tailscale_remedy(config: Config, peers: Sequence[Peer], tailscale: TailscaleView | None) -> str:
+def _tailscale_remedy(
+    config: Config, peers: Sequence[Peer], tailscale: TailscaleView | None, only_relays: Mapping[str, str]
+) -> str:
     if tailscale is None or tailscale.state not in ("Running", "NoState"):
         return RESTART_TAILSCALED
     if tailscale.shields_up:
@@ -196,12 +207,19 @@ def _tailscale_remedy(config: Config, peers: Sequence[Peer], tailscale: Tailscal
             f"on {_names(offline)}, run `tailscale status` and follow its advice. If it gives none, run "
             "`sudo systemctl restart tailscaled` there"
         )
+    if all(peer.name in only_relays for peer in peers):
+        relays = join_names(sorted({only_relays[peer.name] for peer in peers}))
+        return (
+            f"check {relays}, without which Tailscale has never reached {_names(peers)}. Run `tailscale netcheck` on "
+            f"both ends to see which relays they reach. If `tailscale ping {_address(peers[0])}` gets a reply, allow "
+            f"UDP port {config.probe.port} in Tailscale's access rules and in both firewalls"
+        )
     # A fault that affects every peer is probably on this node.
     places = ("here", f"on {_names(peers)}") if len(peers) == len(config.peers) else (f"on {_names(peers)}", "here")
     return (
-        f"run `tailscale ping {_address(peers[0])}`. If there is no reply, run `sudo systemctl restart tailscaled` "
-        f"{places[0]}, then {places[1]}. If there is a reply, allow UDP port {config.probe.port} in Tailscale's access "
-        "rules and in both firewalls"
+        f"run `tailscale ping --tsmp {_address(peers[0])}`. If there is no reply, {RESTART_TAILSCALED} {places[0]}, "
+        f"then {places[1]}. If there is a reply, allow UDP port {config.probe.port} in Tailscale's access rules and in "
+        "both firewalls"
     )
 
 

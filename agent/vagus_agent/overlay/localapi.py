@@ -245,14 +245,15 @@ async def read_services(tailscale: config.TailscaleConfig) -> TailscaleServices 
     )
 
 
-async def answers_ping(tailscale: config.TailscaleConfig, address: Address) -> bool:
+async def answers_ping(tailscale: config.TailscaleConfig, address: Address, kind: str = "TSMP") -> bool:
     """Return whether Tailscale reaches the device that it routes `address` to.
 
     The two tailscaleds exchange this ping inside their tunnel, so routes, firewalls and access rules do not affect it.
+    The `kind` "disco" is a plain `tailscale ping`, which does not use the tunnel either.
     """
     try:
         async with asyncio.timeout(tailscale.timeout_s):
-            response = await get(tailscale.socket, f"ping?ip={address}&type=TSMP", method="POST")
+            response = await get(tailscale.socket, f"ping?ip={address}&type={kind}", method="POST")
         return not msgspec.json.decode(response, type=prepared(_PingResult)).err
     except (OSError, http.HttpError, msgspec.MsgspecError, ValueError, RecursionError):
         return False

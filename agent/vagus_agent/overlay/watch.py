@@ -23,7 +23,7 @@ from vagus_agent.overlay.localapi import DevicesCallback, TailscaleProbe
 from vagus_agent.overlay.peer_list import Listing, PeerList
 from vagus_agent.schedule import periods, ticks
 from vagus_agent.schedule.timer import JobTimer
-from vagus_protocol.messages import EventDetails, Tailscale
+from vagus_protocol.messages import EventDetails, Relay, Tailscale
 
 # Receives the name of Tailscale's path, the total bytes exchanged with each peer, and each peer's advertised subnets.
 PeersCallback = Callable[[str, Mapping[str, int], Mapping[str, Sequence[Network]]], Awaitable[None]]
@@ -78,6 +78,9 @@ class TailscaleWatch:
         self._gaps_due_at = -inf
         # How Tailscale reaches each peer, keyed by (peer, path).
         self.connections: dict[tuple[str, str], TailscaleConnection] = {}
+        # The last relay of each peer that Tailscale has never reached directly since the agent started.
+        self.only_relays: dict[str, str] = {}
+        self._were_direct: set[str] = set()
 
     def reconfigure(self, config: Config) -> None:
         self._config = config
@@ -131,6 +134,7 @@ class TailscaleWatch:
             self._on_listings(settings.path, listings)
             subnets = {peer: connection.subnets for peer, connection in connections.items()}
             self.connections = {(peer, settings.path): connection for peer, connection in connections.items()}
+            self._track_relays(connections)
             await self._on_peers(settings.path, carried, subnets)
             if before is not None:
                 self._report_changes(before, self.status)
@@ -156,6 +160,14 @@ class TailscaleWatch:
         self.hangs_since = (self.hangs_since or now) if hangs else None
         if not status.error:
             self.key_expires_at = inf if status.key_expires_s is None else now + status.key_expires_s
+
+    def _track_relays(self, connections: Mapping[str, TailscaleConnection]) -> None:
+        for peer, connection in connections.items():
+            if connection.relay is Relay.DIRECT:
+                self._were_direct.add(peer)
+                self.only_relays.pop(peer, None)
+            elif connection.relayed_by and peer not in self._were_direct:
+                self.only_relays[peer] = connection.relayed_by
 
     def _set_devices(self, devices: tuple[ListedDevice, ...]) -> None:
         self.devices = devices

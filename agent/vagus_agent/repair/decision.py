@@ -39,6 +39,8 @@ class DaemonFacts:
     """What the machine shows about tailscaled. `backend_state` is None if the LocalAPI does not answer."""
 
     is_unit_running: bool
+    # Whether tailscaled has ended by itself, and systemd has given up on it.
+    has_crashed: bool = False
     login: SavedLogin | None = None
     backend_state: str | None = None
     is_key_expired: bool = False
@@ -61,8 +63,10 @@ def refusal_for_backend(backend_state: str, *, is_key_expired: bool) -> RestartO
 
 def check_daemon(daemon: DaemonFacts) -> RestartRefusal | None:
     """Refuse unless the owner wants tailscaled to run, and a new tailscaled would be logged in."""
-    if not daemon.is_unit_running:
+    if not (daemon.is_unit_running or daemon.has_crashed):
         return RestartRefusal(RestartOutcome.UNIT_STOPPED)
+    if daemon.has_crashed and daemon.backend_state is not None:
+        return _unchecked("another tailscaled runs outside tailscaled.service")
     if outcome := refusal_for_backend(daemon.backend_state or "", is_key_expired=daemon.is_key_expired):
         return RestartRefusal(outcome)
     if daemon.login is None:
@@ -71,7 +75,7 @@ def check_daemon(daemon: DaemonFacts) -> RestartRefusal | None:
         return RestartRefusal(RestartOutcome.LOGGED_OUT)
     if not daemon.login.wants_running:
         return RestartRefusal(RestartOutcome.SWITCHED_OFF)
-    if daemon.backend_state is None and not daemon.has_routes:
+    if daemon.backend_state is None and not (daemon.has_routes or daemon.has_crashed):
         return _unchecked("tailscaled was not connected when it stopped answering, so its key may have expired")
     if daemon.backend_state not in (None, "Running"):
         return _unchecked("tailscaled is still starting")
@@ -88,6 +92,11 @@ def check_network(daemon: DaemonFacts, traffic: TrafficSample, line_error: str) 
     if daemon.backend_state is None and traffic.from_itself and daemon.login and daemon.login.has_own_servers:
         return _unchecked("tailscaled still handles packets, and may carry Tailscale SSH or `tailscale serve`")
     return None
+
+
+def check_crashed(line_error: str) -> RestartRefusal | None:
+    """Decide for a tailscaled that is not running. A start cuts nothing, but without a line it wastes an attempt."""
+    return RestartRefusal(RestartOutcome.LINE_DOWN, line_error) if line_error else None
 
 
 def check_lost_setup(line_error: str, *, has_sessions: bool) -> RestartRefusal | None:

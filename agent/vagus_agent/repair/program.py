@@ -24,6 +24,7 @@ from vagus_agent.repair.decision import (
     DaemonFacts,
     RestartRefusal,
     TrafficSample,
+    check_crashed,
     check_daemon,
     check_lost_setup,
     check_network,
@@ -121,6 +122,9 @@ async def _find_refusal(config: Config, pid: int) -> RestartRefusal | None:
     if unit.uses_proxy():
         raise CannotCheck("tailscaled uses a proxy, through which vagus cannot test the coordination server")
     line_error = await line.reach_coordination_server(daemon.login.control_url)
+    if daemon.has_crashed:
+        current, _ = await _inspect(tailscale, pid)
+        return check_daemon(current) or check_crashed(line_error)
     if daemon.backend_state is not None and justify_restart(await read_gaps(config)):
         has_sessions = daemon.login.has_own_servers and unit.has_children(pid)
         daemon, _ = await _inspect(tailscale, pid)
@@ -138,12 +142,13 @@ async def _inspect(tailscale: TailscaleConfig, pid: int) -> tuple[DaemonFacts, i
     """Return the facts about the process `pid`, and the bytes that its LocalAPI says it has received from devices."""
     activity = await localapi.read_activity(tailscale)
     current = unit.read_unit()
-    if not current.is_running:
+    if not (current.is_running or current.has_crashed):
         return DaemonFacts(is_unit_running=False), 0
     if current.pid != pid:
-        raise CannotCheck("tailscaled has just been restarted")
+        raise CannotCheck("tailscaled has just ended or been restarted")
     facts = DaemonFacts(
-        is_unit_running=True,
+        is_unit_running=current.is_running,
+        has_crashed=current.has_crashed,
         login=state_file.read_login(state_file.find_state_file(current.command(), tailscale.socket)),
         backend_state=activity.state if activity else None,
         is_key_expired=activity is not None and activity.is_key_expired,

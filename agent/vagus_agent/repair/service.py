@@ -2,23 +2,28 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 from math import inf
 from time import monotonic
 
-from vagus_agent.config import Config
+from vagus_agent.collectors.units import UnitProbe
+from vagus_agent.config import Address, Config
 from vagus_agent.links.link import LinkMonitor
+from vagus_agent.overlay.peer_list import Listing
 from vagus_agent.overlay.watch import TailscaleWatch
 from vagus_agent.repair.attempts import MAX_ATTEMPTS
 from vagus_agent.repair.decision import refusal_for_backend
+from vagus_agent.repair.diagnosis import SilenceDiagnosis
 from vagus_agent.repair.orders import OrderLog
 from vagus_agent.repair.request import REPAIR_SOCKET, RepairAnswer, RepairRequest, ask
 from vagus_agent.repair.symptom import PeerEvidence, TailscaledSymptom, find_symptom
 from vagus_agent.schedule import periods, ticks
-from vagus_protocol.messages import Repair, RestartOrder, RestartOutcome, RestartResult
+from vagus_protocol.messages import LinkState, Repair, RestartOrder, RestartOutcome, RestartResult
 from vagus_protocol.tailscale_gaps import justify_restart
+from vagus_protocol.units import TAILSCALED, has_failed
 from vagus_protocol.usability import ALIVE
 from vagus_runtime import threads
 
@@ -31,12 +36,15 @@ class RepairService:
         config: Config,
         tailscale: TailscaleWatch,
         links: Mapping[str, Sequence[LinkMonitor]],
+        units: UnitProbe,
         warn: Callable[[str], None],
         socket: str = REPAIR_SOCKET,
     ) -> None:
         self._config = config
         self._tailscale = tailscale
         self._links = links
+        self._units = units
+        self._diagnosis = SilenceDiagnosis(units)
         self._warn = warn
         self._socket = socket
         self._log = OrderLog(config.state_dir)
@@ -49,6 +57,7 @@ class RepairService:
         self._answer = RepairAnswer(attempts_left=MAX_ATTEMPTS)
         # The request that keeps `_answer` up to date, or None if restarts are not allowed.
         self._request: RepairRequest | None = None
+        self._has_failed = False
 
     def reconfigure(self, config: Config) -> None:
         self._config = config
@@ -67,10 +76,18 @@ class RepairService:
             return None
         allowed, symptom = self._config.tailscale.repair, self.symptom(now)
         status = self._tailscale.status
-        is_failing = bool(symptom or (status is not None and (status.error or justify_restart(status.gaps))))
+        is_closed = status is not None and bool(status.error) and self._tailscale.hangs_since is None
+        self._diagnosis.update(self._silent_peers(), now, is_closed=is_closed)
+        carries_nothing = self._diagnosis.carries_nothing
+        is_broken = status is not None and (status.error or justify_restart(status.gaps))
+        is_failing = bool(symptom or carries_nothing or is_broken)
         request = (RepairRequest.CHECK if is_failing else RepairRequest.STATUS) if allowed else None
-        if request is not self._request:
-            self._request = request
+        is_failed = is_closed and has_failed(self._units.latest, TAILSCALED)
+        if (request, is_failed) != (self._request, self._has_failed):
+            if is_failed != self._has_failed:
+                # The last answer is about a unit that systemd was still restarting, or that has been started since.
+                self._answer = RepairAnswer(attempts_left=self._answer.attempts_left)
+            self._request, self._has_failed = request, is_failed
             self._wakeup.set()
         return Repair(
             allowed=allowed,
@@ -78,7 +95,19 @@ class RepairService:
             refusal=self._own_refusal(now) or self._answer.outcome,
             attempts_left=self._answer.attempts_left if allowed else 0,
             last=self._last,
+            carries_nothing=carries_nothing,
         )
+
+    def _silent_peers(self) -> list[Address]:
+        """Return an address of each peer that Tailscale lists, unless Tailscale may still reach one of them."""
+        status = self._tailscale.status
+        if status is None or status.backend_state != "Running":
+            return []
+        links = [link for links in self._links.values() for link in links if link.path == status.path]
+        if any(link.state not in (LinkState.DOWN, LinkState.UNKNOWN) for link in links):
+            return []
+        listed = {link.peer for link in links if link.listing is Listing.LISTED}
+        return [peer.addresses[0] for peer in self._config.peers if peer.name in listed]
 
     def symptom(self, now: float) -> TailscaledSymptom:
         watch = self._tailscale
@@ -100,23 +129,32 @@ class RepairService:
         )
 
     async def run(self) -> None:
+        assert self._config.tailscale is not None
+        async with asyncio.TaskGroup() as tasks:
+            tasks.create_task(self._diagnosis.run(self._config.tailscale))
+            await self._talk_to_root()
+
+    async def _talk_to_root(self) -> None:
         self._last = await threads.run("repair", self._log.load)
-        asked: RepairRequest | None = None
+        asked: tuple[RepairRequest | None, bool] | None = None
         due, pause_s = inf, 0.0
         while True:
+            request, situation = self._request, (self._request, self._has_failed)
             if self._order is not None and self._order.id not in self._log:
                 await self._carry_out(self._order)
                 asked = None
-            elif self._request is not None and (self._request is not asked or monotonic() >= due):
-                pause_s = pause_s if self._request is asked else 0.0
-                asked = self._request
-                self._answer = await ask(asked, self._socket)
+            elif request is not None and (situation != asked or monotonic() >= due):
+                pause_s = pause_s if situation == asked else 0.0
+                asked, had_failed = situation, self._has_failed
+                answer = await ask(request, self._socket)
+                if had_failed == self._has_failed:
+                    self._answer = answer
                 pause_s = min(max(2 * pause_s, periods.REPAIR_CHECK.active_s), periods.REPAIR_CHECK.calm_s)
-                is_settled = asked is RepairRequest.STATUS and self._answer == RepairAnswer(attempts_left=MAX_ATTEMPTS)
+                is_settled = request is RepairRequest.STATUS and answer == RepairAnswer(attempts_left=MAX_ATTEMPTS)
                 due = monotonic() + (periods.REPAIR_STATUS_S if is_settled else pause_s)
             else:
-                asked = self._request
-                await self._wakeup.wait_until(due if asked else inf)
+                asked = situation
+                await self._wakeup.wait_until(due if request else inf)
 
     def _own_refusal(self, now: float) -> RestartOutcome | None:
         """Return a refusal that needs no root program. Only the agent knows of a key that expired during a hang."""

@@ -103,6 +103,8 @@ CLONE_CHECK: Final = Period(10.0, 120.0)
 # first value to the second. While tailscaled works and no attempt is used, the much longer period applies.
 REPAIR_CHECK: Final = Period(30.0, 240.0)
 REPAIR_STATUS_S: Final = 6 * 3600.0
+# Find out why Tailscale reaches no peer.
+TAILSCALE_SILENCE: Final = Period(3.0, 30.0)
 
 # --- routes, firewalls and ports -------------------------------------------------------------------------------------
 

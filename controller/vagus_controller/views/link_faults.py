@@ -10,7 +10,7 @@ from vagus_controller.core.assessment import advice_text
 from vagus_controller.core.assessment.places import Group, Grouping, pair_by_pair
 from vagus_controller.core.assessment.problem import ALERTING, FleetProblem, PairTraffic, parse_link
 from vagus_controller.core.detect.link.status import DEAD, UNUSABLE, Condition
-from vagus_controller.core.detect.link.tailnet_text import connect_pair, restart_tailscaled
+from vagus_controller.core.detect.link.tailnet_text import check_relays, connect_pair, restart_tailscaled
 from vagus_controller.core.detect.link.text import obstacles
 from vagus_controller.core.detect.verdict import LinkFacts, lockouts_of
 from vagus_controller.core.engine import Engine
@@ -207,7 +207,6 @@ class LinkFaults:
         engine, first = self._engine, group.pairs[0]
         paths = engine.fleet.paths_of(first)
         links = (engine.links.status(engine.fleet, first, each, self._now) for each in ([path] if path else paths))
-        obstacle = next(filter(None, (obstacles(link, only) for link in links)), "")
         tailscale = path == paths[0] and any(self._runs_tailscale(node) for node in first)
         is_down = state == Condition.DOWN
         is_wide = is_down and group.scope in ("node", "site", "fleet")
@@ -220,7 +219,13 @@ class LinkFaults:
         facts = [verdict.facts for verdict in verdicts if verdict is not None and isinstance(verdict.facts, LinkFacts)]
         hung = sorted({node for each in facts for node in each.hung_tailscaled if only in ("", node)})
         forgetful = sorted({node for each in facts for node in each.forgetful_tailscaled if only in ("", node)})
-        stuck = restart_tailscaled(engine.fleet, hung, forgetful)
+        trafficless = sorted({node for each in facts for node in each.trafficless_tailscaled if only in ("", node)})
+        relays = sorted({relay for each in facts for relay in each.failed_relays})
+        stuck = restart_tailscaled(engine.fleet, hung, forgetful, trafficless)
+        if not stuck and all(each.failed_relays for each in facts):
+            stuck = check_relays(relays)
+        diagnoses = (obstacles(link, only, without=hung if link.path == paths[0] else ()) for link in links)
+        obstacle = next(filter(None, diagnoses), "")
         lockouts = sorted({lockout for each in facts for lockout in lockouts_of(each) if only in ("", lockout.node)})
         suspects = [(only, only)] if only else group.pairs
         check = text.link_check(suspects, obstacle, stuck, tailscale=tailscale and is_down, public_ports=ports)

@@ -10,8 +10,8 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from vagus_agent.repair.root.errors import CannotCheck
+from vagus_protocol.units import TAILSCALED
 
-_UNIT: Final = "tailscaled.service"
 _SYSTEMCTL_TIMEOUT_S: Final = 20.0
 # Seconds that the old process gets to exit. systemd itself would wait 90 s for one that ignores SIGTERM.
 _EXIT_S: Final = 10.0
@@ -22,21 +22,41 @@ _PROXY_VARIABLE: Final = re.compile(r"^[^#\n]*\b(https?|all)_proxy=[\"']?[^\s\"'
 
 
 class TailscaledUnit(NamedTuple):
-    """`is_running` is False if the unit is stopped, masked or missing, or if systemd is about to change its state."""
+    """`is_running` is False if the unit is stopped, masked or missing, or if systemd is about to change its state.
+
+    `has_crashed` is True if tailscaled has ended by itself, and systemd does not start it again.
+    """
 
     is_running: bool
     pid: int
+    has_crashed: bool = False
 
     def command(self) -> list[str]:
-        """Return the command line of the unit's main process. Raises OSError."""
+        """Return the command line of the unit's main process, or the configured one after a crash. Raises OSError."""
+        if self.has_crashed:
+            return dict(_show("ExecStart")).get("ExecStart", "").partition("argv[]=")[2].partition(" ; ")[0].split()
         return Path(f"/proc/{self.pid}/cmdline").read_text(errors="surrogateescape").split("\0")
 
 
 def read_unit() -> TailscaledUnit:
     values = dict(_show("LoadState", "ActiveState", "MainPID", "Job"))
     pid = int(values.get("MainPID") or 0)
-    is_active = (values.get("LoadState"), values.get("ActiveState")) == ("loaded", "active")
-    return TailscaledUnit(is_active and pid > 0 and values.get("Job", "") in ("", "0"), pid)
+    is_settled = values.get("LoadState") == "loaded" and values.get("Job", "") in ("", "0")
+    state = values.get("ActiveState") if is_settled else ""
+    return TailscaledUnit(state == "active" and pid > 0, pid, state == "failed" and not _was_stopped())
+
+
+def _was_stopped() -> bool:
+    """Return whether the owner has stopped or disabled the failed unit.
+
+    A stop also ends in "failed" if tailscaled has to be killed, or exits with an error. The unit then leaves the active
+    state before its process ends. In a crash, the process ends first.
+    """
+    moments = [f"{name}TimestampMonotonic" for name in ("ExecMainStart", "ActiveExit", "ExecMainExit")]
+    values = dict(_show("Result", "UnitFileState", *moments))
+    started, deactivated, exited = (int(values.get(name) or 0) for name in moments)
+    is_unwanted = values.get("UnitFileState") == "disabled"
+    return is_unwanted or values.get("Result") == "timeout" or started < deactivated < exited
 
 
 def has_children(pid: int) -> bool:
@@ -61,19 +81,20 @@ def uses_proxy() -> bool:
 
 
 def restart(old_pid: int) -> str:
-    """Replace the process `old_pid`. Return the error, or "" on success."""
+    """Replace the process `old_pid`, or start the crashed unit if that is 0. Return the error, or "" on success."""
     started_at, was_killed = time.monotonic(), False
     try:
-        # systemd would also restart the units that require tailscaled, such as k3s, and break their connections. If
-        # there are none, a normal restart is better, because it also runs the owner's hooks.
-        is_required = any(units for _, units in _show("RequiredBy", "RequisiteOf", "BoundBy"))
-        # `try-restart` does not start a unit that the owner has just stopped.
-        _systemctl("try-restart", "--no-block", f"--job-mode={'ignore-requirements' if is_required else 'fail'}")
+        if old_pid:
+            _queue_restart()
+        else:
+            # systemd refuses even a manual start while the unit's start limit applies.
+            _systemctl("reset-failed")
+            _systemctl("start", "--no-block", "--job-mode=fail")
         while (elapsed_s := time.monotonic() - started_at) < _RESTART_S:
             unit = read_unit()
             if unit.is_running and unit.pid != old_pid:
                 return ""
-            if unit.pid == old_pid and elapsed_s >= _EXIT_S and not was_killed:
+            if old_pid and unit.pid == old_pid and elapsed_s >= _EXIT_S and not was_killed:
                 was_killed = True
                 # The command fails if the process has exited in the meantime.
                 with suppress(CannotCheck):
@@ -81,7 +102,15 @@ def restart(old_pid: int) -> str:
             time.sleep(_POLL_S)
     except CannotCheck as error:
         return str(error)
-    return f"{_UNIT} was not running again after {_RESTART_S:g} s"
+    return f"{TAILSCALED} was not running again after {_RESTART_S:g} s"
+
+
+def _queue_restart() -> None:
+    # systemd would also restart the units that require tailscaled, such as k3s, and break their connections. If there
+    # are none, a normal restart is better, because it also runs the owner's hooks.
+    is_required = any(units for _, units in _show("RequiredBy", "RequisiteOf", "BoundBy"))
+    # `try-restart` does not start a unit that the owner has just stopped.
+    _systemctl("try-restart", "--no-block", f"--job-mode={'ignore-requirements' if is_required else 'fail'}")
 
 
 def _show(*properties: str) -> list[tuple[str, str]]:
@@ -90,7 +119,7 @@ def _show(*properties: str) -> list[tuple[str, str]]:
 
 
 def _systemctl(*arguments: str) -> str:
-    command = ["systemctl", *arguments, _UNIT]
+    command = ["systemctl", *arguments, TAILSCALED]
     try:
         result = subprocess.run(
             command,

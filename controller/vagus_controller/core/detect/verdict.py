@@ -124,12 +124,16 @@ class LinkFacts(RepairableFacts, frozen=True, gc=False, kw_only=True):
     hung_tailscaled: tuple[str, ...] = ()
     # The same for a tailscaled that has forgotten its peers.
     forgetful_tailscaled: tuple[str, ...] = ()
+    # The same for a tailscaled that runs, but carries nothing to any peer.
+    trafficless_tailscaled: tuple[str, ...] = ()
+    # Tailscale's relays, if the pair has always depended on them and nothing else explains why the link is down.
+    failed_relays: tuple[str, ...] = ()
     # True if the link became slow or lossy while one of its nodes was overloaded.
     has_busy_end: bool = False
 
     @property
     def stuck_tailscaled(self) -> tuple[str, ...]:
-        return self.hung_tailscaled + self.forgetful_tailscaled
+        return self.hung_tailscaled + self.forgetful_tailscaled + self.trafficless_tailscaled
 
 
 def lockouts_of(facts: Facts) -> tuple[Lockout, ...]:

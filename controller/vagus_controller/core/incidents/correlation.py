@@ -425,13 +425,13 @@ class Correlation:
                 is_own = incident.cause.kind == "link" and trouble.subject in incident.cause.target.split("--")
                 if is_own and incident.is_unanswered and machine_causes.has_cut_link(trouble, incident.troubles[key]):
                     yield key, because
-        if machine_causes.is_dns_failure(trouble):
+        if machine_causes.may_follow_tailscaled(trouble):
             for key, because in self._troubled_links(("",), *self._fleet.pairs_of(trouble.subject)):
                 incident = self._incident_by_key[key]
                 link = incident.troubles[key]
                 # The result of a repair is sent even for an acknowledged incident.
                 is_repairing = incident.record.state == "open" and trouble.subject in awaiting_restart(link.facts)
-                if machine_causes.has_stopped_dns(link, trouble) and (incident.is_unanswered or is_repairing):
+                if machine_causes.follows_tailscaled(link, trouble) and (incident.is_unanswered or is_repairing):
                     yield key, because
 
     def _silent_nodes(self, nodes: Iterable[str], unplaced: Collection[Key]) -> Iterator[tuple[Key, Because]]:

@@ -9,7 +9,7 @@ from vagus_controller.core.detect.machine.check import ETCD_MEMBER, LASTING, NOT
 from vagus_controller.core.detect.machine.checks.hardware import HEAT
 from vagus_controller.core.detect.machine.checks.memory import OUT_OF_MEMORY
 from vagus_controller.core.detect.machine.checks.network import DnsFailure
-from vagus_controller.core.detect.machine.checks.tailscale import BROKEN_TAILSCALE
+from vagus_controller.core.detect.machine.checks.tailscale import BROKEN_TAILSCALE, is_failed_tailscaled
 from vagus_controller.core.detect.machine.fault import explains
 from vagus_controller.core.detect.verdict import awaiting_restart, stuck_tailscaled
 from vagus_controller.core.incidents.scopes import Trouble
@@ -24,13 +24,13 @@ def can_cause(cause: Trouble, effect: Trouble) -> bool:
     return explains(cause.fault.check, cause.fault.subject, code, subject, effect.started_at - cause.started_at)
 
 
-def is_dns_failure(trouble: Trouble) -> bool:
-    return trouble.state == "dns-failure"
+def may_follow_tailscaled(trouble: Trouble) -> bool:
+    return trouble.state == "dns-failure" or (trouble.fault is not None and is_failed_tailscaled(trouble.fault.facts))
 
 
-def has_stopped_dns(link: Trouble, dns: Trouble) -> bool:
+def follows_tailscaled(link: Trouble, fault: Trouble) -> bool:
     """Return whether a stuck tailscaled, which usually is the node's name server, explains both problems."""
-    return dns.subject in stuck_tailscaled(link.facts) and dns.started_at >= link.started_at - LASTING.hold_s
+    return fault.subject in stuck_tailscaled(link.facts) and fault.started_at >= link.started_at - LASTING.hold_s
 
 
 def has_cut_link(broken: Trouble, link: Trouble) -> bool:
@@ -50,7 +50,9 @@ def awaits_repair(effect: Trouble, troubles: Iterable[Trouble]) -> bool:
         return False
     # One node's DNS fault stands for all nodes without DNS, and the others may have a different cause.
     nodes = effect.fault.facts.nodes if isinstance(effect.fault.facts, DnsFailure) else (effect.subject,)
-    return {node for each in troubles if each.ended_at is None for node in awaiting_restart(each.facts)} >= set(nodes)
+    # The alert about the links has already said that the unit has failed, whether or not vagus starts it.
+    covered = stuck_tailscaled if is_failed_tailscaled(effect.fault.facts) else awaiting_restart
+    return {node for each in troubles if each.ended_at is None for node in covered(each.facts)} >= set(nodes)
 
 
 def can_stop_etcd(trouble: Trouble) -> bool:

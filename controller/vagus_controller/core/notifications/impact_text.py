@@ -152,7 +152,7 @@ def _of_working_pairs(view: IncidentReport, links: Sequence[IncidentFault]) -> s
     if nodes := unproven_ends(links):
         return (
             f"the nodes reach each other, but there is no other path to fail over to. Some connections of "
-            f"{join_limited(node_labels(nodes))} may not have survived the move; the Survival page lists them"
+            f"{join_limited(node_labels(nodes))} may not have survived the move; run `sudo vagus-agent doctor` there"
         )
     if view.traffic_flows:
         return "no traffic is lost, but only one working path is left"

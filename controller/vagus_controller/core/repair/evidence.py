@@ -5,7 +5,7 @@ from __future__ import annotations
 from enum import Enum, auto
 from typing import Final
 
-from vagus_controller.core.detect.link.tailnet import fresh_report, is_connected
+from vagus_controller.core.detect.link.tailnet import fresh_report, has_failed_unit, has_single_peer, is_connected
 from vagus_controller.core.detect.machine.checks.tailscale import current_gaps
 from vagus_controller.core.fleet import monitoring
 from vagus_controller.core.fleet.fleet import Fleet, Pair
@@ -15,6 +15,11 @@ from vagus_protocol.usability import ALIVE
 
 # The symptom of a running tailscaled that has lost its address, its routes or its rule.
 LOST_SETUP: Final = "lost-setup"
+# The symptom of a tailscaled whose unit has failed.
+FAILED_UNIT: Final = "failed-unit"
+# The symptom of a tailscaled that passes `tailscale ping`, but carries nothing to any peer.
+NO_TRAFFIC: Final = "no-traffic"
+_SILENT: Final = ("hung", FAILED_UNIT)
 
 
 class Objection(Enum):
@@ -34,6 +39,10 @@ class Objection(Enum):
     WINDOW = auto()
     # The node has refused the last order.
     REFUSED_RECENTLY = auto()
+    # A new tailscaled carried nothing either, so the cause is elsewhere.
+    DID_NOT_HELP = auto()
+    # The unit has failed, but the node answers as for a stopped one.
+    LEAVES_FAILED_UNIT = auto()
 
 
 # Why a node's tailscaled must not be restarted now: the controller's reason, or the answer that the node would give.
@@ -70,7 +79,7 @@ def find_witnesses(fleet: Fleet, report: Report, now: float) -> list[Report] | O
         # The cluster judges its own nodes for as long as it can.
         peers = [peer for peer in peers if not monitoring.is_peripheral(fleet, peer.node)] or peers
     confirming = [peer for peer in peers if _misses(fleet, peer.node, report.node, path)]
-    witnesses = [peer for peer in confirming if is_connected(peer.tailscale) and not symptom_of(peer)]
+    witnesses = [peer for peer in confirming if is_connected(peer.tailscale) and _may_be_healthy(fleet, peer, report)]
     if _has_forgotten_peers(report) and not is_connected(report.tailscale):
         return Objection.NO_COORDINATION
     if witnesses:
@@ -78,15 +87,26 @@ def find_witnesses(fleet: Fleet, report: Report, now: float) -> list[Report] | O
         return Objection.PEERS_FAIL_TOO if is_shared else witnesses
     if any(peer.tailscale is not None and peer.tailscale.offline for peer in peers):
         return Objection.NO_COORDINATION
-    # If every tailscaled hangs, as both can in a fleet of two, no working peer is left to confirm anything.
-    hung = [peer for peer in confirming if symptom_of(peer) == symptom_of(report) == "hung"]
+    # If every tailscaled hangs or has failed, as both can in a fleet of two, no working peer is left to confirm that.
+    hung = [peer for peer in confirming if symptom_of(peer) in _SILENT and symptom_of(report) in _SILENT]
     return hung or Objection.NO_WITNESS
 
 
 def symptom_of(report: Report) -> str:
     if report.repair is None or report.tailscale is None:
         return ""
-    return report.repair.symptom or LOST_SETUP * justify_restart(current_gaps(report))
+    if has_failed_unit(report):
+        return FAILED_UNIT
+    if report.repair.symptom:
+        return report.repair.symptom
+    return LOST_SETUP if justify_restart(current_gaps(report)) else NO_TRAFFIC * report.repair.carries_nothing
+
+
+def _may_be_healthy(fleet: Fleet, peer: Report, suspect: Report) -> bool:
+    """A healthy tailscaled carries nothing either if its only peer is the suspect."""
+    if symptom_of(peer) == symptom_of(suspect) == NO_TRAFFIC:
+        return has_single_peer(fleet, peer.node)
+    return not symptom_of(peer)
 
 
 def _has_forgotten_peers(report: Report) -> bool:

@@ -34,7 +34,9 @@ from vagus_controller.core.repair import text
 from vagus_controller.core.repair.attempts import AUTOMATIC, MAX_ATTEMPTS, MAX_KEPT, WINDOW_S, Attempt
 from vagus_controller.core.repair.backup import has_proven_backup, may_fail_over
 from vagus_controller.core.repair.evidence import (
+    FAILED_UNIT,
     LOST_SETUP,
+    NO_TRAFFIC,
     Hindrance,
     Objection,
     carries_traffic,
@@ -91,6 +93,8 @@ class Restarts:
         # The nodes whose tailscaled has a symptom, and since when the evidence for a restart has held.
         self._suspects: dict[str, float | None] = {}
         self._review_at = 0.0
+        # The nodes whose last restart did not help, and that have carried no traffic since. This outlasts `attempts`.
+        self._uncured: set[str] = set()
         # When each tailscaled stopped answering its agent.
         self._silent_since: dict[str, float] = {}
         # By node: the ID of the order in its `Desired` message, and of the last one that this controller took out.
@@ -103,6 +107,8 @@ class Restarts:
 
     def on_report(self, report: Report, now: float) -> None:
         node = report.node
+        if node in self._uncured and carries_traffic(self._fleet, node, now):
+            self._uncured.remove(node)
         if report.tailscale is not None and report.tailscale.error:
             self._silent_since.setdefault(node, now)
         else:
@@ -133,6 +139,8 @@ class Restarts:
             self._outbox.outcome(entry, text.HANDED_OVER)
         self._offered, self._entries = {}, {}
         self._store(attempts)
+        last_states = {each.node: each.state for each in self.attempts if each.counts and each.is_finished}
+        self._uncured = {node for node, state in last_states.items() if state is not RestartState.HELPED}
 
     def order_for(self, node: str) -> str:
         """Return the ID of the order that belongs in the node's `Desired` message, or ""."""
@@ -213,7 +221,7 @@ class Restarts:
     def _may_become_due(self, report: Report, situation: Situation, now: float) -> bool:
         """Return whether tailscaled has only just stopped answering, and only evidence is missing for a restart."""
         node, repair = report.node, report.repair
-        if not self._is_undiagnosed(node, now) or self._is_restarting(node):
+        if not self._is_undiagnosed(node, now) or self._is_restarting(node) or symptom_of(report) == FAILED_UNIT:
             return False
         if repair is None or not (repair.allowed and repair.attempts_left) or repair.refusal:
             return False
@@ -257,6 +265,8 @@ class Restarts:
             return RestartOutcome.NOT_ALLOWED
         if risk := self._risk(report, now):
             return risk
+        if report.repair.refusal is RestartOutcome.UNIT_STOPPED and symptom_of(report) == FAILED_UNIT:
+            return Objection.LEAVES_FAILED_UNIT
         return report.repair.refusal or (None if report.repair.attempts_left else RestartOutcome.LIMIT_REACHED)
 
     def _risk(self, report: Report, now: float) -> Hindrance | None:
@@ -271,6 +281,8 @@ class Restarts:
         node = report.node
         if hindrance := self._node_hindrance(node, now) or self._hold(node, situation) or self._limit(node, now):
             return hindrance
+        if symptom_of(report) == NO_TRAFFIC and node in self._uncured:
+            return Objection.DID_NOT_HELP
         if symptom_of(report) == LOST_SETUP:
             if self._machines.ignores(node, TAILSCALE_ROUTING, BROKEN_TAILSCALE):
                 return Objection.IGNORED
@@ -345,6 +357,8 @@ class Restarts:
         self._publish(attempt.node, now)
         if not attempt.is_finished:
             return
+        if attempt.counts and state is not RestartState.HELPED:
+            self._uncured.add(attempt.node)
         entry = self._entries.pop(attempt.node, None)
         if entry is None:
             self._outbox.decision(attempt.who, "restart", attempt.node, text.INHERITED, outcome=text.outcome(attempt))

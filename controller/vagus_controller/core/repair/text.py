@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from typing import Final
 
 from vagus_controller.core.repair.attempts import AUTOMATIC, MAX_ATTEMPTS, WINDOW_S, Attempt
-from vagus_controller.core.repair.evidence import LOST_SETUP, Hindrance, Objection
+from vagus_controller.core.repair.evidence import FAILED_UNIT, LOST_SETUP, NO_TRAFFIC, Hindrance, Objection
 from vagus_controller.models.durations import seconds
 from vagus_controller.models.labels import node_label, node_labels
 from vagus_controller.models.phrases import join_limited, sentence
@@ -38,6 +38,14 @@ _HINDRANCES: Final[dict[Hindrance, tuple[str, str]]] = {
     Objection.PAUSE: ("automatic actions are paused", ""),
     Objection.WINDOW: ("a maintenance window is open", ""),
     Objection.REFUSED_RECENTLY: ("{node} refused the last order", ""),
+    Objection.DID_NOT_HELP: (
+        "the last restart did not help",
+        "if the fault remains, check whether a firewall or the provider of {node} blocks WireGuard",
+    ),
+    Objection.LEAVES_FAILED_UNIT: (
+        "the unit is disabled or failed during a stop, or the agent on {node} is older than 0.9",
+        "",
+    ),
     RestartOutcome.FAILED: ("systemd cannot restart the unit", _READ_LOG),
     RestartOutcome.NOT_ALLOWED: ("the settings of {node} do not allow it", f"to allow it, {_TURN_ON}"),
     RestartOutcome.LIMIT_REACHED: (
@@ -117,7 +125,12 @@ def busy(node: str) -> str:
 
 
 def reason(node: str, symptom: str, lasted_s: float) -> str:
-    faults = {"hung": "has not answered", LOST_SETUP: "has lacked its address, routes or rule"}
+    faults = {
+        "hung": "has not answered",
+        LOST_SETUP: "has lacked its address, routes or rule",
+        FAILED_UNIT: "has been in the failed state",
+        NO_TRAFFIC: "has carried no traffic",
+    }
     fault = faults.get(symptom, "has listed no peers")
     return f"tailscaled on {node_label(node)} {fault} for {seconds(lasted_s)}, so vagus restarts it"
 

@@ -69,6 +69,8 @@ class StuckNode:
             raise CannotCheck("systemctl failed")
         if verb == self.ends_with:
             self.unit["MainPID"] = str(os.getpid())
+        if verb == "start":
+            self.unit["ActiveState"] = "active"
         return ""
 
     def monotonic(self) -> float:
@@ -111,6 +113,35 @@ def test_stuck_tailscaled_is_restarted_once_and_only_on_request(node: StuckNode,
     assert (node.commands, node.ask(RepairRequest.STATUS)) == ([RESTART], None)
 
 
+START = ["reset-failed", "start --no-block --job-mode=fail"]
+
+
+def crash(node: StuckNode, **properties: str) -> None:
+    """Leave the unit as systemd does at its start limit. The socket and the routes are gone."""
+    command = f"/usr/sbin/tailscaled --statedir={node.folder} --socket={node.tailscaled.socket} $FLAGS"
+    node.unit.update(
+        ActiveState="failed",
+        MainPID="0",
+        Result="signal",
+        ExecStart=f"{{ path=/usr/sbin/tailscaled ; argv[]={command} ; ignore_errors=no }}",
+        ExecMainStartTimestampMonotonic="100",
+        ExecMainExitTimestampMonotonic="200",
+        ActiveExitTimestampMonotonic="201",
+    )
+    node.unit.update(properties)
+    node.ends_with = "start"
+    hang_without_routes(node)
+
+
+@pytest.mark.parametrize("deactivated", ["201", "50", "0"], ids=["when ready", "while starting", "never ready"])
+def test_crashed_tailscaled_is_started_within_the_same_limit(node: StuckNode, deactivated: str) -> None:
+    crash(node, ActiveExitTimestampMonotonic=deactivated)
+    assert (node.ask(RepairRequest.CHECK), node.commands) == (None, [])
+    assert node.ask() is RestartOutcome.RESTARTED
+    node.unit.update(ActiveState="failed", MainPID="0")
+    assert (node.ask(), node.commands) == (RestartOutcome.LIMIT_REACHED, START)
+
+
 def use_proxy_file(node: StuckNode) -> None:
     (node.folder / "defaults").write_text('PORT=41641\nHTTPS_PROXY="http://127.0.0.1:3128"\n')
     node.unit["EnvironmentFiles"] = f"{node.folder}/defaults (ignore_errors=no)"
@@ -129,6 +160,18 @@ BEFORE = {
     "no attempts left": (lambda node: (node.folder / "attempts.json").touch(), RestartOutcome.LIMIT_REACHED),
     "stopped unit": (lambda node: node.unit.update(ActiveState="deactivating"), RestartOutcome.UNIT_STOPPED),
     "masked unit": (lambda node: node.unit.update(LoadState="masked"), RestartOutcome.UNIT_STOPPED),
+    "killed during a stop": (partial(crash, Result="timeout"), RestartOutcome.UNIT_STOPPED),
+    "error during a stop": (partial(crash, ActiveExitTimestampMonotonic="150"), RestartOutcome.UNIT_STOPPED),
+    "crashed and disabled": (partial(crash, UnitFileState="disabled"), RestartOutcome.UNIT_STOPPED),
+    "crashed and masked": (partial(crash, LoadState="masked"), RestartOutcome.UNIT_STOPPED),
+    "crashed while down": (
+        lambda node: (crash(node), node.save_login(WantRunning=False)),
+        RestartOutcome.SWITCHED_OFF,
+    ),
+    "crashed and run by hand": (
+        lambda node: (crash(node), node.tailscaled.answers.update(status=node.tailscaled.status)),
+        RestartOutcome.UNCHECKED,
+    ),
     "queued job": (lambda node: node.unit.update(Job="71"), RestartOutcome.UNIT_STOPPED),
     "tailscale down": (lambda node: node.save_login(WantRunning=False), RestartOutcome.SWITCHED_OFF),
     "logout": (lambda node: node.save_login(LoggedOut=True), RestartOutcome.LOGGED_OUT),

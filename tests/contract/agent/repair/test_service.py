@@ -9,6 +9,8 @@ import tempfile
 import threading
 from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import ExitStack, asynccontextmanager, suppress
+from http.server import BaseHTTPRequestHandler
+from ipaddress import ip_address
 from pathlib import Path
 from time import monotonic
 from unittest.mock import AsyncMock, Mock
@@ -17,12 +19,16 @@ import msgspec
 import pytest
 
 from in_event_loop import in_event_loop
-from vagus_agent.config import Config, MqttConfig, TailscaleConfig
+from vagus_agent.collectors.units import UnitProbe
+from vagus_agent.config import Config, MqttConfig, Peer, TailscaleConfig
 from vagus_agent.overlay.localapi import TailscaleProbe
+from vagus_agent.overlay.peer_list import Listing
 from vagus_agent.overlay.watch import TailscaleWatch
+from vagus_agent.repair import diagnosis
 from vagus_agent.repair.request import RepairAnswer
 from vagus_agent.repair.service import RepairService
-from vagus_protocol.messages import Repair, RestartOrder, RestartOutcome
+from vagus_agent.schedule import periods
+from vagus_protocol.messages import LinkState, Repair, RestartOrder, RestartOutcome, Tailscale, Units
 
 
 @pytest.fixture
@@ -44,11 +50,14 @@ class Node:
             mqtt=MqttConfig(brokers=()),
             keys_file="",
             state_dir=str(folder / "state"),
-            tailscale=TailscaleConfig(repair=allowed),
+            tailscale=TailscaleConfig(repair=allowed, socket=str(folder / "tailscaled.sock")),
+            peers=(Peer(name="vps", addresses=(ip_address("100.64.0.2"),)),),
         )
+        self.links: dict[str, list[Mock]] = {}
         callbacks = {name: Mock() for name in ("blocked", "on_devices", "on_listings", "warn", "on_change")}
         self.watch = TailscaleWatch(config, on_peers=AsyncMock(), **callbacks)
-        self.service = RepairService(config, self.watch, {}, Mock(), str(folder / "repair.sock"))
+        self.units = Mock(UnitProbe, latest=None)
+        self.service = RepairService(config, self.watch, self.links, self.units, Mock(), str(folder / "repair.sock"))
         self.requests: list[str] = []
         self.may_answer = threading.Event()
         self.may_answer.set()
@@ -154,6 +163,51 @@ async def test_missing_socket_is_reported_before_any_order(folder: Path) -> None
     async with running(folder, has_socket=False) as node:
         report = await node.until(lambda report: report.refusal)
         assert (report.allowed, report.refusal) == (True, RestartOutcome.UNCHECKED)
+
+
+@pytest.fixture
+def quick_diagnosis(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(periods, "TAILSCALE_SILENCE", periods.Period(0.02, 0.02))
+    monkeypatch.setattr(diagnosis, "_BROKEN_AFTER_S", 0.0)
+
+
+@pytest.mark.usefixtures("quick_diagnosis")
+@pytest.mark.parametrize("answered", [{"disco"}, {"disco", "TSMP"}, set()], ids=["tunnel", "access rules", "relay"])
+@in_event_loop
+async def test_tailscaled_is_blamed_only_if_pings_pass_beside_the_tunnel_and_fail_inside(
+    folder: Path, answered
+) -> None:
+    pings: list[str] = []
+
+    class LocalApi(BaseHTTPRequestHandler):
+        def do_POST(self) -> None:
+            pings.append(kind := self.path.rpartition("type=")[2])
+            with suppress(OSError):
+                self.wfile.write(b'HTTP/1.1 200 OK\r\n\r\n{"Err": "%s"}' % (b"" if kind in answered else b"timeout"))
+
+    with socketserver.UnixStreamServer(str(folder / "tailscaled.sock"), LocalApi) as server, ExitStack() as stack:
+        threading.Thread(target=server.serve_forever, args=(0.01,)).start()
+        stack.callback(server.shutdown)
+        async with running(folder) as node:
+            link = Mock(peer="vps", path="overlay", state=LinkState.DOWN, listing=Listing.LISTED)
+            node.watch.status, node.links["vps"] = Tailscale(backend_state="Running"), [link]
+            report = await node.until(lambda _: len(pings) > 4)
+            assert report.carries_nothing == (answered == {"disco"})
+            await node.until(lambda _: ("check" in node.requests) == report.carries_nothing)
+            link.state = LinkState.UP
+            assert not (await node.until(bool)).carries_nothing
+
+
+@pytest.mark.usefixtures("quick_diagnosis")
+@in_event_loop
+async def test_closed_socket_makes_the_agent_ask_systemd_and_a_failed_unit_renews_the_check(folder: Path) -> None:
+    async with running(folder) as node:
+        node.watch.status = Tailscale(backend_state="", error="connection refused")
+        await node.until(lambda _: node.units.check_soon.called and "check" in node.requests)
+        started = monotonic()
+        node.units.latest = Units(failed=("tailscaled.service",))
+        await node.until(lambda _: node.requests.count("check") == 2)
+        assert monotonic() - started < periods.REPAIR_CHECK.active_s / 2
 
 
 @in_event_loop

@@ -79,7 +79,7 @@ def test_overlay_outage_of_a_whole_node_is_printed_as_one_problem() -> None:
         (HEALTHY._replace(peers={}), "no route to pi2", "on pi2, check with `tailscale status`"),
         (HEALTHY._replace(peers={"pi2": TailscalePeer(False, True)}), "expired key", "on pi2, run `sudo tailscale up`"),
         (HEALTHY._replace(peers={"pi2": TailscalePeer(False)}), "pi2 as offline", "on pi2, run `tailscale status`"),
-        (HEALTHY, "pi2 as online and directly connected", "run `tailscale ping 100.64.0.2`"),
+        (HEALTHY, "pi2 as online and directly connected", "run `tailscale ping --tsmp 100.64.0.2`"),
     ],
 )
 def test_remedy_follows_from_what_tailscale_reports(
@@ -100,6 +100,18 @@ def test_tailscale_is_restarted_first_on_the_node_that_all_failed_links_share(pe
 def test_tailscaled_that_has_lost_its_peers_is_blamed_instead_of_the_peers(down: str) -> None:
     agent = replace(status(down, NAMES), repair=Repair(symptom="no-peers"))
     assert outage(agent, HEALTHY._replace(peers={})).remedy.startswith(f"{RESTART_TAILSCALED} on this node")
+
+
+def test_tailscaled_that_carries_nothing_is_blamed_instead_of_the_access_rules() -> None:
+    remedy = outage(replace(status("overlay", NAMES), repair=Repair(carries_nothing=True))).remedy
+    assert remedy.startswith(f"{RESTART_TAILSCALED} on this node")
+    assert "access rules" not in remedy
+
+
+def test_peer_that_was_always_relayed_gets_advice_about_the_relay() -> None:
+    remedy = outage(replace(status("overlay", ["pi2"]), only_relays={"pi2": "DERP fra"})).remedy
+    assert remedy.startswith("check DERP fra")
+    assert "restart" not in remedy
 
 
 def test_cause_on_this_node_supplies_the_remedy() -> None:

@@ -308,23 +308,34 @@ def _build_verdict(fleet: Fleet, link: LinkStatus, cache: _LinkCache) -> Verdict
         # We have not seen this link working since the controller started, so we do not know whether it is usually
         # direct or relayed. Use what its ends report now.
         last_connection = reported_connection([seen.link for seen in link.ends if seen is not None])
-    reason, brief = text.describe(link)
     may_move = not healthy and link.path == fleet.paths_of(link.pair)[0]
-    codes = [code for seen in link.ends if seen is not None for code in seen.link.obstacles]
     lockouts = tailnet.lockouts(fleet, link)
     hung, forgetful = tailnet.hung_ends(fleet, link), tailnet.forgetful_ends(fleet, link)
-    remedy = text.obstacles(link) if link.defect or link.outage else ""
-    notes = {node: note for node in (*hung, *forgetful) if (note := fleet.repair_notes.get(node))}
-    if hung or forgetful:
+    own_reports = (seen for node, seen in zip(link.pair, link.ends, strict=True) if seen and node not in hung)
+    codes = [code for seen in own_reports for code in seen.link.obstacles]
+    trafficless = tailnet.trafficless_ends(fleet, link)
+    stuck = (*hung, *forgetful, *trafficless)
+    failed_relays = () if stuck or lockouts else tailnet.failed_relays(fleet, link, cache.evaluator.baseline)
+    reason, brief = text.describe(link, without=hung)
+    remedy = text.obstacles(link, without=hung) if link.defect or link.outage else ""
+    notes = {node: note for node in stuck if (note := fleet.repair_notes.get(node))}
+    if stuck:
         codes += [f"tailscaled-hung:{node}" for node in hung] + [f"tailscaled-no-peers:{node}" for node in forgetful]
-        remedy = ". ".join(filter(None, (tailnet_text.restart_tailscaled(fleet, hung, forgetful), remedy)))
+        codes += [f"tailscaled-failed:{node}" for node in hung if tailnet.has_failed_unit(fleet.nodes[node].report)]
+        codes += [f"tailscaled-no-traffic:{node}" for node in trafficless]
+        restart = tailnet_text.restart_tailscaled(fleet, hung, forgetful, trafficless)
+        remedy = ". ".join(filter(None, (restart, remedy)))
     facts = LinkFacts(
         brief=brief,
-        remedy=tailnet_text.lockout_remedy(lockouts[0]) if lockouts else remedy,
+        remedy=tailnet_text.lockout_remedy(lockouts[0])
+        if lockouts
+        else remedy or tailnet_text.check_relays(failed_relays),
         problems=link.defect.seen.link.obstacles if link.defect else tuple(each.kind.value for each in lockouts),
         lockouts=lockouts,
         hung_tailscaled=hung,
         forgetful_tailscaled=forgetful,
+        trafficless_tailscaled=trafficless,
+        failed_relays=failed_relays,
         awaiting_restart=tuple(node for node, note in notes.items() if note.is_planned),
         unrepaired=tuple(node for node, note in notes.items() if note.is_held_back),
         has_busy_end=link.overload is not None,

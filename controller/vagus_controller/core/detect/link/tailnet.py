@@ -17,8 +17,10 @@ from vagus_controller.core.detect.link.status import Ends, LinkStatus
 from vagus_controller.core.detect.verdict import Lockout, LockoutKind
 from vagus_controller.core.fleet.fleet import Fleet
 from vagus_controller.core.fleet.node import LinkSeen
+from vagus_controller.core.fleet.rtt_baseline import RttBaseline
 from vagus_controller.core.fleet.unprotected import is_refused
 from vagus_protocol.messages import LinkState, Report, Tailscale
+from vagus_protocol.units import TAILSCALED, has_failed
 from vagus_protocol.usability import ALIVE
 
 # Probes that are at most this many seconds apart keep their flow in Tailscale's memory, so their loss is real.
@@ -132,6 +134,43 @@ def forgetful_ends(fleet: Fleet, link: LinkStatus) -> tuple[str, ...]:
         and _lists_no_peer(fresh_report(fleet, node, link.at), link.path)
         and is_connected(_tailscale(fleet, peer, link.at))
     )
+
+
+def trafficless_ends(fleet: Fleet, link: LinkStatus) -> tuple[str, ...]:
+    """Return the nodes whose tailscaled runs but carries nothing, if that explains why `link` is down."""
+    if link.outage is None:
+        return ()
+    reports = (fresh_report(fleet, node, link.at) for node in link.pair)
+    ends = [each.node for each in reports if each and carries_nothing(each, link.path)]
+    # A node with a single peer has the same symptom if that peer is at fault.
+    return tuple([node for node in ends if not has_single_peer(fleet, node)] or ends)
+
+
+def carries_nothing(report: Report, path: str) -> bool:
+    is_tailscale = report.tailscale is not None and report.tailscale.path == path
+    return is_tailscale and report.repair is not None and report.repair.carries_nothing
+
+
+def has_single_peer(fleet: Fleet, node: str) -> bool:
+    return len(fleet.pairs_of(node)) == 1
+
+
+def has_failed_unit(report: Report | None) -> bool:
+    """Return whether tailscaled does not answer, and systemd lists its unit as failed."""
+    if report is None or report.tailscale is None or not report.tailscale.error:
+        return False
+    return has_failed(report.units, TAILSCALED)
+
+
+def failed_relays(fleet: Fleet, link: LinkStatus, baseline: RttBaseline) -> tuple[str, ...]:
+    """Return the relays on which the pair has always depended, if `link` is down although both ends run."""
+    if link.outage is None or baseline.lost_direct or not baseline.connection.tailscale_relay:
+        return ()
+    states = (_tailscale(fleet, node, link.at) for node in link.pair)
+    are_running = all(state is not None and state.backend_state == "Running" and not state.gaps for state in states)
+    is_unexplained = all(end is not None and not (end.link.unlisted or end.link.obstacles) for end in link.ends)
+    is_refused_by_rules = all(end is not None and end.link.refuses_probes for end in link.ends)
+    return baseline.connection.relays if are_running and is_unexplained and not is_refused_by_rules else ()
 
 
 def _lists_no_peer(report: Report | None, path: str) -> bool:

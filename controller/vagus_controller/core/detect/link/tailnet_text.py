@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Container, Sequence
+from collections.abc import Container, Mapping, Sequence
 from typing import Final
 
+from vagus_controller.core.detect.link.tailnet import has_failed_unit
 from vagus_controller.core.detect.verdict import Lockout, LockoutKind
 from vagus_controller.core.fleet.fleet import Fleet, Pair
 from vagus_controller.models.labels import node_label, node_labels
@@ -45,28 +46,44 @@ def lockout_remedy(lockout: Lockout) -> str:
     )
 
 
-def restart_tailscaled(fleet: Fleet, hung: Sequence[str], forgetful: Sequence[str]) -> str:
+def restart_tailscaled(
+    fleet: Fleet, hung: Sequence[str], forgetful: Sequence[str], trafficless: Sequence[str] = ()
+) -> str:
     """Return the restarts that vagus plans, and then those left to the owner, as sentences without the last full stop.
 
-    Return "" if no node is `hung` or `forgetful`.
+    Return "" if no node is `hung`, `forgetful` or `trafficless`.
     """
-    notes = {node: note for node in (*hung, *forgetful) if (note := fleet.repair_notes.get(node))}
+    failed = [node for node in hung if node in fleet.nodes and has_failed_unit(fleet.nodes[node].report)]
+    faults = {
+        "tailscaled has failed on {}, where `sudo journalctl -eu tailscaled --no-pager` shows why": failed,
+        "tailscaled does not answer on {}": [node for node in hung if node not in failed],
+        "tailscaled on {} has forgotten its peers, which still list it": forgetful,
+        "tailscaled on {} passes `tailscale ping`, but carries no traffic": trafficless,
+    }
+    stuck = (*hung, *forgetful, *trafficless)
+    notes = {node: note for node in stuck if (note := fleet.repair_notes.get(node))}
     plans = {node: note.text for node, note in notes.items() if note.is_planned}
-    sentences = [*list(plans.values())[:3], *_stuck(hung, forgetful, plans)]
-    if by_hand := _stuck(hung, forgetful, {*hung, *forgetful} - plans.keys()):
+    sentences = [*list(plans.values())[:3], *_stuck(faults, plans)]
+    if by_hand := _stuck(faults, set(stuck) - plans.keys()):
         reasons = dict.fromkeys(note.text for note in notes.values() if not note.is_planned)
         sentences += [*by_hand, "Run `sudo systemctl restart tailscaled` there", *list(reasons)[:3]]
     return ". ".join(sentences)
 
 
-def _stuck(hung: Sequence[str], forgetful: Sequence[str], only: Container[str]) -> list[str]:
-    hung, forgetful = ([node for node in nodes if node in only] for nodes in (hung, forgetful))
-    faults = (
-        f"tailscaled does not answer on {join_limited(node_labels(hung))}" * bool(hung),
-        f"tailscaled on {join_limited(node_labels(forgetful))} has forgotten its peers, which still list it"
-        * bool(forgetful),
+def _stuck(faults: Mapping[str, Sequence[str]], only: Container[str]) -> list[str]:
+    affected = {fault: [node for node in nodes if node in only] for fault, nodes in faults.items()}
+    return [fault.format(join_limited(node_labels(nodes))) for fault, nodes in affected.items() if nodes]
+
+
+def check_relays(relays: Sequence[str]) -> str:
+    """Return advice for pairs that have lost the `relays` on which they depend, or "" if there are none."""
+    if not relays:
+        return ""
+    return (
+        f"Tailscale has no direct connection between these nodes, and nothing arrives through {join_limited(relays)}. "
+        "Run `tailscale netcheck` on both to see which relays they reach. If a relay is down, Tailscale recovers when "
+        "it returns"
     )
-    return list(filter(None, faults))
 
 
 def connect_pair(fleet: Fleet, pair: Pair) -> str:

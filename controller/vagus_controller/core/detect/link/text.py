@@ -100,8 +100,8 @@ def headline(link: LinkStatus) -> str:
     return f"{path_name(link.path)} {FAILURE.get(link.usability) or CONDITIONS[link.condition]}"
 
 
-def describe(link: LinkStatus) -> tuple[str, str]:
-    """Return the reason for a link's condition, in a long and a short form."""
+def describe(link: LinkStatus, without: Iterable[str] = ()) -> tuple[str, str]:
+    """Return the reason for a link's condition, in a long and a short form. `without` is passed to `obstacles`."""
     if link.outage is not None:
         reason = brief = _outage(link, link.outage)
     elif link.condition is Condition.UNKNOWN:
@@ -117,7 +117,7 @@ def describe(link: LinkStatus) -> tuple[str, str]:
         reason, brief = _answering(link)
         silent = [node for node, state in zip(link.pair, link.states, strict=True) if state is None]
         reason += f", and {node_label(silent[0])} is not reporting" if silent else ""
-    if not (obstacle_text := obstacles(link)):
+    if not (obstacle_text := obstacles(link, without=without)):
         return reason, brief
     if link.condition is Condition.BLOCKED and link.defect and "ports-blocked" in link.defect.seen.link.obstacles:
         reason = "new connections fail"
@@ -287,10 +287,14 @@ def _missing(link: LinkStatus, missing: MissingProof) -> str:
     return _PROOF_GAPS[missing.gap].format(node=node, peer=peer, path=path_name(link.path), age=seconds(missing.age_s))
 
 
-def obstacles(link: LinkStatus, only: str = "") -> str:
-    """Return the causes that the agents, or `only` one of them, have diagnosed, with their remedies, or ""."""
+def obstacles(link: LinkStatus, only: str = "", without: Iterable[str] = ()) -> str:
+    """Return the causes that the agents, or `only` one of them, have diagnosed, with their remedies, or "".
+
+    `without` names the nodes whose tailscaled does not answer. Their obstacles follow from that, and have its remedy.
+    """
+    skipped = set(map(node_label, without))
     ends = ((node, seen.link.obstacle) for node, _, seen in _reporting_ends(link) if node_label(only) in ("", node))
-    return ". ".join(f"{node} reports: {obstacle}" for node, obstacle in ends if obstacle)
+    return ". ".join(f"{node} reports: {obstacle}" for node, obstacle in ends if obstacle and node not in skipped)
 
 
 def _names(link: LinkStatus, end: int) -> tuple[str, str]:

@@ -9,9 +9,11 @@ from collections.abc import Iterator
 from typing import Any, Final, NamedTuple
 
 from vagus_controller.core.detect.machine.check import Check, Timing, always
+from vagus_controller.core.detect.machine.checks.services import FailedUnit
 from vagus_controller.core.detect.machine.observation import Observation
 from vagus_protocol import tailscale_gaps
 from vagus_protocol.messages import Report
+from vagus_protocol.units import TAILSCALED
 
 BROKEN_TAILSCALE: Final = "broken-tailscale"
 TAILSCALE_ROUTING: Final = "tailscale-routing"
@@ -36,6 +38,10 @@ def _stopped(seen: Observation) -> Iterator[tuple[str, StoppedTailscale]]:
     is_watched = seen.around.is_frugal or seen.is_open("stopped-tailscale", "tailscale-state")
     if is_watched and status is not None and (status.error or status.backend_state != "Running"):
         yield "tailscale-state", StoppedTailscale("" if status.error else status.backend_state)
+
+
+def is_failed_tailscaled(facts: object) -> bool:
+    return isinstance(facts, FailedUnit) and facts.name == TAILSCALED
 
 
 def current_gaps(report: Report) -> tuple[str, ...] | None:
