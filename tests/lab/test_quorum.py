@@ -7,9 +7,12 @@ from collections.abc import Iterator
 import pytest
 
 import wording
+from sim import model_fields
 from vagus_lab.fleet import (
     FOUR_WITH_ETCD,
     HistorySince,
+    LabMqttClient,
+    ReceivedMessage,
     fleet,
     pair_name,
     restart_agents,
@@ -20,6 +23,9 @@ from vagus_lab.fleet import (
     verdict,
 )
 from vagus_lab.harness import Lab
+from vagus_protocol import topics
+from vagus_protocol.codec import decode
+from vagus_protocol.messages import Report
 
 PAIR = ("pi1", "pi2")
 
@@ -35,6 +41,14 @@ def shared() -> Iterator[Lab]:
         yield lab
 
 
+@pytest.fixture(scope="module")
+def reports(shared: Lab) -> Iterator[list[ReceivedMessage]]:
+    """Collect the agents' reports, from the first test that uses this fixture on."""
+    with LabMqttClient(shared, "controller", f"{topics.ROOT}/+/nodes/+/report") as client:
+        yield client.received
+
+
+@pytest.mark.usefixtures("reports")
 def test_pair_on_a_relayed_overlay_moves_to_the_backup_when_etcd_loses_quorum(lab: Lab) -> None:
     def until_quorum(state: str, reason_part: str = "") -> None:
         until(
@@ -65,6 +79,15 @@ def test_pair_on_a_relayed_overlay_moves_to_the_backup_when_etcd_loses_quorum(la
         lab.process(frozen, "etcd").thaw()
         lab.restart_etcd(killed)
     until_quorum("healthy")
+
+
+def test_modelled_agents_report_the_fields_of_a_real_agent(reports: list[ReceivedMessage]) -> None:
+    """After the test above, the reports include those of a lost quorum."""
+
+    def of_members() -> list[Report]:
+        return [each for message in list(reports) if (each := decode(message.payload, Report)).etcd]
+
+    assert model_fields.missing_fields(until(of_members, "a report of an etcd member")) == {}
 
 
 def test_etcd_members_leave_a_relayed_overlay_and_return_once_it_is_direct_again(

@@ -42,6 +42,8 @@ class SimEtcd:
         self._unconfirmed_since: float | None = None
         # The time at which the cluster lost its leader, or None while it has one.
         self.lost_since: float | None = None
+        # Maps each member whose reads fail to the time of the first failure.
+        self._failing_since: dict[str, float] = {}
         self._scheduler, self._network, self._route, self._rng = scheduler, network, route, rng
         self._member_list = tuple(EtcdMember(id=f"{name}-id", name=name) for name in members)
 
@@ -50,8 +52,10 @@ class SimEtcd:
         if node not in self.members:
             return None
         self._advance()
+        now = self._scheduler.now
+        failing_since = self._failing_since.pop(node, now)
         if node in self.stopped:
-            return Etcd(answering=False, reason="connection refused", absence="gone")
+            return Etcd(answering=False, reason="connection refused", absence="gone", fault="refused")
         if self.leader and (node == self.leader or self._connected(node, self.leader)):
             return Etcd(
                 answering=True,
@@ -61,12 +65,14 @@ class SimEtcd:
                 members=self._member_list,
                 read_s=0.002,
             )
+        self._failing_since[node] = failing_since
         return Etcd(
             answering=True,
             member_id=f"{node}-id",
             term=self._term,
             members=self._member_list,
             read_error="no answer from 127.0.0.1:2379 in 2 s",
+            reads_failing_s=now - failing_since,
         )
 
     @property

@@ -97,6 +97,13 @@ def test_kiosk_that_is_dead_when_the_controller_starts_gets_minutes_to_return() 
     assert alert.at > 5 * MINUTE
 
 
+def test_recovery_of_one_fault_does_not_end_the_other_faults_of_the_machine() -> None:
+    repeats = every(20 * MINUTE, 6, "player-fails", 400)
+    messages = judged(scenario_of(f"disk-low:{NODE}:0:9000 {repeats} read-only:{NODE}:4500:900", 1, aftermath_s=0))
+    [recovery] = [each for each in messages if "writable again" in each.title]
+    assert not recovery.causes
+
+
 CASES = {
     "dips": every(HOUR, 6, "voltage-dip", 20),
     "dips and crashes": every(HOUR, 6, "voltage-dip", 20)

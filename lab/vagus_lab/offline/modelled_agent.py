@@ -17,6 +17,7 @@ from typing import Final, Protocol
 from msgspec.structs import replace
 
 from vagus_agent.config import Config
+from vagus_agent.links import pace
 from vagus_agent.uplink import batching, report, roster
 from vagus_agent.uplink.batching import ReportBatcher, ReportTiming
 from vagus_agent.wireguard.peers import offers_relay
@@ -27,7 +28,6 @@ from vagus_protocol.signing import open_roster, open_sealed, seal_card
 
 # Seconds after which an idle link that gets no replies is down.
 NOTICE_S: Final = 8.0
-_PROBE_INTERVAL_S: Final = 4.0
 _REPORT_S: Final = 2.0
 _GB: Final = 2**30
 
@@ -207,10 +207,11 @@ class ModelledAgent:
 
     def _next_report(self, system: m.System, timing: ReportTiming) -> m.Report:
         self._seq += 1
+        broker = self.config.mqtt.brokers[0]
         return m.Report(
             v=1, node=self.name, session=self.session, seq=self._seq, boot_id=self.boot_id, system=system,
             links=tuple(self._describe(*key) for key in self._links), event_seq=self._event_seq, unprotected=(),
-            dns=True, units=m.Units(failed=self.failed_units),
+            broker=f"{broker.host}:{broker.port}", dns=True, units=m.Units(failed=self.failed_units),
             tailscale=m.Tailscale(backend_state="Running"), access=m.Access(state="unrestricted"),
             clock=round(self._world.wall), etcd=self._etcd(), **timing._asdict(),
         )  # fmt: skip
@@ -252,6 +253,7 @@ class ModelledAgent:
     def _describe(self, peer: str, path: str) -> m.Link:
         now, link = self._world.now, self._links[peer, path]
         is_up, is_primary = link.state is m.LinkState.UP, path == self.config.paths[0].name
+        is_current = path == self._paths.get(peer, self.config.paths[0].name)
         # The model also runs with release 0.7, which lacks this field.
         reports_traffic = link.state is m.LinkState.DOWN and self._monitors(peer) and hasattr(m.Link, "has_traffic")
         return m.Link(
@@ -267,12 +269,23 @@ class ModelledAgent:
             peer_state=m.LinkState.UP if is_up else None,
             relay=m.Relay.DIRECT if is_up and is_primary else None,
             transport=m.Transport.DIRECT if is_up else "",
-            current=path == self._paths.get(peer, self.config.paths[0].name),
-            every_s=_PROBE_INTERVAL_S,
+            current=is_current,
+            every_s=self._probe_interval_s(peer, path, carries=is_current),
             unlisted=link.is_hidden,
             pinged_s=None if link.pinged_since is None else round(now - link.pinged_since, 3),
             **({"has_traffic": peer in self.talks_to} if reports_traffic else {}),
         )
+
+    def _probe_interval_s(self, peer: str, path: str, *, carries: bool) -> float:
+        """Return the interval that a real agent would choose for the link. Only etcd and `talks_to` have traffic."""
+        link, quiet_s = self._links[peer, path], self.config.probe.quiet_interval_s
+        base_s = next(each.idle_interval_s for each in self.config.paths if each.name == path)
+        is_down = link.state is m.LinkState.DOWN
+        if self._monitors(peer):
+            down_s = self._world.now - link.since if is_down else None
+            return pace.monitored_interval(base_s, quiet_s, busy=peer in self.talks_to, down_s=down_s)
+        plain_s = pace.probe_interval(base_s, quiet_s, watched=peer in self.etcd_members, carries=carries, down=is_down)
+        return pace.protected_interval(plain_s, quiet_s)
 
     def _monitors(self, peer: str) -> bool:
         return not (self.config.steering.enabled and self._world.agents[peer].config.steering.enabled)

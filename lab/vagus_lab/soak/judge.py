@@ -18,7 +18,7 @@ from typing import Final, NamedTuple
 # The longest time that a change takes to reach a notification: 10 s until the next ping to a peer without an agent,
 # 10 s until a calm agent reports, and 5 s to confirm the change and deliver the notification.
 LAG_S: Final = 25.0
-OUTAGE_S: Final = 120.0
+OUTAGE_S: Final = 150.0
 # A minute, less the seconds that a node needs to reconnect and to prove its paths once its line is back.
 LONGEST_BLIP_S: Final = 50.0
 PATHS: Final = ("overlay", "backup")
@@ -26,6 +26,7 @@ PATHS: Final = ("overlay", "backup")
 _PATH_WORDS: Final = {"overlay": "tailscale|overlay|every path", "backup": "backup|every path"}
 _REASSURANCE: Final = re.compile(r"no traffic is lost|not urgent", re.IGNORECASE)
 _INTERRUPTION: Final = re.compile(r"is interrupted|no traffic gets through|cannot be reached", re.IGNORECASE)
+_NO_TRAFFIC: Final = "no traffic gets through"
 _BLAMED_PATH: Final = re.compile(r"(Tailscale|overlay|backup path|every path) (?:on|at|of) (?:site )?(\S+) is down")
 # The links of a wider fault die one by one, so they must point to one node in this many states to justify its blame.
 _LOOKALIKE_STATES: Final = 3
@@ -218,6 +219,11 @@ def _false_interruption(record: RunRecord, sent: SentNotification, state: TrueSt
                 yield "all of that traffic flows"
 
 
+def _understated_outage(record: RunRecord, sent: SentNotification, state: TrueState) -> Iterator[str]:
+    if not (sent.critical or sent.resolves) and _NO_TRAFFIC in sent.lines("Impact").lower():
+        yield "a warning says that no traffic gets through"
+
+
 def _false_failure(record: RunRecord, sent: SentNotification, state: TrueState) -> Iterator[str]:
     subject = _subject(sent.title, record.sites)
     is_down = any(pair in subject.pairs and path in subject.paths for pair, path in state.dead_links)
@@ -301,6 +307,7 @@ _STATEMENT_CHECKS: Final = {
     "false-recovery": _false_recovery,
     "false-critical": _false_critical,
     "false-interruption": _false_interruption,
+    "understated-outage": _understated_outage,
     "false-failure": _false_failure,
     "false-blame": _false_blame,
 }

@@ -62,7 +62,7 @@ NO_LOSS, INTERRUPTED = "Impact: No traffic is lost.", "Impact: Traffic that uses
         ("critical", critical("etcd has lost quorum, and pi-a is away"), replace(A_DOWN, quorum_lost=True), A_DOWN),
         ("critical", critical("the controller lost its MQTT broker"), state(broker_down=True), A_DOWN),
         ("interruption", warning("Tailscale on pi-a is down", INTERRUPTED), state(cut=[AB]), A_ON_BACKUP),
-        ("interruption", warning("x", "Impact: No traffic gets through for pi-a ↔ pi-b."), A_DOWN, state(cut=[AC])),
+        ("interruption", critical("pi-a", "Impact: No traffic gets through for pi-a ↔ pi-b."), A_DOWN, state(cut=[AC])),
     ],
 )
 def test_statement_is_compared_with_the_true_state(check, sent, true_in, false_in):
@@ -91,10 +91,10 @@ def test_recovery_may_leave_a_link_that_has_its_own_incident():
         (state(broker_down=True), "the controller lost its MQTT broker"),
     ],
 )
-def test_outage_of_two_minutes_needs_an_open_critical_alert(truth, title):
-    assert failed([(119, truth)]) == []
+def test_lasting_outage_needs_an_open_critical_alert(truth, title):
+    assert failed([(149, truth)]) == []
     assert failed([(300, truth)], critical(title)) == []
-    for sent in ([], [warning(title)], [critical(title, at=125)], [critical(title), warning(title, at=100)]):
+    for sent in ([], [warning(title)], [critical(title, at=155)], [critical(title), warning(title, at=100)]):
         assert failed([(300, truth)], *sent) == ["missed-outage"]
 
 
@@ -104,8 +104,8 @@ def test_only_a_usual_repeat_of_an_announced_outage_needs_no_alert():
     assert failed([*earlier, (200, A_DOWN)], sent) == []
     assert failed([*earlier, (200, A_DOWN)]) == ["missed-outage"]
     assert failed([*earlier, (260, A_DOWN)], sent) == ["missed-outage"]
-    assert failed([*earlier, (130, state(down=["pi-b"]))], sent) == ["missed-outage"]
-    assert failed([*earlier, (130, state(cut=[AB]))], sent) == ["missed-outage"]
+    assert failed([*earlier, (160, state(down=["pi-b"]))], sent) == ["missed-outage"]
+    assert failed([*earlier, (160, state(cut=[AB]))], sent) == ["missed-outage"]
     assert failed(earlier, sent._replace(at=390)) == ["false-recovery"]
 
 

@@ -12,12 +12,13 @@ class ModelledEtcd:
         self._members = {name: EtcdMember(id=f"{name}-id", name=name) for name in members}
         self._working: Collection[str] = members
         self._leader, self._term = next(iter(members), ""), 1
+        self._lost_at = 0.0
 
-    def set_working(self, nodes: Collection[str]) -> None:
+    def set_working(self, nodes: Collection[str], now: float) -> None:
         """Set the nodes whose member runs and has a network."""
         self._working = [name for name in self._members if name in nodes]
         if 2 * len(self._working) <= len(self._members):
-            self._leader = ""
+            self._leader, self._lost_at = "", now if self._leader else self._lost_at
         elif self._leader not in self._working:
             self.elect()
 
@@ -27,7 +28,7 @@ class ModelledEtcd:
             candidates = [name for name in self._working if name != self._leader]
             self._leader = candidates[self._term % len(candidates)]
 
-    def status(self, node: str) -> Etcd | None:
+    def status(self, node: str, now: float) -> Etcd | None:
         if node not in self._members:
             return None
         if node not in self._working:
@@ -40,4 +41,5 @@ class ModelledEtcd:
             members=tuple(self._members.values()),
             read_s=0.002 if self._leader else None,
             read_error="" if self._leader else "etcdserver: no leader",
+            reads_failing_s=None if self._leader else now - self._lost_at,
         )

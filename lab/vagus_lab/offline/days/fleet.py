@@ -21,7 +21,7 @@ from vagus_controller.history.availability import Availability
 from vagus_controller.models.records import IncidentView
 from vagus_lab.offline.days import schedule
 from vagus_lab.offline.days.etcd import ModelledEtcd
-from vagus_lab.offline.days.inbox import Message, read
+from vagus_lab.offline.days.inbox import Inbox, Message
 from vagus_lab.offline.days.node import ScheduledNode
 from vagus_lab.offline.days.pace import SlowingTimer
 from vagus_lab.offline.days.schedule import CONTROLLER_DOWN, NO_ETCD, NO_LINE, NO_POWER, Scenario
@@ -47,7 +47,7 @@ def play(scenario: Scenario) -> list[Message]:
     ):
         fleet = _ScheduledFleet(Path(folder), scenario)
         fleet.run(_SETUP_S + scenario.seconds)
-        return fleet.messages
+        return fleet.inbox.messages
 
 
 class _ScheduledFleet(ModelledFleet):
@@ -56,10 +56,10 @@ class _ScheduledFleet(ModelledFleet):
     def __init__(self, folder: Path, scenario: Scenario) -> None:
         saved_state.monotonic = lambda: self.now
         self.etcd = ModelledEtcd(scenario.etcd)
-        self.messages: list[Message] = []
         self._scenario = scenario
         self._active: list[TimedFault] = []
         self._incidents: dict[int, IncidentView] = {}
+        self.inbox = Inbox(self._incidents, scenario)
         self._store: Any = SimStore()
         self._timer = SlowingTimer(self, _PERIODS, self._run_controller, phase_s=0.5)
         self._is_running = True
@@ -119,7 +119,8 @@ class _ScheduledFleet(ModelledFleet):
         for node in event.nodes:
             self.agents[node].apply({each.kind for each in self._active if node in each.nodes})
         stops_etcd = NO_POWER | NO_LINE | NO_ETCD
-        self.etcd.set_working([name for name, agent in self.agents.items() if agent.active.isdisjoint(stops_etcd)])
+        working = [name for name, agent in self.agents.items() if agent.active.isdisjoint(stops_etcd)]
+        self.etcd.set_working(working, self.now)
         should_run = not any(each.kind in CONTROLLER_DOWN for each in self._active)
         if self._is_running and not should_run:
             self._stop_controller(is_clean=event.kind == "controller-stop")
@@ -167,8 +168,8 @@ class _ScheduledFleet(ModelledFleet):
     def _run_controller(self, _period_s: float) -> None:
         self._measured(self.engine.tick, self.now, self.wall)
         self._measured(self._state.tick, self.now)
-        for at, notification in self.delivered[len(self.messages) :]:
-            self.messages.append(read(at - _SETUP_S, notification, self._incidents, self._scenario))
+        for at, notification in self.delivered[len(self.inbox.messages) :]:
+            self.inbox.read(at - _SETUP_S, notification)
 
     def _measured(self, call: Callable[..., object], *arguments: object) -> None:
         if self._is_running:

@@ -38,14 +38,32 @@ class Message(NamedTuple):
         return "\n    ".join((f"{clock(self.at)} {self.title}", *self.text.splitlines()))
 
 
-def read(at: float, notification: Any, incidents: Mapping[int, IncidentView], scenario: Scenario) -> Message:
-    causes = {Cause("", ETCD)} if notification.quorum_lost else set()
-    for number in filter(None, (notification.incident, *notification.other_incidents)):
-        causes |= _causes(incidents[number], scenario)
-    if notification.nodes:
-        causes = {cause for cause in causes if cause.node in notification.nodes}
-    severity = notification.severity.value
-    return Message(at, notification.what, severity, frozenset(causes), notification.title, notification.text)
+class Inbox:
+    """`incidents` holds the latest view of each incident."""
+
+    def __init__(self, incidents: Mapping[int, IncidentView], scenario: Scenario) -> None:
+        self.messages: list[Message] = []
+        self._incidents, self._scenario = incidents, scenario
+        # The causes that the owner has heard of in each incident, until its recovery.
+        self._reported: dict[int, set[Cause]] = {}
+
+    def read(self, at: float, notification: Any) -> None:
+        causes = {Cause("", ETCD)} if notification.quorum_lost else set()
+        for number in filter(None, (notification.incident, *notification.other_incidents)):
+            own = _causes(self._incidents[number], self._scenario)
+            causes |= own
+            self._reported[number] = set() if notification.what == "over" else own
+        if notification.nodes:
+            causes = {cause for cause in causes if cause.node in notification.nodes}
+        if notification.what == "over":
+            causes -= self._reported_elsewhere()
+        what, severity = notification.what, notification.severity.value
+        self.messages.append(Message(at, what, severity, frozenset(causes), notification.title, notification.text))
+
+    def _reported_elsewhere(self) -> set[Cause]:
+        """Return the causes of the open incidents that the owner knows. Another incident's recovery ends none."""
+        still_open = (number for number in self._reported if self._incidents[number].state == "open")
+        return {cause for number in still_open for cause in self._reported[number]}
 
 
 def _causes(incident: IncidentView, scenario: Scenario) -> set[Cause]:

@@ -128,7 +128,10 @@ class ScheduledNode(ModelledAgent):
             self._probe_links()
         if self._is_connected:
             message = self._next_report(self._system(), ReportTiming(period_s, period_s - _PERIODS[0], ()))
-            self._publish("report", encode(replace(message, etcd=self._world.etcd.status(self.name))))
+            self._publish("report", encode(message))
+
+    def _etcd(self) -> m.Etcd | None:
+        return self._world.etcd.status(self.name, self._world.now)
 
     def _system(self) -> m.System:
         now, idle, dips = self._world.now, super()._system(), "voltage-dip" in self.active
