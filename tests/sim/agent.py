@@ -108,6 +108,8 @@ class SimAgent:
         self.deaf_services: set[tuple[str, str]] = set()
         # Maps (peer, path) to Tailscale's type of connection to that peer: direct or through a relay.
         self.relays: dict[tuple[str, str], TailscaleConnection] = {}
+        # Adds the fields that only some simulations model.
+        self.complete_report: Callable[[messages.Report], messages.Report] = lambda report: report
         self._etcd = etcd
         self._scheduler, self._broker, self._rng, self._observer, self._trace = scheduler, broker, rng, observer, trace
         self._link_model = links
@@ -330,7 +332,8 @@ class SimAgent:
                 found = (Unprotected(code=UnprotectedCode.BOUND_SERVICE, ports=(80,)),) if is_bound else ()
                 due = replace(due, boot_id=self.boot_id, links=links, unprotected=found, event_seq=self._event_seq)
                 # The simulation has no machine to measure.
-                self._client.publish(self._topics["report"], encode(replace(due, system=None, samples=(), broker="")))
+                due = self.complete_report(replace(due, system=None, samples=(), broker=""))
+                self._client.publish(self._topics["report"], encode(due))
             core.review_paths(now)
         self.process.after(_REPORT_S, self._report)
 

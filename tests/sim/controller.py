@@ -48,6 +48,9 @@ class ControllerObserver(Protocol):
 
     def notification(self, controller: SimController, notification: Notification) -> None: ...
 
+    def notification_lost(self, controller: SimController, notification: Notification) -> None:
+        """Record a notification that waited for the internet, until a newer one replaced it or a crash ended it."""
+
 
 class SimDisk(NamedTuple):
     """A controller's saved state.
@@ -85,6 +88,9 @@ class SimController:
         self.engine: Engine | None = None
         # The notifications that wait for delivery, oldest first.
         self.unsent: list[Notification] = []
+        self._is_online = True
+        # Seconds between ticks. Longer steps than the real ones save CPU time.
+        self.tick_s = TICK_S
         # The last incident ID that was allocated, and its value at the last save.
         self._incident_id = self._incident_id_at_save = 0
         self.runs = 0
@@ -158,6 +164,8 @@ class SimController:
         self._trace(self.name, "crashes")
         self.process.stop()
         self.engine = None
+        if not self._is_online:
+            self._lose(self.unsent)
         if self._client is not None:
             self._broker.crashed(self._client, silent)
             self._client = None
@@ -251,11 +259,14 @@ class SimController:
         assert self.engine is not None
         self._wall_read, now = self._wall_ahead, self.process.now
         wall = self._scheduler.now + self._wall_ahead
+        if self.tick_s > TICK_S:
+            # The engine would take a long step for a suspension or an overload of its process.
+            self.engine._last_call_at = self.engine._local_health._at = now
         self.engine.tick(now, wall)
         if self._schedule.due(wall):
             self._observer.drill_requested()
             Commands(self.engine).scheduled_drill(now)
-        self.process.after(TICK_S, self._tick)
+        self.process.after(self.tick_s, self._tick)
 
     def command(self, action: str, *args: str) -> None:
         """Run an operator's command. A refusal is only logged in the trace."""
@@ -336,14 +347,32 @@ class SimController:
 
     def notify(self, notifications: Sequence[Notification]) -> None:
         """Deliver notifications after a network delay. If the controller crashes first, its next run sends them."""
+        if not self._is_online:
+            # A real channel's queue keeps only the newest notification of each incident.
+            incidents = {each.incident for each in notifications}
+            self._lose([each for each in self.unsent if each.incident in incidents])
         self.unsent += notifications
+        self._schedule_delivery(notifications)
+
+    def set_online(self, is_online: bool) -> None:
+        """Set whether the controller's machine reaches the internet. Until it does, notifications wait."""
+        was_online, self._is_online = self._is_online, is_online
+        if is_online and not was_online:
+            self._schedule_delivery(self.unsent)
+
+    def _lose(self, notifications: Sequence[Notification]) -> None:
+        for each in notifications:
+            self._observer.notification_lost(self, each)
+        self.unsent = [each for each in self.unsent if each not in notifications]
+
+    def _schedule_delivery(self, notifications: Sequence[Notification]) -> None:
         for _ in notifications:
             self.process.after(self._notify_rng.uniform(0.01, 0.5), lambda: self._deliver_next(*self.clocks))
 
     def _deliver_next(self, now: float, wall: float) -> None:
         """Deliver the oldest unsent notification. Real notification channels also send the oldest first."""
         assert self.engine is not None
-        if self.unsent:
+        if self.unsent and self._is_online:
             notification = self.unsent.pop(0)
             self._trace(self.name, f"notifies: {notification.what}: {notification.title}")
             self._observer.notification(self, notification)

@@ -18,6 +18,8 @@ PATHS = ("overlay", "backup")
 # The name of the metered third path, which only some schedules have.
 METERED_PATH = "lte"
 NODES = ("a", "b", "c", "d", "e")
+# All names that have addresses, including those of `layouts.py`.
+_NUMBERED = (*NODES, "vps", "pi1", "pi2", "pi3", "pi4")
 CONTROLLERS = ("north", "south")
 
 FAILBACK_HOLD_S = 4.0
@@ -62,7 +64,7 @@ def key(node: str) -> bytes:
 
 
 def address(node: str) -> str:
-    return f"10.99.0.{NODES.index(node) + 1}"
+    return f"10.99.0.{_NUMBERED.index(node) + 1}"
 
 
 _INTERFACES = {"overlay": "tailscale0", "backup": "wg0", METERED_PATH: "wwan0"}
@@ -70,7 +72,7 @@ _NETWORKS = {"backup": "10.8.0", METERED_PATH: "10.9.0"}
 
 
 def lan(node: str) -> str:
-    return f"192.168.{NODES.index(node) + 1}.0/24"
+    return f"192.168.{_NUMBERED.index(node) + 1}.0/24"
 
 
 @cache
@@ -103,7 +105,7 @@ def agent_config(
                 name=peer,
                 addresses=(ip_address(address(peer)),),
                 prefixes=(ip_network(lan(peer)),),
-                via={path: (ip_address(f"{_NETWORKS[path]}.{NODES.index(peer) + 1}"),) for path in paths[1:]},
+                via={path: (ip_address(f"{_NETWORKS[path]}.{_NUMBERED.index(peer) + 1}"),) for path in paths[1:]},
                 paths=()
                 if without is None or without[0] != peer
                 else tuple(path for path in paths if path != without[1]),

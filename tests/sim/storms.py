@@ -1,7 +1,7 @@
 """Runs a fleet with the default settings through overlapping faults that last minutes, and judges its notifications.
 
-PYTHONPATH=tests .venv/bin/python -m sim.storms --schedules 100     prints the failures of 100 seeds
-PYTHONPATH=tests .venv/bin/python -m sim.storms --seed 7            prints one run's true states and notifications
+PYTHONPATH=tests .venv/bin/python -m sim.storms --layout any --fast --schedules 100   prints the failures of 100 seeds
+PYTHONPATH=tests .venv/bin/python -m sim.storms --seed 7       prints one run's true states and notifications
 """
 
 from __future__ import annotations
@@ -11,81 +11,86 @@ import random
 import sys
 from collections import Counter
 from collections.abc import Sequence
-from itertools import combinations
-from typing import Any, Final
+from functools import partial
+from itertools import combinations, permutations
+from typing import Any, Final, NamedTuple
 
 from msgspec.structs import replace
 
-from sim import settings
+from sim import layouts, settings
 from sim.agent import NullObserver, SimAgent
 from sim.broker import SimBroker
 from sim.controller import SimController
 from sim.etcd import SimEtcd
 from sim.faults import Faults
 from sim.host import SimHost
+from sim.layouts import Layout
 from sim.links import CoarseLinks
 from sim.network import SimNetwork
 from sim.scheduler import Scheduler
+from vagus_agent.overlay.checks import TailscaleConnection
 from vagus_controller import config
 from vagus_controller.core.notifications.notification import Notification
-from vagus_controller.models.records import Severity
+from vagus_controller.models.records import IncidentView, Severity
 from vagus_lab.soak import schedule
 from vagus_lab.soak.judge import FailedCheck, RunRecord, SentNotification, TrueState, judge
-from vagus_lab.soak.schedule import NO_AGENT, OFFLINE, POWERED_OFF, SHORT, FaultChoice, TimedFault, nodes_with
+from vagus_lab.soak.schedule import LINE_DOWN, NO_AGENT, OFFLINE, POWERED_OFF, TimedFault, nodes_with
+from vagus_protocol.messages import Relay, Report, Tailscale, Transport
 
-# The judge finds node names in sentences, so "a" cannot be one.
-NODES: Final = settings.NODES[1:]
-_PAIRS: Final = tuple(combinations(NODES, 2))
-_ANY: Final = [(node,) for node in NODES]
-CHOICES: Final = (
-    *schedule.network_faults(NODES),
-    FaultChoice("tailscaled-stop", 1, _ANY),
-    FaultChoice("agent-stop", 2, _ANY),
-    FaultChoice("agent-stop", 2, _ANY, SHORT),
-    FaultChoice("agent-kill", 2, _ANY, SHORT),
-    FaultChoice("power-cut", 1, _ANY),
-    FaultChoice("power-shutdown", 2, _ANY),
-    FaultChoice("mqtt-cut", 1, _ANY),
-    FaultChoice("etcd-stop", 1, _ANY[1:]),
-    FaultChoice("controller-kill", 1, [()], SHORT),
-    FaultChoice("broker-kill", 1, [()], SHORT),
-)
 # The faults start once the agents are calm. The run ends once the last fault's notification would have been sent.
 _WARM_UP_S: Final = 45.0
 _AFTERMATH_S: Final = 80.0
 _SCHEDULE_S: Final = 360
+_FAST_TICK_S: Final = 2.0
+# Seconds without the internet until an agent's next lookup has failed, and until tailscaled misses its server.
+_NO_DNS_S: Final = (10.0, 70.0)
+_NO_COORDINATION_S: Final = 120.0
 
 
 class StormFleet(Faults):
-    """Four nodes, and a controller and a broker elsewhere. With an odd seed, three of the nodes run etcd."""
+    """A fleet in a layout, by default the four nodes. If it `is_fast`, the controller ticks less often."""
 
-    def __init__(self, seed: int, *, show_trace: bool = False) -> None:
+    def __init__(
+        self, seed: int, layout: Layout | None = None, *, is_fast: bool = False, show_trace: bool = False
+    ) -> None:
         super().__init__()
         rng = random.Random(seed)
+        self.layout = layout = layout or layouts.choose(seed)
         self.scheduler = Scheduler()
         self.trace = lambda source, text: print(f"{self._now:8.2f} {source:<7} {text}") if show_trace else None
-        self.network = SimNetwork(NODES, settings.PATHS, rng)
+        self.network = SimNetwork(layout.nodes, settings.PATHS, rng)
         self.broker = SimBroker(self.scheduler, rng, self.trace)
-        self.etcd = SimEtcd(self.scheduler, self.network, NODES[1:] if seed % 2 else (), self._route, rng)
+        self.etcd = SimEtcd(self.scheduler, self.network, layout.etcd, self._route, rng)
         links = CoarseLinks(self.scheduler, self.network, rng)
         observer: Any = NullObserver()
-        observer.notification = self._record_notification
+        observer.incident, observer.notification = self._record_incident, self._record_notification
+        observer.notification_lost = partial(self._record_notification, is_delivered=False)
         self.agents = {}
-        for node in NODES:
-            agent = settings.agent_config(node, NODES, etcd=node in self.etcd.members)
+        for node in layout.nodes:
+            agent = settings.agent_config(node, layout.nodes, etcd=node in layout.etcd)
+            if layout.host:
+                mqtt = replace(agent.mqtt, brokers=(replace(agent.mqtt.brokers[0], peer=self._broker_peer(node)),))
+                agent = replace(agent, site=layout.sites[node] * layout.is_named, mqtt=mqtt)
             self.agents[node] = SimAgent(
                 self.scheduler, self.broker, links, agent, self.etcd.facts, rng, observer, self.trace
             )
             SimHost(self.agents[node], self.network, rng)
         defaults = replace(
-            settings.controller_config("north"),
+            settings.controller_config(layout.host or "north"),
             failover=config.FailoverConfig(),
             notify=config.NotifyConfig(channel=(config.Channel(name="owner"),)),
         )
         self.controller = SimController("north", self.scheduler, self.broker, defaults, rng, observer, self.trace)
+        if is_fast:
+            self.controller.tick_s = _FAST_TICK_S
         self._active: list[TimedFault] = []
         self._states: list[TrueState] = []
         self._sent: list[SentNotification] = []
+        self._began: dict[int, float] = {}
+        # Maps each node without the internet to the time when it lost it.
+        self._offline_since: dict[str, float] = {}
+        if layout.host:
+            self._connect_homes(rng)
 
     def play(self, faults: Sequence[TimedFault]) -> RunRecord:
         self._apply_faults()
@@ -94,14 +99,38 @@ class StormFleet(Faults):
             self.scheduler.at(_WARM_UP_S + fault.start, self._inject, fault)
             self.scheduler.at(_WARM_UP_S + fault.end, self._repair, fault)
         self.scheduler.run(_WARM_UP_S + max((fault.end for fault in faults), default=0) + _AFTERMATH_S)
-        return RunRecord({node: node for node in NODES}, self._states, self._sent, self.etcd.members)
+        sent = sorted(self._sent, key=lambda each: each.at)
+        return RunRecord(self.layout.sites, self._states, sent, self.etcd.members, self.layout.host)
+
+    # --- homes -------------------------------------------------------------------------------------------------------
+
+    def _broker_peer(self, node: str) -> str:
+        return self.layout.host * (node != self.layout.host)
+
+    def _connect_homes(self, rng: random.Random) -> None:
+        sites = self.layout.sites
+        for node, peer in permutations(sites, 2):
+            transport = Transport.LAN if sites[node] == sites[peer] else Transport.DIRECT
+            self.agents[node].relays[peer, "overlay"] = TailscaleConnection(Relay.DIRECT, transport)
+            self.agents[node].relays[peer, "backup"] = TailscaleConnection(None, transport)
+        for agent in self.agents.values():
+            agent.complete_report = partial(self._with_internet, rng.uniform(*_NO_DNS_S))
+
+    def _with_internet(self, no_dns_s: float, report: Report) -> Report:
+        """Add what a real agent reports about its connections to the broker and the internet."""
+        offline_s = self._now - self._offline_since.get(report.node, self._now)
+        tailscale = Tailscale(backend_state="Running", offline=offline_s > _NO_COORDINATION_S)
+        if not self.network.interfaces[report.node, "overlay"]:
+            tailscale = Tailscale(backend_state="", error="tailscaled is not running")
+        broker = settings.address(self.layout.host) if self._broker_peer(report.node) else "127.0.0.1"
+        return replace(report, broker=f"{broker}:8883", tailscale=tailscale, dns=offline_s <= no_dns_s)
 
     # --- faults ------------------------------------------------------------------------------------------------------
 
     def _inject(self, fault: TimedFault) -> None:
         self.trace("fault", str(fault))
         self._active.append(fault)
-        for node in nodes_with([fault], NO_AGENT):
+        for node in sorted(nodes_with([fault], NO_AGENT)):
             agent = self.agents[node]
             if fault.kind in ("agent-stop", "power-shutdown"):
                 agent.stop()
@@ -119,32 +148,45 @@ class StormFleet(Faults):
 
     def _apply_faults(self) -> None:
         """Derive the state of each part from all active faults, so that a repair never ends another fault."""
-        active, offline = self._active, nodes_with(self._active, OFFLINE)
+        active, host = self._active, self.layout.host
+        offline, powered_off = nodes_with(active, OFFLINE), nodes_with(active, POWERED_OFF)
         for wire, condition in self.network.wires.items():
-            cut = not offline.isdisjoint(wire[:2]) or any(fault.drops(*wire) for fault in active)
+            cut = self._are_apart(*wire[:2]) or any(fault.drops(*wire) for fault in active)
             if cut != condition.cut:
                 self.network.change(wire, cut=cut)
         for node, agent in self.agents.items():
             self._interface(node, "overlay", node not in nodes_with(active, "tailscaled-stop"))
-            self.broker.set_cut(node, node in offline | nodes_with(active, "mqtt-cut"))
+            is_apart = self._are_apart(node, host) if host else node in offline
+            self.broker.set_cut(node, is_apart or node in nodes_with(active, "mqtt-cut"))
             if node not in nodes_with(active, NO_AGENT):
                 agent.start()
-        self.etcd.stopped = set(nodes_with(active, (*POWERED_OFF, "etcd-stop")))
+        without_internet = offline | nodes_with(active, LINE_DOWN)
+        self._offline_since = {node: self._offline_since.get(node, self._now) for node in without_internet}
+        self.etcd.stopped = set(powered_off | nodes_with(active, "etcd-stop"))
         kinds = {fault.kind for fault in active}
-        if "broker-kill" in kinds:
+        if "broker-kill" in kinds or host in powered_off:
             self.broker_stops()
         else:
             self.broker_starts("kept")
-        if "controller-kill" in kinds:
+        if "controller-kill" in kinds or host in powered_off:
             self.controller.crash()
         else:
             self.controller.start()
+        self.controller.set_online(host not in without_internet)
+
+    def _are_apart(self, a: str, b: str) -> bool:
+        """Return whether no network joins the two machines."""
+        is_offline = not nodes_with(self._active, OFFLINE).isdisjoint((a, b))
+        return a != b and (is_offline or self.layout.is_split(a, b, nodes_with(self._active, LINE_DOWN)))
 
     # --- the record --------------------------------------------------------------------------------------------------
 
     @property
     def _now(self) -> float:
         return self.scheduler.now - _WARM_UP_S
+
+    def _from_wall(self, wall: float) -> float:
+        return self._now + wall - self.controller.clocks[1]
 
     def _route(self, node: str, peer: str) -> str:
         """Return the path of the node's packets to the peer. Without a route from vagus, Tailscale's route applies."""
@@ -154,74 +196,104 @@ class StormFleet(Faults):
         return self.network.carries(node, peer, self._route(node, peer))
 
     def _record_state(self) -> None:
-        links = ((pair, path) for pair in _PAIRS for path in settings.PATHS)
+        active, pairs = self._active, list(combinations(self.layout.nodes, 2))
+        links = ((pair, path) for pair in pairs for path in settings.PATHS)
         state = TrueState(
             at=self._now,
-            faults=tuple(map(str, self._active)),
-            culprits=schedule.culprits(self._active),
-            unreachable=nodes_with(self._active, OFFLINE),
-            silent=nodes_with(self._active, NO_AGENT) | self.broker.cut,
+            faults=tuple(map(str, active)),
+            culprits=schedule.culprits(active),
+            unreachable=schedule.unreachable(active, self.layout.host),
+            silent=nodes_with(active, NO_AGENT) | self.broker.cut,
             dead_links=frozenset((pair, path) for pair, path in links if not self.network.both_ways(*pair, path)),
-            interrupted=frozenset((a, b) for a, b in _PAIRS if not (self._delivers(a, b) and self._delivers(b, a))),
+            interrupted=frozenset((a, b) for a, b in pairs if not (self._delivers(a, b) and self._delivers(b, a))),
             quorum_lost=bool(self.etcd.members) and not any(map(self.etcd._has_majority, self.etcd.members)),
             controller_down=not self.controller.process.running,
+            controller_offline=self.layout.host in self._offline_since,
             broker_down=not self.broker.up,
         )
         self._states.append(state)
         self.scheduler.after(1.0, self._record_state)
 
-    def _record_notification(self, _: SimController, sent: Notification) -> None:
-        critical = sent.severity is Severity.CRITICAL
-        self._sent.append(SentNotification(self._now, sent.incident, critical, sent.title, sent.text))
+    def _record_incident(self, _: SimController, view: IncidentView) -> None:
+        self._began[view.id] = self._from_wall(view.began_at or view.at)
+
+    def _record_notification(self, _: SimController, sent: Notification, *, is_delivered: bool = True) -> None:
+        """Record a notification with the time at which it was written, even if it had to wait for the line."""
+        at, critical = self._from_wall(sent.at) if sent.at else self._now, sent.severity is Severity.CRITICAL
+        began = self._began.get(sent.incident)
+        self._sent.append(SentNotification(at, sent.incident, critical, sent.title, sent.text, began, is_delivered))
 
 
-def draw(seed: int) -> list[TimedFault]:
-    return schedule.draw(seed, _SCHEDULE_S, [choice for choice in CHOICES if seed % 2 or choice.kind != "etcd-stop"])
+class Storm(NamedTuple):
+    """Everything that decides a run."""
+
+    seed: int
+    layout: Layout
+    faults: Sequence[TimedFault]
+    is_fast: bool = False
+
+    def play(self, *, show_trace: bool = False) -> RunRecord:
+        return StormFleet(self.seed, self.layout, is_fast=self.is_fast, show_trace=show_trace).play(self.faults)
+
+    def explain(self, failure: FailedCheck) -> str:
+        options = f"--seed {self.seed} --layout {self.layout}{' --fast' * self.is_fast}"
+        faults = schedule.to_text(self.faults)
+        return f"PYTHONPATH=tests .venv/bin/python -m sim.storms {options} --faults '{faults}'\n  {failure}"
 
 
-def find_failures(seed: int, faults: Sequence[TimedFault]) -> list[FailedCheck]:
-    return judge(StormFleet(seed).play(faults))
+def draw(seed: int, layout: Layout | None = None) -> list[TimedFault]:
+    return schedule.draw(seed, _SCHEDULE_S, (layout or layouts.choose(seed)).fault_choices())
 
 
-def explain(seed: int, faults: Sequence[TimedFault], failure: FailedCheck) -> str:
-    replay = f"PYTHONPATH=tests .venv/bin/python -m sim.storms --seed {seed} --faults '{schedule.to_text(faults)}'"
-    return f"{replay}\n  {failure}"
+def prepare(seed: int, layout: str = layouts.FOUR_NODES, faults: str = "", *, is_fast: bool = False) -> Storm:
+    """Return the storm that the arguments describe. The seed draws what they leave out. Raises `ValueError`."""
+    chosen = layouts.choose(seed, layout)
+    return Storm(seed, chosen, schedule.parse(faults, chosen.fault_choices()) or draw(seed, chosen), is_fast)
 
 
-def shrink(seed: int, faults: Sequence[TimedFault], failure: FailedCheck) -> tuple[Sequence[TimedFault], FailedCheck]:
+def shrink(storm: Storm, failure: FailedCheck) -> tuple[Storm, FailedCheck]:
     """Remove every fault without which the same check still fails."""
-    later = [fault for fault in faults if fault.start > failure.state.at]
-    for removed in (later, *([fault] for fault in faults if fault not in later)):
-        fewer = [fault for fault in faults if fault not in removed]
-        if same := [other for other in find_failures(seed, fewer) if other.check == failure.check]:
-            faults, failure = fewer, same[0]
-    return faults, failure
+    later = [fault for fault in storm.faults if fault.start > failure.state.at]
+    for removed in (later, *([fault] for fault in storm.faults if fault not in later)):
+        fewer = storm._replace(faults=[fault for fault in storm.faults if fault not in removed])
+        if same := [other for other in judge(fewer.play()) if other.check == failure.check]:
+            storm, failure = fewer, same[0]
+    return storm, failure
 
 
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--seed", type=int, default=0, help="the seed of the first schedule")
     parser.add_argument("--schedules", type=int, default=1, help="the number of schedules")
+    parser.add_argument(
+        "--layout",
+        default=layouts.FOUR_NODES,
+        help="'any', a shape such as 'home-vps', or 'home-vps:named:pi1,pi2,vps' with site names and etcd's members",
+    )
     parser.add_argument("--faults", default="", help="run these faults instead: 'KIND:NODES:START:SECONDS …'")
+    parser.add_argument("--fast", action="store_true", help=f"let the controller tick every {_FAST_TICK_S:g} s")
     parser.add_argument("--shrink", action="store_true", help="remove the faults that a failure does not need")
     parser.add_argument("--show-trace", action="store_true", help="print every event")
     options = parser.parse_args()
-    try:
-        given = schedule.parse(options.faults, CHOICES)
-    except ValueError as error:
-        parser.error(f"--faults {error}")
     failed: Counter[str] = Counter()
-    injected = sent = 0
+    injected = sent = failed_storms = 0
     for seed in range(options.seed, options.seed + options.schedules):
-        faults = given or draw(seed)
-        record = StormFleet(seed, show_trace=options.show_trace).play(faults)
-        injected, sent = injected + len(faults), sent + len(record.notifications)
+        try:
+            storm = prepare(seed, options.layout, options.faults, is_fast=options.fast)
+        except ValueError as error:
+            parser.error(str(error))
+        record = storm.play(show_trace=options.show_trace)
+        injected += len(storm.faults)
+        sent += sum(each.is_delivered for each in record.notifications)
         if options.schedules == 1:
-            print(record.timeline())
-        for failure in judge(record):
+            print(f"layout {storm.layout}\n{record.timeline()}")
+        failures = judge(record)
+        failed_storms += bool(failures)
+        for failure in failures:
             failed[failure.check] += 1
-            print(explain(seed, *(shrink(seed, faults, failure) if options.shrink else (faults, failure))), flush=True)
-    print(f"{injected} faults, {sent} notifications ({sent / max(injected, 1):.2f} per fault), failed: {dict(failed)}")
+            print(Storm.explain(*(shrink(storm, failure) if options.shrink else (storm, failure))), flush=True)
+    print(f"{injected} faults, {sent} notifications ({sent / max(injected, 1):.2f} per fault)")
+    print(f"{failed_storms} of {options.schedules} storms failed: {dict(failed)}")
     return int(bool(failed))
 
 

@@ -7,17 +7,20 @@ from collections.abc import Callable
 from dataclasses import replace
 from functools import cache
 from itertools import pairwise
+from typing import Any
 
 import pytest
 
 from seed_share import sixth
 from sim import storms
-from vagus_lab.soak import schedule
+from sim.layouts import FOUR_NODES
 from vagus_lab.soak.judge import CHECKS, OUTAGE_S, RunRecord, SentNotification, judge
 
 SEEDS = range(24)
+UNSEEN_REPAIR = "Tailscale recovers between two nodes that do not report"
+OVER = "This problem is over."
 # Each case is a seed, which is odd for a fleet with etcd, and its faults.
-CASES = {
+CASES: dict[str, tuple[int, str] | tuple[int, str, str]] = {
     "blip": (0, "uplink-down:c:0:10"),
     "reboot": (0, "power-shutdown:c:0:45"),
     "failover": (0, "overlay-cut:c:0:90"),
@@ -72,11 +75,32 @@ CASES = {
         223884072,
         "overlay-cut:c:90:240 uplink-down:c:104:150 backup-cut:b:257:90",
     ),
+    UNSEEN_REPAIR: (0, "overlay-pair:c,d:0:90 mqtt-cut:c:75:70 mqtt-cut:d:75:70"),
     "lost quorum": (1, "etcd-stop:c:0:160 etcd-stop:d:0:160"),
 }
 
-# The product does not pass these checks yet.
-PENDING = ("understated-outage",)
+HOME = "pi1,pi2,pi3"
+# Each of these cases also has its layout.
+CASES |= {
+    "home beside a VPS loses its power": (0, f"power-cut:{HOME}:0:170", "home-vps:named:"),
+    "home without a name loses its power": (0, f"power-cut:{HOME}:0:170", "home-vps:unnamed:"),
+    "home with etcd's majority loses its line": (0, f"line-down:{HOME}:0:170", "home-vps:named:pi1,pi2,vps"),
+    "home with etcd's majority loses its power": (0, f"power-cut:{HOME}:0:170", "home-vps:unnamed:pi1,pi2,vps"),
+    "router of etcd's majority reconnects": (0, f"line-down:{HOME}:0:15", "home-vps:named:pi1,pi2,vps"),
+    "only home loses its line": (0, f"line-down:{HOME}:0:170", f"home:unnamed:{HOME}"),
+    "only home loses its power": (0, f"power-cut:{HOME}:0:170", f"home:named:{HOME}"),
+    "controller's home loses its line": (0, "line-down:pi1,pi2:0:240", "two-homes:named:pi1,pi3,pi4"),
+    "other home loses its line": (0, "line-down:pi3,pi4:0:170", "two-homes:unnamed:pi1,pi3,pi4"),
+    "VPS loses its line": (0, "uplink-down:vps:0:240", "reference:named:pi1,pi3,pi4"),
+    "Tailscale fails beside a dark home": (
+        0,
+        "power-cut:pi1,pi2:0:200 overlay-cut:pi3:60:140",
+        "reference:named:pi1,pi3,pi4",
+    ),
+}
+# The product does not pass these checks and cases yet.
+PENDING = ("understated-outage", "false-self-doubt", "unsent-quote", "unseen-quorum-loss", "false-quorum-loss")
+PENDING_CASES = ("home with etcd", "controller's home", "other home")
 
 Mutation = Callable[[SentNotification], SentNotification]
 
@@ -91,6 +115,10 @@ def titled(title: str) -> Mutation:
 
 def downgraded(sent: SentNotification) -> SentNotification:
     return sent._replace(critical=False)
+
+
+def replaced(at: float, title: str, text: str = "") -> Mutation:
+    return lambda sent: sent._replace(at=at, title=title, text=text, began=None)
 
 
 def resolved_early(sent: SentNotification) -> SentNotification:
@@ -114,6 +142,19 @@ MUTANTS: list[tuple[str, str, Mutation]] = [
     ("false-blame", "two paths fail while a node is off", titled("warning: Tailscale on d is down")),
     ("false-blame", "both paths of a pair fail", titled("critical: every path of c is down")),
     ("false-blame", "clean shutdown", titled("critical: d is unreachable")),
+    ("false-blame", "controller's home loses its line", replaced(200, "critical: site austin is unreachable")),
+    ("false-blame", "other home loses its line", titled("critical: pi2, pi3 and pi4 are unreachable")),
+    ("false-quorum-loss", "home with etcd's majority loses its line", replaced(99, "critical: etcd has lost quorum")),
+    ("unseen-quorum-loss", "home with etcd's majority loses its power", saying("Impact: etcd accepts no writes.")),
+    ("false-self-doubt", "home beside a VPS loses its power", replaced(99, "the controller lost contact")),
+    ("false-self-doubt", "VPS loses its line", replaced(99, "critical: the controller lost its MQTT broker")),
+    ("unseen-failure", "home beside a VPS loses its power", replaced(99, "the backup between pi1 and pi2 is down")),
+    ("unseen-recovery", UNSEEN_REPAIR, replaced(120, "resolved: the overlay between c and d has recovered", OVER)),
+    ("unsent-quote", "failover", replaced(200, "resolved: c is back", f"{OVER}\nReported as: c is unreachable.")),
+    ("early-start", "failover", lambda sent: sent._replace(began=-40.0)),
+    ("early-start", "failover", saying("Open for 3 min.")),
+    ("missed-outage", "home beside a VPS loses its power", downgraded),
+    ("missed-outage", "controller's home loses its line", downgraded),
     ("missed-outage", "clean shutdown", downgraded),
     ("missed-outage", "both paths of a pair fail", downgraded),
     ("missed-outage", "lost quorum", downgraded),
@@ -123,9 +164,13 @@ MUTANTS: list[tuple[str, str, Mutation]] = [
 ]
 
 
+def prepare(seed: int, faults: str, layout: str = FOUR_NODES) -> storms.Storm:
+    return storms.prepare(seed, layout, faults, is_fast=layout != FOUR_NODES)
+
+
 @cache
-def play(seed: int, faults: str) -> RunRecord:
-    return storms.StormFleet(seed).play(schedule.parse(faults, storms.CHOICES))
+def play(seed: int, faults: str, layout: str = FOUR_NODES) -> RunRecord:
+    return prepare(seed, faults, layout).play()
 
 
 def repeated_updates(record: RunRecord) -> list[SentNotification]:
@@ -135,19 +180,18 @@ def repeated_updates(record: RunRecord) -> list[SentNotification]:
     return [sent for before, sent in pairwise(ageless) if sent == before and "] update" in sent.title]
 
 
-def assert_truthful(seed: int, faults: str) -> None:
-    parsed = schedule.parse(faults, storms.CHOICES)
-    if failures := [each for each in judge(play(seed, faults)) if each.check not in PENDING]:
-        pytest.fail("\n".join(storms.explain(seed, parsed, failure) for failure in failures), pytrace=False)
-    assert repeated_updates(play(seed, faults)) == []
+def assert_truthful(*case: Any) -> None:
+    if failures := [each for each in judge(play(*case)) if each.check not in PENDING]:
+        pytest.fail("\n".join(map(prepare(*case).explain, failures)), pytrace=False)
+    assert repeated_updates(play(*case)) == []
 
 
 @pytest.mark.parametrize("seed", sixth(SEEDS))
 def test_notifications_are_true_under_random_faults(seed: int) -> None:
-    assert_truthful(seed, schedule.to_text(storms.draw(seed)))
+    assert_truthful(seed, "")
 
 
-@pytest.mark.parametrize("case", CASES)
+@pytest.mark.parametrize("case", [case for case in CASES if not case.startswith(PENDING_CASES)])
 def test_notifications_are_true(case: str) -> None:
     assert_truthful(*CASES[case])
 

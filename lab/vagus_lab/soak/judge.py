@@ -4,15 +4,16 @@ The judge reads what the owner reads: the severity, the title and the text. It u
 docs/contributing/benchmarks.md lists the checks.
 
 A statement counts as false only if it was false throughout the last `LAG_S` seconds. `_knowable_outages` leaves out
-the outages that no controller could report. Not knowing never excuses a false statement.
+the outages that no controller could report. Not knowing never excuses a false statement, and a true statement fails
+too if no report could have shown it.
 """
 
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator, Mapping, Sequence, Set
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence, Set
 from dataclasses import dataclass
-from itertools import combinations, groupby
+from itertools import combinations, groupby, takewhile
 from typing import Final, NamedTuple
 
 # The longest time that a change takes to reach a notification: 10 s until the next ping to a peer without an agent,
@@ -30,7 +31,14 @@ _NO_TRAFFIC: Final = "no traffic gets through"
 _BLAMED_PATH: Final = re.compile(r"(Tailscale|overlay|backup path|every path) (?:on|at|of) (?:site )?(\S+) is down")
 # The links of a wider fault die one by one, so they must point to one node in this many states to justify its blame.
 _LOOKALIKE_STATES: Final = 3
-_UNCERTAIN: Final = re.compile(r"\b(whether|if)\b", re.IGNORECASE)
+_UNCERTAIN: Final = re.compile(r"\b(whether|if|may)\b", re.IGNORECASE)
+_QUORUM_LOST: Final = re.compile(r"has lost (its )?quorum|etcd accepts no writes", re.IGNORECASE)
+_BLAMED_BROKER: Final = re.compile(r"lost its MQTT broker|MQTT broker is running")
+_LOST_CONTACT: Final = re.compile(r"controller (has )?lost contact|controller cannot see the fleet", re.IGNORECASE)
+_UNREACHABLE: Final = re.compile(
+    r"(?:(\d+) of \d+ nodes at site )?((?:(?:\S+, )*\S+[^,] and )?\S+) (?:is|are) unreachable"
+)
+_AGE: Final = re.compile(r"(?:after|Open for) ([\d.]+) (s|min)\b")
 
 Pair = tuple[str, str]
 
@@ -51,10 +59,19 @@ class TrueState:
     interrupted: frozenset[Pair] = frozenset()
     quorum_lost: bool = False
     controller_down: bool = False
-    # The broker is not running, or its machine has no network.
+    # The machine of the controller and the broker does not reach the internet.
+    controller_offline: bool = False
     broker_down: bool = False
     # Each (node, path) that has a fault at the node itself. Without this knowledge, blame is not checked.
     culprits: frozenset[tuple[str, str]] | None = None
+
+    @property
+    def is_out_of_contact(self) -> bool:
+        return self.broker_down or self.controller_offline
+
+    def hears(self, nodes: Iterable[str]) -> bool:
+        """Return whether the controller gets the reports of any of `nodes`."""
+        return not (self.controller_down or self.broker_down or self.silent.issuperset(nodes))
 
     def at_fault(self, path: str) -> frozenset[str]:
         return self.unreachable | {node for node, broken in self.culprits or () if broken == path}
@@ -67,28 +84,43 @@ class TrueState:
             "dead links": [f"{a}--{b}/{path}" for (a, b), path in self.dead_links],
             "interrupted": ["--".join(pair) for pair in self.interrupted],
         }
-        flags = [name for name in ("quorum_lost", "controller_down", "broker_down") if getattr(self, name)]
+        names = ("quorum_lost", "controller_down", "controller_offline", "broker_down")
+        flags = [name for name in names if getattr(self, name)]
         parts = [f"{name}: {' '.join(sorted(items))}" for name, items in lists.items() if items]
         return "; ".join(parts + flags) or "healthy"
 
 
 class SentNotification(NamedTuple):
-    """`incident` is 0 for a summary."""
+    """`incident` is 0 for a summary. `began` is the start that the incident's page shows, if it is known.
+
+    A notification is not delivered if a newer one replaces it while the controller is offline.
+    """
 
     at: float
     incident: int
     critical: bool
     title: str
     text: str
+    began: float | None = None
+    is_delivered: bool = True
 
     @property
     def closes(self) -> bool:
+        """Whether it ends its incident, for any reason."""
+        return bool(re.match(r"(\[\S+\] )?(resolved|closed)\b", self.title)) or self._says_over
+
+    @property
+    def _says_over(self) -> bool:
         return "This problem is over" in self.text or "The fault has not returned" in self.text
 
     @property
     def resolves(self) -> bool:
         """Whether it says that the fault is gone, for good or for now."""
-        return self.closes or "The fault is gone for now" in self.text
+        return self._says_over or "The fault is gone for now" in self.text
+
+    @property
+    def is_alert(self) -> bool:
+        return not (self.closes or self.resolves)
 
     @property
     def expects_repeats(self) -> bool:
@@ -99,7 +131,7 @@ class SentNotification(NamedTuple):
         return "\n".join(line for line in self.text.splitlines() if line.startswith(labels))
 
     def __str__(self) -> str:
-        return f"{self.title}\n{self.text}".replace("\n", "\n      ")
+        return f"{'(not delivered) ' * (not self.is_delivered)}{self.title}\n{self.text}".replace("\n", "\n      ")
 
 
 @dataclass(frozen=True)
@@ -155,10 +187,13 @@ class _Subject(NamedTuple):
 def judge(record: RunRecord) -> list[FailedCheck]:
     failures = list(_missed_outages(record))
     quiet_until = _end_of_first_blip(record.states)
-    for sent in record.notifications:
+    for sent in (sent for sent in record.notifications if sent.is_delivered):
         recent = record.between(sent.at - LAG_S, sent.at) or [TrueState(at=sent.at)]
         for check, find in _STATEMENT_CHECKS.items():
             if reasons := set.intersection(*(set(find(record, sent, state)) for state in recent)):
+                failures.append(FailedCheck(check, ", ".join(sorted(reasons)), recent[-1], sent))
+        for check, find_unsupported in _EVIDENCE_CHECKS.items():
+            if reasons := set(find_unsupported(record, sent)):
                 failures.append(FailedCheck(check, ", ".join(sorted(reasons)), recent[-1], sent))
         if sent.at < quiet_until:
             failures.append(FailedCheck("noisy-blip", "nothing but a single blip has happened", recent[-1], sent))
@@ -199,19 +234,39 @@ def _false_reassurance(record: RunRecord, sent: SentNotification, state: TrueSta
 
 
 def _false_critical(record: RunRecord, sent: SentNotification, state: TrueState) -> Iterator[str]:
-    if sent.critical and not sent.resolves:
+    if sent.critical and sent.is_alert:
         subject = _subject(f"{sent.title}\n{sent.lines('Impact')}", record.sites)
         lost_contact = subject.controller and _has_lost_contact(record, state)
         # If the broker's machine is cut off, the controller cannot tell that from the loss of all other nodes.
-        pairs = subject.pairs if state.broker_down else subject.own_pairs(state)
+        pairs = subject.pairs if state.is_out_of_contact else subject.own_pairs(state)
         if not (pairs & state.interrupted or (subject.etcd and state.quorum_lost) or lost_contact):
             yield "its subject has no outage"
-        elif "lost quorum" in sent.title and not state.quorum_lost:
-            yield "etcd has quorum"
+
+
+def _false_quorum_loss(record: RunRecord, sent: SentNotification, state: TrueState) -> Iterator[str]:
+    if _claims_lost_quorum(sent) and not state.quorum_lost:
+        yield "etcd has quorum"
+
+
+def _claims_lost_quorum(sent: SentNotification) -> bool:
+    return any(_QUORUM_LOST.search(clause) for clause in _clauses(sent))
+
+
+def _clauses(sent: SentNotification) -> list[str]:
+    """Return what an alert states as a fact about the present."""
+    text = f"{sent.title}\n{sent.lines('Impact', 'New', 'Details', 'Also')}" * sent.is_alert
+    return [clause for clause in re.split(r"\n|\. |; |, and |, but ", text) if not _UNCERTAIN.search(clause)]
+
+
+def _false_self_doubt(record: RunRecord, sent: SentNotification, state: TrueState) -> Iterator[str]:
+    if sent.is_alert and _BLAMED_BROKER.search(str(sent)) and not state.broker_down:
+        yield "the broker answers"
+    if any(map(_LOST_CONTACT.search, _clauses(sent))) and not state.is_out_of_contact:
+        yield "the controller has its broker and the internet"
 
 
 def _false_interruption(record: RunRecord, sent: SentNotification, state: TrueState) -> Iterator[str]:
-    for sentence in () if sent.resolves else (sent.title, *sent.lines("Impact").split(". ")):
+    for sentence in () if not sent.is_alert else (sent.title, *sent.lines("Impact").split(". ")):
         if _INTERRUPTION.search(sentence) and not _UNCERTAIN.search(sentence):
             subject = _subject(sentence, record.sites)
             yield from (f"{a}--{b} has traffic" for a, b in subject.named_pairs - state.interrupted)
@@ -220,20 +275,24 @@ def _false_interruption(record: RunRecord, sent: SentNotification, state: TrueSt
 
 
 def _understated_outage(record: RunRecord, sent: SentNotification, state: TrueState) -> Iterator[str]:
-    if not (sent.critical or sent.resolves) and _NO_TRAFFIC in sent.lines("Impact").lower():
+    if sent.is_alert and not sent.critical and _NO_TRAFFIC in sent.lines("Impact").lower():
         yield "a warning says that no traffic gets through"
 
 
 def _false_failure(record: RunRecord, sent: SentNotification, state: TrueState) -> Iterator[str]:
-    subject = _subject(sent.title, record.sites)
-    is_down = any(pair in subject.pairs and path in subject.paths for pair, path in state.dead_links)
-    if not sent.resolves and subject.paths and " is down" in sent.title and not is_down:
-        yield "all of those links work"
+    for clause, links in _links_called_down(record, sent):
+        if links.isdisjoint(state.dead_links):
+            yield f"all links of '{clause}' work"
+
+
+def _links_called_down(record: RunRecord, sent: SentNotification) -> Iterator[tuple[str, set[tuple[Pair, str]]]]:
+    for clause in _clauses(sent):
+        if " is down" in clause and (subject := _subject(clause, record.sites)).paths:
+            yield clause, {(pair, path) for pair in subject.pairs for path in subject.paths}
 
 
 def _false_recovery(record: RunRecord, sent: SentNotification, state: TrueState) -> Iterator[str]:
-    listed = re.findall(r"\w+ between \S+ and \S+|\S+", sent.lines("Recovered"))
-    for claim in [sent.title] * sent.resolves + listed:
+    for claim in _recoveries(sent):
         subject = _subject(claim, record.sites)
         if subject.paths:
             yield from _unrecovered_links(record, sent, subject, state)
@@ -246,6 +305,11 @@ def _false_recovery(record: RunRecord, sent: SentNotification, state: TrueState)
             yield "etcd has no quorum"
         if subject.controller and state.broker_down:
             yield "the broker is down"
+
+
+def _recoveries(sent: SentNotification) -> list[str]:
+    listed = re.findall(r"\w+ between \S+ and \S+|\S+", sent.lines("Recovered"))
+    return [sent.title] * (sent.resolves or (sent.closes and "has recovered" in sent.title)) + listed
 
 
 def _unrecovered_links(record: RunRecord, sent: SentNotification, subject: _Subject, state: TrueState) -> Iterator[str]:
@@ -268,17 +332,24 @@ def _unrecovered_links(record: RunRecord, sent: SentNotification, subject: _Subj
 
 def _false_blame(record: RunRecord, sent: SentNotification, state: TrueState) -> Iterator[str]:
     # After "now only", a title names the pairs itself.
-    if state.culprits is None or sent.resolves or "(now only" in sent.title:
+    if state.culprits is None or not sent.is_alert or "(now only" in sent.title:
         return
     for words, place in _BLAMED_PATH.findall(sent.title):
         subject = _subject(f"{words} {place}", record.sites)
         if not any(_deserves_blame(record, subject.nodes, path, state.at) for path in subject.paths):
             yield f"nothing singles out {place}"
-    for place in () if state.broker_down else re.findall(r"(\S+) is unreachable", sent.title):
-        for node in _subject(place, record.sites).nodes - state.unreachable:
-            links = _links_between({node}, record.sites.keys() - state.silent, PATHS)
-            if node not in state.silent or any(pair not in state.interrupted for pair, _ in links):
-                yield f"{node} can be reached"
+    for number, place in () if state.broker_down else _UNREACHABLE.findall(sent.title):
+        nodes = _subject(place, record.sites).nodes
+        away = {node for node in nodes if _looks_unreachable(record, node, state)}
+        if len(away) < int(number or len(nodes)):
+            yield f"not all of {place} is unreachable"
+        elif state.controller_offline and away - state.unreachable and "controller" not in sent.text:
+            yield f"{place} works, and the controller's own machine is offline"
+
+
+def _looks_unreachable(record: RunRecord, node: str, state: TrueState) -> bool:
+    links = _links_between({node}, record.sites.keys() - state.silent, PATHS)
+    return node in state.unreachable or (node in state.silent and all(pair in state.interrupted for pair, _ in links))
 
 
 def _links_between(nodes: Set[str], peers: Set[str], paths: Sequence[str]) -> set[tuple[Pair, str]]:
@@ -310,8 +381,97 @@ _STATEMENT_CHECKS: Final = {
     "understated-outage": _understated_outage,
     "false-failure": _false_failure,
     "false-blame": _false_blame,
+    "false-quorum-loss": _false_quorum_loss,
+    "false-self-doubt": _false_self_doubt,
 }
-CHECKS: Final = (*_STATEMENT_CHECKS, "missed-outage", "noisy-blip")
+
+# --- evidence: each check yields the claims, true or not, that no report could have shown ----------------------------
+
+
+def _was_seen(record: RunRecord, at: float, holds: Callable[[TrueState], bool], witnesses: Iterable[str]) -> bool:
+    """Return whether one of `witnesses` could report the latest stretch of time in which something `holds`.
+
+    That includes something that never held: the checks of statements deal with it.
+    """
+    stretches = (list(states) for is_true, states in groupby(reversed(record.between(0.0, at)), holds) if is_true)
+    latest = next(stretches, [])
+    return not latest or any(state.hears(witnesses) for state in latest)
+
+
+def _unseen_failure(record: RunRecord, sent: SentNotification) -> Iterator[str]:
+    for clause, links in _links_called_down(record, sent):
+        if not any(_was_seen_dead(record, sent.at, link) for link in links) and any(
+            links & state.dead_links for state in record.between(sent.at - LAG_S, sent.at)
+        ):
+            yield f"no reporting node could probe the links of '{clause}'"
+
+
+def _was_seen_dead(record: RunRecord, at: float, link: tuple[Pair, str]) -> bool:
+    def is_dead(state: TrueState) -> bool:
+        return link in state.dead_links
+
+    return any(map(is_dead, record.between(at - LAG_S, at))) and _was_seen(record, at, is_dead, link[0])
+
+
+def _unseen_recovery(record: RunRecord, sent: SentNotification) -> Iterator[str]:
+    for claim in _recoveries(sent):
+        subject = _subject(claim, record.sites)
+        failed = {link for state in record.between(0.0, sent.at) for link in state.dead_links}
+        links = [link for link in failed if link[0] in subject.pairs and link[1] in subject.paths]
+        seen = (_was_seen(record, sent.at, lambda s, link=link: link not in s.dead_links, link[0]) for link in links)
+        if links and not any(seen):
+            yield f"no reporting node could probe the links of '{claim}'"
+        if subject.etcd and not _was_seen(record, sent.at, lambda state: not state.quorum_lost, record.etcd_members):
+            yield "no member of etcd has reported since"
+
+
+def _unseen_quorum_loss(record: RunRecord, sent: SentNotification) -> Iterator[str]:
+    """A majority that vanishes together with its home may have lost only its line, and may still work on its LAN."""
+    for site in set(record.sites.values()) if _claims_lost_quorum(sent) else ():
+        members = {node for node in record.etcd_members if record.sites[node] == site}
+        past = record.between(0.0, sent.at)[::-1]
+        dark = list(takewhile(lambda state, members=members: members <= state.unreachable, past))
+        if 2 * len(members) > len(record.etcd_members) and dark and not dark[0].controller_offline:
+            # Members that failed or shut down one by one have left evidence.
+            before = record.between(dark[-1].at - LAG_S, dark[-1].at - 0.1)
+            if not any(state.quorum_lost or members & state.silent for state in before):
+                yield f"the majority at {site} may still be together"
+
+
+def _unsent_quote(record: RunRecord, sent: SentNotification) -> Iterator[str]:
+    quote = sent.lines("Reported as").partition(": ")[2].removesuffix(".").lower()
+    earlier = (each for each in record.notifications if each.is_delivered and each.at < sent.at and not each.closes)
+    if quote and not any(quote in each.title.lower() for each in earlier):
+        yield f"no alert has said '{quote}'"
+
+
+def _early_start(record: RunRecord, sent: SentNotification) -> Iterator[str]:
+    subject = _subject(f"{sent.title}\n{sent.lines('Reported as', 'Problem')}", record.sites)
+    nodes = {node for pair in subject.pairs for node in pair}
+
+    def has_trouble(state: TrueState) -> bool:
+        if subject.etcd or not subject.pairs:
+            return bool(state.faults or state.dead_links or state.interrupted)
+        is_unseen = state.controller_down or state.is_out_of_contact or bool(nodes & state.silent)
+        return is_unseen or any(pair in subject.pairs for pair in (*state.interrupted, *dict(state.dead_links)))
+
+    if sent.began is not None and not any(map(has_trouble, record.between(sent.began - LAG_S, sent.began + LAG_S))):
+        yield f"the incident begins at {sent.began:.0f} s, when all of that worked"
+    for number, unit in _AGE.findall(f"{sent.title}\n{sent.lines('Open for')}"):
+        # Minutes are rounded.
+        age_s = float(number) * 60 - 30 if unit == "min" else float(number)
+        if not any(map(has_trouble, record.between(0.0, sent.at - age_s + LAG_S))):
+            yield f"all of that worked until less than {number} {unit} ago"
+
+
+_EVIDENCE_CHECKS: Final = {
+    "unseen-failure": _unseen_failure,
+    "unseen-recovery": _unseen_recovery,
+    "unseen-quorum-loss": _unseen_quorum_loss,
+    "unsent-quote": _unsent_quote,
+    "early-start": _early_start,
+}
+CHECKS: Final = (*_STATEMENT_CHECKS, *_EVIDENCE_CHECKS, "missed-outage", "noisy-blip")
 
 # --- too few and too many notifications ------------------------------------------------------------------------------
 
@@ -328,15 +488,18 @@ def _open_notifications(record: RunRecord, at: float) -> list[SentNotification]:
 
 
 def _has_lost_contact(record: RunRecord, state: TrueState) -> bool:
-    return state.broker_down or 2 * len(state.silent) > len(record.sites)
+    return state.is_out_of_contact or 2 * len(state.silent) > len(record.sites)
 
 
 def _knowable_outages(record: RunRecord, state: TrueState) -> Iterator[tuple[str, ...]]:
     """Yield each outage as its kind and its nodes, if a running controller gets reports that show the outage."""
     if state.controller_down:
         return
-    if state.broker_down or len(state.silent) == len(record.sites):
-        yield from [("broker",)] * state.broker_down
+    # A home that is the whole fleet works without its line.
+    if state.broker_down or (state.controller_offline and state.interrupted and state.silent):
+        yield ("broker",)
+        return
+    if len(state.silent) == len(record.sites):
         return
     yield from (("node", node) for node in state.unreachable)
     for pair in state.interrupted:
@@ -354,7 +517,7 @@ def _mentions(record: RunRecord, sent: SentNotification, outage: tuple[str, ...]
     match outage:
         case ("broker",):
             # If the broker's machine is cut off, the controller sees that as the loss of the other nodes.
-            return record.broker_host in state.unreachable and bool(subject.pairs & state.interrupted)
+            return state.controller_offline and bool(subject.pairs & state.interrupted)
         case ("node", node):
             return node in subject.nodes
         case ("pair", a, b):
@@ -377,7 +540,7 @@ def _missed_outages(record: RunRecord) -> Iterator[FailedCheck]:
     """Find the outages without an open critical alert. That includes those whose alert was closed or downgraded."""
     since: dict[tuple[str, ...], float] = {}
     for state in record.states:
-        alerts = [sent for sent in _open_notifications(record, state.at) if sent.critical and not sent.resolves]
+        alerts = [sent for sent in _open_notifications(record, state.at) if sent.critical and sent.is_alert]
         since = {
             outage: since.get(outage, state.at)
             for outage in _knowable_outages(record, state)

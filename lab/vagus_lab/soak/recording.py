@@ -17,7 +17,7 @@ from typing import Final
 from vagus_lab.soak.fleet import SITES, VPS, SoakLab
 from vagus_lab.soak.judge import PATHS, Pair, RunRecord, SentNotification, TrueState
 from vagus_lab.soak.memory import MemoryReading, read_memory
-from vagus_lab.soak.schedule import NO_AGENT, OFFLINE, TimedFault, culprits, nodes_with
+from vagus_lab.soak.schedule import NO_AGENT, OFFLINE, TimedFault, culprits, nodes_with, unreachable
 from vagus_lab.soak.traffic import ROUTED
 
 PAIRS: Final = tuple(combinations(sorted(SITES), 2))
@@ -128,14 +128,17 @@ class SoakRecording:
 
     def _state(self, at: float) -> TrueState:
         active = [fault for fault, (start, end) in self.faults.items() if start <= at <= end]
+        away = unreachable(active, VPS)
+        silent = nodes_with(active, NO_AGENT) | (frozenset(SITES) - {VPS} if VPS in away else away)
         return TrueState(
             at=at,
             faults=tuple(map(str, active)),
             culprits=culprits(active),
-            unreachable=nodes_with(active, OFFLINE),
-            silent=nodes_with(active, (*NO_AGENT, *OFFLINE)),
+            unreachable=away,
+            silent=silent,
             dead_links=frozenset((pair, path) for path in PATHS for pair in self._dead_pairs(path, at)),
             interrupted=frozenset(self._dead_pairs(ROUTED, at)),
             controller_down=VPS in nodes_with(active, "controller-"),
-            broker_down=VPS in nodes_with(active, ("broker-", *OFFLINE)),
+            controller_offline=VPS in nodes_with(active, OFFLINE),
+            broker_down=VPS in nodes_with(active, "broker-"),
         )

@@ -20,6 +20,8 @@ SHORT: Final = (2, 2, 20, 60, 180)
 POWERED_OFF: Final = ("power-",)
 OFFLINE: Final = (*POWERED_OFF, "uplink-")
 NO_AGENT: Final = (*POWERED_OFF, "agent-")
+# A whole home loses its line to the internet. Its nodes still reach each other on their LAN.
+LINE_DOWN: Final = "line-down"
 
 
 class TimedFault(NamedTuple):
@@ -73,17 +75,24 @@ def nodes_with(faults: Iterable[TimedFault], kinds: str | tuple[str, ...]) -> fr
     return frozenset(node for fault in faults if fault.kind.startswith(kinds) for node in fault.nodes)
 
 
-def culprits(faults: Iterable[TimedFault]) -> frozenset[tuple[str, str]]:
-    """Return each (node, path) for which a fault of that node alone breaks the path."""
+def unreachable(faults: Sequence[TimedFault], host: str) -> frozenset[str]:
+    """Return the nodes without power or a network, and those of a home without a line, unless `host` is there."""
+    elsewhere = (fault for fault in faults if host not in fault.nodes)
+    return nodes_with(faults, OFFLINE) | nodes_with(elsewhere, LINE_DOWN)
+
+
+def culprits(faults: Sequence[TimedFault]) -> frozenset[tuple[str, str]]:
+    """Return each (node, path) for which a fault of that node alone, or of its line, breaks the path."""
     paths = {"overlay": "overlay", "tailscaled": "overlay", "backup": "backup"}
     parts = ((fault.nodes[0], fault.kind.partition("-")[0]) for fault in faults if len(fault.nodes) == 1)
-    return frozenset((node, paths[part]) for node, part in parts if part in paths)
+    lines = {(node, path) for node in nodes_with(faults, LINE_DOWN) for path in paths.values()}
+    return frozenset(lines | {(node, paths[part]) for node, part in parts if part in paths})
 
 
 def draw(seed: int, seconds: float, choices: Sequence[FaultChoice]) -> list[TimedFault]:
     """Return a single blip, followed by storms with calm periods between them. No fault starts after `seconds`."""
     rng = random.Random(seed)
-    blip = rng.choice([choice for choice in choices if choice.kind.startswith(("uplink-", "overlay-cut"))])
+    blip = rng.choice([choice for choice in choices if choice.kind.startswith(("uplink-", "overlay-cut", LINE_DOWN))])
     faults = [TimedFault(blip.kind, rng.choice(blip.targets), 0, BLIP_S)]
     now = BLIP_S + _AFTER_BLIP_S
     while now < seconds:

@@ -28,8 +28,8 @@ def critical(title: str, text: str = "", **options) -> SentNotification:
     return warning(title, text, **options)._replace(critical=True)
 
 
-def resolved(title: str, reported_as: str = "", **options) -> SentNotification:
-    return warning(title, f"This problem is over.\nReported as: {reported_as}", **options)
+def resolved(title: str, problem: str = "", **options) -> SentNotification:
+    return warning(title, f"This problem is over.\nProblem: {problem}", **options)
 
 
 def failed(phases: list[tuple[int, TrueState]], *sent: SentNotification) -> list[str]:
@@ -59,8 +59,11 @@ NO_LOSS, INTERRUPTED = "Impact: No traffic is lost.", "Impact: Traffic that uses
         ("recovery", warning("update", "Recovered: Tailscale between pi-a and pi-b, pi-c"), state(), A_ON_BACKUP),
         ("critical", critical("pi-a is unreachable"), A_DOWN, state(silent=["pi-a"], cut=[BC])),
         ("critical", critical("pi-a is unreachable"), A_DOWN, state(down=["pi-b"])),
-        ("critical", critical("etcd has lost quorum, and pi-a is away"), replace(A_DOWN, quorum_lost=True), A_DOWN),
-        ("critical", critical("the controller lost its MQTT broker"), state(broker_down=True), A_DOWN),
+        ("quorum-loss", critical("etcd has lost quorum, and pi-a is away"), replace(A_DOWN, quorum_lost=True), A_DOWN),
+        ("self-doubt", warning("the controller lost its MQTT broker"), state(broker_down=True), A_DOWN),
+        ("self-doubt", warning("the controller lost contact with the fleet"), state(controller_offline=True), A_DOWN),
+        ("self-doubt", warning("x", "To do: Check that the MQTT broker is running."), state(broker_down=True), A_DOWN),
+        ("failure", warning("pi-c is away, and the backup is down for pi-a ↔ pi-b"), A_DOWN, state(cut=[AC])),
         ("interruption", warning("Tailscale on pi-a is down", INTERRUPTED), state(cut=[AB]), A_ON_BACKUP),
         ("interruption", critical("pi-a", "Impact: No traffic gets through for pi-a ↔ pi-b."), A_DOWN, state(cut=[AC])),
     ],
