@@ -28,7 +28,7 @@ import msgspec
 import table
 from vagus_lab.harness import Lab
 from vagus_lab.soak import memory, schedule
-from vagus_lab.soak.fleet import VPS, SoakLab, fault_choices
+from vagus_lab.soak.fleet import LAYOUTS, THREE_HOMES, VPS, SoakLab, fault_choices
 from vagus_lab.soak.judge import CHECKS, PATHS, FailedCheck, Pair, judge
 from vagus_lab.soak.recording import PAIRS, SHORTEST_GAP_S, SoakRecording, Span
 from vagus_lab.soak.traffic import ROUTED
@@ -47,6 +47,9 @@ def main() -> None:
     parser.add_argument("--minutes", type=float, default=60.0, help="for how long new faults start (default 60)")
     parser.add_argument("--seed", type=int, default=random.SystemRandom().randrange(10**6))
     parser.add_argument(
+        "--layout", choices=LAYOUTS, default=THREE_HOMES, help=f"where the three Pis are (default {THREE_HOMES})"
+    )
+    parser.add_argument(
         "--led", type=float, default=1.0, metavar="S", help="longest outage allowed with a controller (default 1.0)"
     )
     parser.add_argument(
@@ -62,7 +65,7 @@ def main() -> None:
     options = parser.parse_args()
     if not 0 < options.minutes < float("inf"):
         parser.error("--minutes must be a number above 0")
-    choices = fault_choices(options.minutes * 60)
+    choices = fault_choices(options.minutes * 60, options.layout)
     try:
         faults = schedule.parse(options.faults, choices) or schedule.draw(options.seed, options.minutes * 60, choices)
         out = options.out or Path(tempfile.mkdtemp(prefix="vagus-soak-"))
@@ -74,7 +77,7 @@ def main() -> None:
     print(f"seed {options.seed}, record in {out}", file=sys.stderr, flush=True)
     # As in the lab's tests. Otherwise the whole fleet gets the CPU share of a single process.
     os.environ.setdefault("VAGUS_LAB_WEIGHT", "12")
-    with SoakLab() as lab:
+    with SoakLab(options.layout) as lab:
         try:
             lab.start()
             failures = _run(lab, faults, options, out)
@@ -82,7 +85,8 @@ def main() -> None:
             for log in lab.dir.glob("*/*.log"):
                 shutil.copy(log, out / f"{log.parent.name}-{log.name}")
     if failures:
-        replay = f"scripts/soak --minutes {options.minutes:g} --faults '{schedule.to_text(faults)}'"
+        same = f"--layout {options.layout} --minutes {options.minutes:g}"
+        replay = f"scripts/soak {same} --faults '{schedule.to_text(faults)}'"
         raise SystemExit("\n".join(("", *failures, f"The record is in {out}. To replay the faults:", replay)))
 
 
@@ -132,6 +136,8 @@ def _find_gaps(pair: Pair, recording: SoakRecording) -> Iterator[tuple[str, floa
     leaderless, headless = [], []
     for fault, (start, end) in recording.faults.items():
         if VPS in schedule.nodes_with([fault], ("controller-", "broker-", *schedule.OFFLINE)):
+            leaderless.append((start, end + _AFTERMATH_S))
+        if schedule.nodes_with([fault], schedule.LINE_DOWN).intersection(pair):
             leaderless.append((start, end + _AFTERMATH_S))
         if schedule.nodes_with([fault], schedule.NO_AGENT).intersection(pair):
             headless.append((start, end + _AFTERMATH_S))

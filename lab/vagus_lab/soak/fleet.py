@@ -1,4 +1,4 @@
-"""The fleet of `scripts/soak` and its faults: a VPS and three Pis behind routers, on real Tailscale.
+"""The fleet of `scripts/soak` and its faults: a VPS and three Pis in three homes or in one, on real Tailscale.
 
 The nodes keep their Tailscale addresses and have no firewall. There is no systemd, so the faults start what its units
 would start.
@@ -23,12 +23,18 @@ from vagus_lab.harness.hosts import HERE, PORT, HostSpec, LabHost
 from vagus_lab.harness.namespaces import LabProcess
 from vagus_lab.harness.routers import CARRIER_GRADE, RouterSpec
 from vagus_lab.soak import traffic
-from vagus_lab.soak.schedule import SHORT, FaultChoice, TimedFault, network_faults, nodes_with
+from vagus_lab.soak.schedule import LINE_DOWN, SHORT, FaultChoice, TimedFault, network_faults, nodes_with
 from vagus_lab.tailscale.fleet import _INTERNET as TAILSCALE_SERVERS
 from vagus_lab.tailscale.fleet import TailscaleLab
 
 VPS: Final = "vps"
-SITES: Final = {"pi-a": "austin", "pi-b": "berlin", "pi-c": "cairo", VPS: "frankfurt"}
+NODES: Final = ("pi-a", "pi-b", "pi-c", VPS)
+THREE_HOMES, ONE_HOME = "three-homes", "one-home"
+# The site of each node, by layout.
+LAYOUTS: Final = {
+    THREE_HOMES: dict(zip(NODES, ("austin", "berlin", "cairo", "frankfurt"), strict=True)),
+    ONE_HOME: dict(zip(NODES, ("austin", "austin", "austin", "frankfurt"), strict=True)),
+}
 _ROUTERS: Final = {"austin": RouterSpec(), "berlin": RouterSpec(), "cairo": CARRIER_GRADE}
 _DELAY_S: Final = 0.01
 _WEBHOOK_PORT: Final = 8300
@@ -46,15 +52,15 @@ _CONTROLLER: Final = {
 }
 
 
-def fault_choices(seconds: float) -> list[FaultChoice]:
+def fault_choices(seconds: float, layout: str = THREE_HOMES) -> list[FaultChoice]:
     """Return the faults for a run of `seconds`.
 
-    Restarts would hide memory growth. So pi-b's agent never restarts, and the controller only in the first quarter.
+    Restarts would hide memory growth. So pi-b's agent and the controller restart only in the first quarter.
     """
-    anywhere = [(node,) for node in SITES]
+    anywhere = [(node,) for node in NODES]
     pis, restartable, vps = anywhere[:-1], [("pi-a",), ("pi-c",)], [(VPS,)]
-    return [
-        *network_faults(tuple(SITES)),
+    choices = [
+        *network_faults(NODES),
         FaultChoice("overlay-relayed", 1, anywhere),
         FaultChoice("uplink-new-address", 1, pis, (2, 10)),
         FaultChoice("tailscaled-stop", 2, anywhere, SHORT),
@@ -68,14 +74,26 @@ def fault_choices(seconds: float) -> list[FaultChoice]:
         FaultChoice("broker-kill", 1, vps, SHORT),
         FaultChoice("controller-kill", 2, vps, SHORT, latest_start=seconds / 4),
     ]
+    if layout == THREE_HOMES:
+        return choices
+    # The Pis share their uplink, which is the home's line.
+    return [
+        *(choice for choice in choices if not choice.kind.startswith("uplink-")),
+        FaultChoice("uplink-down", 1, vps),
+        FaultChoice(LINE_DOWN, 6, [NODES[:-1]]),
+        FaultChoice("power-cut", 3, [NODES[:-1]], latest_start=seconds / 4),
+    ]
 
 
 class SoakLab(HomesLab, TailscaleLab):
-    def __init__(self) -> None:
+    def __init__(self, layout: str = THREE_HOMES) -> None:
+        self.site_by_node = sites = LAYOUTS[layout]
         specs = [
-            HostSpec(node, site, {"broker", "controller"} if node == VPS else set()) for node, site in SITES.items()
+            HostSpec(node, site, {"broker", "controller"} if node == VPS else set()) for node, site in sites.items()
         ]
-        routers = {site: replace(router, delay_s=_DELAY_S) for site, router in _ROUTERS.items()}
+        routers = {
+            site: replace(router, delay_s=_DELAY_S) for site, router in _ROUTERS.items() if site in sites.values()
+        }
         super().__init__(specs, routers, controller=_CONTROLLER)
         self.webhook_log = self.dir / "webhook.jsonl"
         # Maps each active fault to the rest of its `_run_fault`.
@@ -126,14 +144,15 @@ class SoakLab(HomesLab, TailscaleLab):
     # --- faults ------------------------------------------------------------------------------------------------------
 
     def inject(self, fault: TimedFault) -> None:
-        self.active[fault] = self._run_fault(fault.kind, self[fault.nodes[0]])
+        self.active[fault] = self._run_fault(fault.kind, [self[node] for node in fault.nodes])
         next(self.active[fault])
 
     def repair(self, fault: TimedFault) -> None:
         next(self.active.pop(fault), None)
 
-    def _run_fault(self, kind: str, host: LabHost) -> Iterator[None]:
+    def _run_fault(self, kind: str, hosts: Sequence[LabHost]) -> Iterator[None]:
         """Inject a fault, yield, and repair it."""
+        host = hosts[0]
         match kind.split("-", 1):
             case program, "freeze":
                 host.processes[program].freeze()
@@ -149,10 +168,11 @@ class SoakLab(HomesLab, TailscaleLab):
                 yield
                 _start_unit(host, "agent", "run")
             case "power", how:
-                self._power_off(host, cleanly=how == "shutdown")
+                self._power_off(hosts, cleanly=how == "shutdown")
                 yield
-                self.boot_host(host.name)
-                self._start_traffic(host)
+                for each in hosts:
+                    self.boot_host(each.name)
+                    self._start_traffic(each)
             case "controller", _:
                 self.kill_controller()
                 yield
@@ -161,7 +181,7 @@ class SoakLab(HomesLab, TailscaleLab):
                 self.kill_broker()
                 yield
                 self.start_broker()
-            case "uplink", how if host.name != VPS:
+            case "uplink" | "line", how if host.name != VPS:
                 self.router(host.site).fail()
                 yield
                 self.router(host.site).reboot(new_address=how == "new-address")
@@ -170,12 +190,14 @@ class SoakLab(HomesLab, TailscaleLab):
                 yield
                 self._apply_faults()
 
-    def _power_off(self, host: LabHost, *, cleanly: bool) -> None:
-        for program in ("agent", "tailscaled") if cleanly else ():
-            host.processes[program].stop()
-        # Unplug the host first. Otherwise the kernel would close its connections, which a dead machine cannot do.
-        host.run(["ip", "link", "set", "wan0", "down"])
-        self.kill_host(host.name)
+    def _power_off(self, hosts: Sequence[LabHost], *, cleanly: bool) -> None:
+        for host in hosts:
+            for program in ("agent", "tailscaled") if cleanly else ():
+                host.processes[program].stop()
+            # Unplug the host first. Otherwise the kernel would close its connections, which a dead machine cannot do.
+            host.run(["ip", "link", "set", "wan0", "down"])
+        for host in hosts:
+            self.kill_host(host.name)
 
     def _apply_faults(self) -> float:
         """Drop packets at their receiver, before vagus' own rules see them. A sender would get an error."""

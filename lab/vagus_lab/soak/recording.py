@@ -14,13 +14,13 @@ from itertools import combinations, pairwise, permutations
 from math import inf
 from typing import Final
 
-from vagus_lab.soak.fleet import SITES, VPS, SoakLab
+from vagus_lab.soak.fleet import NODES, VPS, SoakLab
 from vagus_lab.soak.judge import PATHS, Pair, RunRecord, SentNotification, TrueState
 from vagus_lab.soak.memory import MemoryReading, read_memory
 from vagus_lab.soak.schedule import NO_AGENT, OFFLINE, TimedFault, culprits, nodes_with, unreachable
 from vagus_lab.soak.traffic import ROUTED
 
-PAIRS: Final = tuple(combinations(sorted(SITES), 2))
+PAIRS: Final = tuple(combinations(sorted(NODES), 2))
 SHORTEST_GAP_S: Final = 0.25
 # A path or a pair's traffic counts as dead during a silence of at least this length.
 DEAD_S: Final = 1.0
@@ -94,7 +94,7 @@ class SoakRecording:
                 self._sample_memory()
 
     def _sample_memory(self) -> None:
-        for node, name in ((VPS, "controller"), *((node, "agent") for node in SITES)):
+        for node, name in ((VPS, "controller"), *((node, "agent") for node in NODES)):
             # A fault may end the daemon at any moment.
             with suppress(KeyError, OSError):
                 pid = self._lab[node].processes[name].pid
@@ -102,7 +102,7 @@ class SoakRecording:
                     self.sizes.setdefault(f"{name} {node} {pid}", []).append(reading)
 
     def _read_silences(self) -> None:
-        arrivals = {(*ends, route): [0.0] for ends in permutations(SITES, 2) for route in (ROUTED, *PATHS)}
+        arrivals = {(*ends, route): [0.0] for ends in permutations(NODES, 2) for route in (ROUTED, *PATHS)}
         for node, host in self._lab.hosts.items():
             for line in (host.directory / "arrivals").read_text().split("\n")[:-1]:
                 at, sender, route = line.split()
@@ -119,7 +119,7 @@ class SoakRecording:
 
     def record(self) -> RunRecord:
         states = [self._state(second + 0.5) for second in range(int(self._end))]
-        return RunRecord(SITES, states, self.notifications, broker_host=VPS)
+        return RunRecord(self._lab.site_by_node, states, self.notifications, broker_host=VPS)
 
     def _dead_pairs(self, route: str, at: float) -> Iterator[Pair]:
         for pair in PAIRS:
@@ -129,7 +129,7 @@ class SoakRecording:
     def _state(self, at: float) -> TrueState:
         active = [fault for fault, (start, end) in self.faults.items() if start <= at <= end]
         away = unreachable(active, VPS)
-        silent = nodes_with(active, NO_AGENT) | (frozenset(SITES) - {VPS} if VPS in away else away)
+        silent = nodes_with(active, NO_AGENT) | (frozenset(NODES) - {VPS} if VPS in away else away)
         return TrueState(
             at=at,
             faults=tuple(map(str, active)),

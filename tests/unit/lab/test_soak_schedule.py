@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from vagus_lab.soak import schedule
-from vagus_lab.soak.fleet import fault_choices
+from vagus_lab.soak.fleet import ONE_HOME, fault_choices
 
 CHOICES = fault_choices(2700)
 
@@ -18,6 +18,12 @@ def test_schedule_has_a_blip_storms_and_calm_periods_and_can_be_replayed(seed):
     assert max(active) == "3"
     assert "0" * schedule.CALM_S in active
     assert schedule.parse(schedule.to_text(faults), CHOICES) == faults == schedule.draw(seed, 2700, CHOICES)
+
+
+def test_home_beside_the_vps_loses_its_line_as_a_whole():
+    faults = schedule.draw(0, 2700, fault_choices(2700, ONE_HOME))
+    assert {fault.nodes for fault in faults if fault.kind == schedule.LINE_DOWN} == {("pi-a", "pi-b", "pi-c")}
+    assert schedule.nodes_with(faults, "uplink-") <= {"vps"}
 
 
 @pytest.mark.parametrize(
