@@ -146,7 +146,11 @@ MUTANTS: list[tuple[str, str, Mutation]] = [
     ("false-blame", "other home loses its line", titled("critical: pi2, pi3 and pi4 are unreachable")),
     ("false-quorum-loss", "home with etcd's majority loses its line", replaced(99, "critical: etcd has lost quorum")),
     ("unseen-quorum-loss", "home with etcd's majority loses its power", saying("Impact: etcd accepts no writes.")),
-    ("false-self-doubt", "home beside a VPS loses its power", replaced(99, "the controller lost contact")),
+    (
+        "false-self-doubt",
+        "home beside a VPS loses its power",
+        replaced(99, "the controller lost contact with the fleet"),
+    ),
     ("false-self-doubt", "VPS loses its line", replaced(99, "critical: the controller lost its MQTT broker")),
     ("unseen-failure", "home beside a VPS loses its power", replaced(99, "the backup between pi1 and pi2 is down")),
     ("unseen-recovery", UNSEEN_REPAIR, replaced(120, "resolved: the overlay between c and d has recovered", OVER)),

@@ -34,9 +34,9 @@ _LOOKALIKE_STATES: Final = 3
 _UNCERTAIN: Final = re.compile(r"\b(whether|if|may)\b", re.IGNORECASE)
 _QUORUM_LOST: Final = re.compile(r"has lost (its )?quorum|etcd accepts no writes", re.IGNORECASE)
 _BLAMED_BROKER: Final = re.compile(r"lost its MQTT broker|MQTT broker is running")
-_LOST_CONTACT: Final = re.compile(r"controller (has )?lost contact|controller cannot see the fleet", re.IGNORECASE)
+_LOST_CONTACT, _LOST_INTERNET = "lost contact with the fleet", "controller lost its internet connection"
 _UNREACHABLE: Final = re.compile(
-    r"(?:(\d+) of \d+ nodes at site )?((?:(?:\S+, )*\S+[^,] and )?\S+) (?:is|are) unreachable"
+    r"(?:(\d+) of \d+ nodes at (?:site )?)?((?:the home of |(?:\S+, )*\S+[^,] and )?\S+) (?:is|are) unreachable"
 )
 _AGE: Final = re.compile(r"(?:after|Open for) ([\d.]+) (s|min)\b")
 
@@ -206,6 +206,7 @@ def _subject(text: str, sites: Mapping[str, str]) -> _Subject:
     node = rf"\b({'|'.join(map(re.escape, sites))})\b"
     # A title lists the part of a wide fault that remains after "now only".
     places = re.sub(r".*\(now only", "", text)
+    places = re.sub(rf"the home of {node}", lambda match: sites[match[1]], places)
     for site in set(sites.values()):
         places = re.sub(rf"\b{re.escape(site)}\b", ", ".join(name for name in sites if sites[name] == site), places)
     group = re.compile(rf"{node} ↔ {node}|between (sites )?({node}, )*{node} and {node}(, {node}(?=,| is| has))*")
@@ -261,8 +262,18 @@ def _clauses(sent: SentNotification) -> list[str]:
 def _false_self_doubt(record: RunRecord, sent: SentNotification, state: TrueState) -> Iterator[str]:
     if sent.is_alert and _BLAMED_BROKER.search(str(sent)) and not state.broker_down:
         yield "the broker answers"
-    if any(map(_LOST_CONTACT.search, _clauses(sent))) and not state.is_out_of_contact:
-        yield "the controller has its broker and the internet"
+    if sent.is_alert and _LOST_INTERNET in sent.title and not state.controller_offline:
+        yield "the controller is online"
+    if sent.is_alert and _LOST_CONTACT in sent.title and not _may_doubt_itself(record, state):
+        yield "the controller has its broker and the internet, and the reports point to the nodes"
+
+
+def _may_doubt_itself(record: RunRecord, state: TrueState) -> bool:
+    """Return whether the controller is cut off, or half of the nodes are silent in a way that no dark home explains."""
+    silent_sites = {record.sites[node] for node in state.silent}
+    far_nodes = {node for node, site in record.sites.items() if site != record.sites.get(record.broker_host)}
+    is_unexplained = bool(state.silent - state.unreachable) or (len(silent_sites) > 1 and far_nodes <= state.silent)
+    return state.is_out_of_contact or (is_unexplained and 2 * len(state.silent) >= len(record.sites))
 
 
 def _false_interruption(record: RunRecord, sent: SentNotification, state: TrueState) -> Iterator[str]:
@@ -488,7 +499,7 @@ def _open_notifications(record: RunRecord, at: float) -> list[SentNotification]:
 
 
 def _has_lost_contact(record: RunRecord, state: TrueState) -> bool:
-    return state.is_out_of_contact or 2 * len(state.silent) > len(record.sites)
+    return state.is_out_of_contact or 2 * len(state.silent) >= len(record.sites)
 
 
 def _knowable_outages(record: RunRecord, state: TrueState) -> Iterator[tuple[str, ...]]:
