@@ -90,7 +90,7 @@ def test_dead_node_causes_only_one_incident_even_if_the_controller_crashes(lab: 
         lambda: f"a recovery notification is sent: {notification_titles(lab)} {critical(lab)}",
     )
     assert notification_titles(lab)[-1].startswith("[lab] resolved after ")
-    assert notification_titles(lab)[-1].endswith(": pi3 is back")
+    assert ": pi3 is back" in notification_titles(lab)[-1]
 
 
 def test_overlay_outage_of_the_whole_fleet_opens_one_incident_that_is_only_a_warning(lab: Lab) -> None:

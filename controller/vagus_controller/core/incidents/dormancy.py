@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 
 from vagus_controller.core.assessment.problem import nodes_of
 from vagus_controller.core.detect.machine.detector import MachineDetector
@@ -11,12 +11,13 @@ from vagus_controller.core.detect.thresholds import Limits
 from vagus_controller.core.fleet.fleet import Fleet
 from vagus_controller.core.incidents.correlation import Correlation
 from vagus_controller.core.incidents.incident import Incident
+from vagus_controller.core.incidents.recurrence import is_planned
 from vagus_controller.core.incidents.report import Ending
 from vagus_controller.core.incidents.scopes import Trouble
 
 
 class Dormancy:
-    """`limits` returns a problem's present thresholds."""
+    """`limits` returns a problem's present thresholds. `in_maintenance(node)` tells whether faults go uncounted."""
 
     def __init__(
         self,
@@ -24,11 +25,13 @@ class Dormancy:
         correlation: Correlation,
         limits: Callable[[Trouble], Limits],
         machines: MachineDetector,
+        in_maintenance: Callable[[str], bool],
     ) -> None:
         self._fleet = fleet
         self._correlation = correlation
         self._limits = limits
         self._machines = machines
+        self._in_maintenance = in_maintenance
 
     def ending(self, incident: Incident, *, knows_all_nodes: bool) -> Ending | None:
         """Return why the incident's fault is not watched any more, or None if it still is."""
@@ -55,7 +58,15 @@ class Dormancy:
             is_hidden = cause.key[0] == "machine" and self._machines.is_hidden(cause.subject, cause.state, name)
             if is_back or is_hidden or any(each.can_be_blip for each in silences):
                 return False
-        return True
+        return not is_planned(incident.cause, _causes(incident), self._in_maintenance)
+
+
+def has_open_cause(incident: Incident, others: Iterable[Incident]) -> bool:
+    """Return whether one of the open incidents is about the under-voltage or the disk behind this incident's fault."""
+    faults = {(each.state, each.subject) for other in others for each in _causes(other)}
+    if incident.record.called == "churning":
+        return any(state == "slow-etcd-disk" for state, _ in faults)
+    return incident.series.keeps_rebooting and ("undervoltage", incident.cause.target) in faults
 
 
 def _causes(incident: Incident) -> list[Trouble]:

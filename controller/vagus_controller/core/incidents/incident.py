@@ -99,6 +99,8 @@ class IncidentRecord(msgspec.Struct, kw_only=True):
     # The severity that was acknowledged, and whether the acknowledgement covers the ongoing occurrence at any length.
     acknowledged_as: Severity | None = None
     accepts_length: bool = True
+    # The `worsenings` of the cause's series that the acknowledgement covers.
+    accepted_worsenings: int = 0
     resolved_by: str = ""
     resolution: str = ""
     # The incident's severity when an operator resolved it. The incident reopens if it becomes more severe than this.
@@ -115,6 +117,8 @@ class IncidentRecord(msgspec.Struct, kw_only=True):
     advice: str = ""
     # Whether a node that keeps rebooting has also had under-voltage.
     lacks_power: bool = False
+    # The nodes that came back from the latest occurrence with an unexpected reboot, for which no verdict follows.
+    crashed: tuple[str, ...] = ()
     # The packets that the incident's links lost, and that arrived as copies over another path.
     rescued: int = 0
     not_notified: tuple[str, ...] = ()
@@ -335,9 +339,10 @@ class Incident:
                 self.record.worst = max(self.record.worst, self.severity, key=SEVERITY_ORDER.index)
             if self.is_open:
                 self.record.peak_title = self.record.peak_title or self.record.title
-                self.record.title, self.record.doubts = text.closing(self._ending()), ()
+                self.record.title, self.record.doubts = text.closing(self._cause_ending()), ()
                 if self.record.recurring:
                     self.conclude()
+                if self.record.recurring or self.record.crashed:
                     self.severity = Severity.WARNING
             return
         self._choose_title_state(active)
@@ -499,13 +504,14 @@ class Incident:
         record.acknowledged_by, record.acknowledged_at = who, at
         usual = (each.severity for each in self.series.latest if record.recurring)
         record.acknowledged_as = most_severe((self.severity, *usual))
-        record.accepts_length = self.occurrence is not None
+        record.accepts_length, record.accepted_worsenings = self.occurrence is not None, self.series.worsenings
         self.add_event(IncidentEvent.ACKNOWLEDGED, at, who=who)
 
     def inherit_acknowledgement(self, past: Incident) -> None:
         record, previous = self.record, past.record
         record.acknowledged_by, record.acknowledged_at = previous.acknowledged_by, previous.acknowledged_at
         record.acknowledged_as, record.accepts_length = previous.acknowledged_as, False
+        record.accepted_worsenings = previous.accepted_worsenings
 
     def end_acknowledgement(self, at: float) -> None:
         if self.record.acknowledged_by:
@@ -659,7 +665,7 @@ class Incident:
 
     def report(self, now: float, relapses: dict[str, OccurrenceSeries], *, traffic_flows: bool) -> IncidentReport:
         active = self.active_troubles()
-        causes = filter(self.is_cause, self.troubles.values())
+        causes = list(filter(self.is_cause, self.troubles.values()))
         faults = {
             ":".join(trouble.key): IncidentFault(
                 *trouble.key,
@@ -692,18 +698,21 @@ class Incident:
             restarts=self.record.restarts,
             at_joining=any(each.fault is not None and each.fault.at_joining for each in causes),
             moved=bool(self.moved),
-            ending="" if active or (self.is_open and self.record.recurring) else self._ending(),
+            ending="" if active or (self.is_open and self.record.recurring) else self._ending(now),
             lost=tuple(dict.fromkeys(cut for trouble in active for cut in trouble.rated.cut_by_move)),
             traffic_flows=traffic_flows,
             critical_at=self.critical_at,
-            recovered=not any(trouble.ending and self.is_cause(trouble) for trouble in self.troubles.values()),
+            recovered=not (self._ended_quietly or any(each.ending for each in causes)),
             moved_out=tuple(sorted(map(":".join, self.moved_out))),
-            can_be_blip=all(trouble.can_be_blip for trouble in self.troubles.values()),
+            can_be_blip=not self.record.crashed and all(trouble.can_be_blip for trouble in self.troubles.values()),
             repeat=self.repeat(),
             is_dormant=self.is_dormant,
             idle_s=self.idle_s(now),
             drops_out=self.record.drops_out,
             keeps_rebooting=self.record.recurring and self.series.keeps_rebooting,
+            crashed=self.record.crashed,
+            worsenings=self.series.worsenings,
+            absent_s=now - self.series.latest[-1].ended if self.series.latest else 0.0,
             relapses=relapses,
             awaiting=tuple(sorted(map("--".join, self.awaiting))),
             as_of=now,
@@ -748,7 +757,7 @@ class Incident:
         is_plain = bool(self.active_troubles()) and (record.drops_out or self.occurrence is None)
         if is_plain or not record.recurring or series.times < 2:
             return record.title
-        title = recurrence_text.dropouts(self._series_cause, series) if record.drops_out else record.title
+        title = recurrence_text.dropouts(self._series_cause, series, record.state) if record.drops_out else record.title
         span_s = series.latest[-1].began - series.first_at
         return recurrence_text.with_count(title, series, self._wall_time(series.first_at), span_s)
 
@@ -786,11 +795,17 @@ class Incident:
             advice=fault_text.advice(fault) if fault is not None else "",
         )
 
-    def _ending(self) -> str:
-        if self.record.recurring and self.record.called == "churning":
-            return recurrence_text.STABLE_LEADER
-        if self.record.recurring and self.record.drops_out:
-            return recurrence_text.dropouts(self._series_cause, self.series, have_stopped=True)
+    @property
+    def _ended_quietly(self) -> bool:
+        """Whether the incident has ended only because its recurring fault has stayed away."""
+        return self.record.recurring and self.record.state == "over"
+
+    def _ending(self, now: float) -> str:
+        if self._ended_quietly:
+            return recurrence_text.quiet(self._shown_title(), self.idle_s(now))
+        return self._cause_ending() + recurrence_text.after_crash(self.cause, self.record.crashed)
+
+    def _cause_ending(self) -> str:
         return text.ending(self.cause, list(filter(self.is_cause, self.troubles.values())))
 
     def _title(self, active: list[Trouble], *, whole: bool = False) -> str:

@@ -55,7 +55,7 @@ from vagus_controller.core.fleet.fleet import Fleet, Pair
 from vagus_controller.core.fleet.mesh import SMALL_FLEET_NODES
 from vagus_controller.core.incidents import acknowledgement, incident_text, restarts, spikes, timeline_text
 from vagus_controller.core.incidents.correlation import Correlation
-from vagus_controller.core.incidents.dormancy import Dormancy
+from vagus_controller.core.incidents.dormancy import Dormancy, has_open_cause
 from vagus_controller.core.incidents.incident import Incident, IncidentState
 from vagus_controller.core.incidents.occurrences import REMEMBER_S
 from vagus_controller.core.incidents.past import PastIncidents
@@ -165,7 +165,7 @@ class Incidents:
         self._late: set[str] = set()
         self._assessor = assessor
         self._thresholds = thresholds
-        self._dormancy = Dormancy(fleet, self._correlation, self._limits, machines or MachineDetector())
+        self._dormancy = Dormancy(fleet, self._correlation, self._limits, machines or MachineDetector(), in_maintenance)
         self._traffic_flows = False
         self._restored: list[Verdict] = []
         self._no_contact = True
@@ -483,12 +483,12 @@ class Incidents:
 
     def _refresh(self, incident: Incident, now: float, at: float) -> None:
         record = incident.record
-        series, was_recurring = record.series, record.recurring
+        series, before = record.series, (record.recurring, record.crashed)
         incident.refresh(self._fleet, self._correlation.scopes)
         self._recurrences.update(incident, now)
-        if series and record.series not in ("", series):
+        if (series and record.series not in ("", series)) or incident.series.worsenings > record.accepted_worsenings:
             incident.end_acknowledgement(at)
-        if record.recurring != was_recurring:
+        if (record.recurring, record.crashed) != before:
             incident.refresh(self._fleet, self._correlation.scopes)
 
     def _awaits_successor(self, incident: Incident) -> bool:
@@ -501,9 +501,9 @@ class Incidents:
         if age_s < SETTLE_S:
             return False
         if incident.quiet_since is not None:
-            # The incident ended before operators could see it. Show it only if vagus moved traffic because of it, or
-            # if it keeps happening.
-            return incident.acted or self._adds_to_recurring(incident)
+            # The incident ended before operators could see it. Show it only if vagus moved traffic because of it, if
+            # a node has crashed, or if it keeps happening.
+            return incident.acted or bool(incident.record.crashed) or self._adds_to_recurring(incident)
         if incident.severity not in ALERTING:
             wait = INSTALL_S if self._awaits_installation(incident, now) else MAX_SETTLE_S
             return incident.severity is Severity.UNKNOWN and age_s >= wait
@@ -584,7 +584,8 @@ class Incidents:
 
     def _close_as_over(self, incident: Incident, now: float, at: float) -> None:
         idle_s = incident.idle_s(now)
-        incident.add_event(IncidentEvent.OVER, at, Severity.OK, duration_s=idle_s)
+        event = IncidentEvent.QUIET if incident.record.recurring else IncidentEvent.OVER
+        incident.add_event(event, at, Severity.OK, duration_s=idle_s)
         self._close(incident, "over", now - idle_s, at - idle_s)
 
     def _close(self, incident: Incident, state: IncidentState, now: float, at: float) -> None:
@@ -656,7 +657,7 @@ class Incidents:
             if self._no_contact or not self._dormancy.is_seen_to_be_absent(incident):
                 # Only the time in which the fault could have been seen shows that it is gone.
                 incident.quiet_since = min(now - incident.idle_s(now) + max(step_s, 0.0), now)
-            elif incident.idle_s(now) >= incident.series.quiet_s:
+            elif incident.idle_s(now) >= incident.series.quiet_s and not has_open_cause(incident, self._sorted_open()):
                 self._close_as_over(incident, now, at)
             # The series must outlive the incident. Extend it only when needed, because each change is written to disk.
             if self.occurrences.get(incident.record.series, now + MAX_SETTLE_S).times == 0:
@@ -991,4 +992,5 @@ def _was_only_unknown(incident: Incident) -> bool:
 
     When such an incident ends, it is dropped at once. Otherwise it could be taken for the cause of a later problem.
     """
-    return not incident.acted and all(trouble.state == "unknown" for trouble in incident.troubles.values())
+    is_notable = incident.acted or incident.record.crashed
+    return not is_notable and all(trouble.state == "unknown" for trouble in incident.troubles.values())

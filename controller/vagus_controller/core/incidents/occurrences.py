@@ -6,9 +6,9 @@ once its fault has stayed away for days. Both the number of series and their len
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from itertools import pairwise
-from typing import Final
+from typing import Final, NamedTuple
 
 from msgspec import Struct
 from msgspec.structs import replace
@@ -44,6 +44,13 @@ _MARGIN_S: Final = 600.0
 _OUTAGE_MARGIN_S: Final = 60.0
 # An outage of this many seconds is never treated as usual.
 _LONG_OUTAGE_S: Final = _HOUR_S
+# A fault has become worse when its count or its downtime per day reaches this multiple of the known one, plus a few
+# occurrences. With lower values, chance clusters of a steady fault count as worse.
+_WORSE_FACTOR, _WORSE_MARGIN = 3.0, 5
+# This many of the latest occurrences show a fault's present pace.
+PRESENT: Final = 5
+# The known pace follows a calmer fault down with this half-life in seconds. A shorter one makes daily bursts news.
+_PACE_HALF_LIFE_S: Final = 2 * _DAY_S
 _MAX_OCCURRENCES: Final = 30
 _MAX_SERIES: Final = 4000
 
@@ -76,6 +83,23 @@ class Occurrence(Struct, frozen=True, gc=False, array_like=True):
         return began - self.began < SAME_OCCURRENCE_S or began - self.ended < 1.0
 
 
+class DailyPace(NamedTuple):
+    """How often a fault occurs, and for how many seconds, per day."""
+
+    times: float
+    down_s: float
+
+    @classmethod
+    def of(cls, occurrences: Sequence[Occurrence], span_s: float = 0.0) -> DailyPace:
+        """Leave out the downtime of the longest occurrence, because `Repeat` judges single long ones."""
+        scale = _DAY_S / (span_s or max(occurrences[-1].ended - occurrences[0].began, 1.0))
+        return cls(scale * len(occurrences), scale * sum(sorted(each.lasted_s for each in occurrences)[:-1]))
+
+    def exceeds(self, known: DailyPace) -> bool:
+        factor = _WORSE_FACTOR + _WORSE_MARGIN / known.times
+        return self.times >= factor * known.times or self.down_s >= max(factor * known.down_s, _MARGIN_S)
+
+
 class OccurrenceSeries(Struct, frozen=True, gc=False):
     """The `latest` occurrences of a fault, oldest first. `times` counts all of them since `first_at`."""
 
@@ -86,6 +110,10 @@ class OccurrenceSeries(Struct, frozen=True, gc=False):
     longest_gap_s: float = 0.0
     # When the daily, scheduled occurrence last began. It is neither counted nor listed.
     scheduled_at: float | None = None
+    # The pace that is known since the fault began to recur or last became worse, and the highest pace of the last days.
+    paces: tuple[DailyPace, DailyPace] | None = None
+    # How often the fault has exceeded its known pace.
+    worsenings: int = 0
 
     def plus(self, new: Occurrence) -> OccurrenceSeries:
         """Return the series with a further occurrence, which may turn out to be part of the last one, or scheduled."""
@@ -124,6 +152,21 @@ class OccurrenceSeries(Struct, frozen=True, gc=False):
         if self.latest and self.latest[-1].is_brief and is_a_day_after(self.latest[-1].began):
             return replace(self if self.times > 1 else OccurrenceSeries(), scheduled_at=new.began)
         return None
+
+    def paced(self) -> OccurrenceSeries:
+        """Return the series after comparing its last day with the known pace. Call this once for each occurrence."""
+        last, present = self.latest[-1], DailyPace.of(self.latest[-PRESENT:])
+        if self.paces is None:
+            return replace(self, paces=(present, present)) if self.adds_up else self
+        day = [each for each in self.latest if last.ended - each.ended < _DAY_S]
+        recent = DailyPace.of(day, _DAY_S) if len(day) < _MAX_OCCURRENCES else DailyPace.of(day)
+        known, peak = self.paces
+        if recent.exceeds(known):
+            known = DailyPace(*map(max, known, recent, present))
+            return replace(self, paces=(known, known), worsenings=self.worsenings + 1)
+        fade = 0.5 ** ((last.ended - self.latest[-2].ended) / _PACE_HALF_LIFE_S)
+        peak = DailyPace(max(recent.times, fade * peak.times), max(recent.down_s, fade * peak.down_s))
+        return replace(self, paces=(DailyPace(*map(min, known, peak)), peak))
 
     def before(self, began: float) -> tuple[Occurrence, ...]:
         """Return the occurrences before the one that began at that time."""
@@ -202,7 +245,8 @@ class Occurrences:
     def add(self, key: str, occurrence: Occurrence, keep_s: float = REMEMBER_S) -> OccurrenceSeries:
         before = self.get(key, occurrence.began)
         series = before.plus(occurrence)
-        self.revision += series.times != before.times
+        if series.times > before.times:
+            series, self.revision = series.paced(), self.revision + 1
         self.forget(key)
         if len(self._series) >= _MAX_SERIES:
             # One large outage starts many series, which must not push out the faults that have recurred.

@@ -16,6 +16,7 @@ from vagus_controller.core.detect.verdict import QuorumFacts
 from vagus_controller.core.fleet import monitoring
 from vagus_controller.core.fleet.fleet import Fleet
 from vagus_controller.core.fleet.mesh import SMALL_FLEET_NODES
+from vagus_controller.core.fleet.node import NodeState
 from vagus_controller.core.incidents import recurrence_text
 from vagus_controller.core.incidents.incident import Incident
 from vagus_controller.core.incidents.occurrences import (
@@ -54,8 +55,8 @@ class Recurrences:
         if active := [trouble for trouble in causes if trouble.ended_at is None]:
             began = min(map(self._began, active))
             if incident.occurrence is None and active[0].verdict is not None:
-                nodes = (node for trouble in without_witnesses(active) for node in nodes_of(trouble.key) or ("",))
-                incident.is_planned = any(map(self._in_maintenance, nodes))
+                incident.is_planned = is_planned(incident.cause, without_witnesses(active), self._in_maintenance)
+                incident.record.crashed = ()
             incident.extend_occurrence(began, now)
             self._identify(incident, active)
             self._recall(incident, self._occurrence(incident, active, now), now)
@@ -65,6 +66,8 @@ class Recurrences:
             elif occurrence := self._occurrence(incident, causes, now):
                 self.memory.add(incident.record.series, occurrence)
                 self._recall(incident, occurrence, now)
+                crashed = filter(None, (self._crashed_node(incident.cause, each) for each in causes))
+                incident.record.crashed = tuple(sorted({node.name for node in crashed if node.rebooted_at is None}))
             else:
                 self._recall(incident, None, now)
             incident.occurrence, incident.record.accepts_length = None, False
@@ -77,7 +80,7 @@ class Recurrences:
         The event may be minutes old, because its detector first waits for an explanation.
         """
         [trouble] = incident.troubles.values()
-        incident.is_planned = any(map(self._in_maintenance, nodes_of(trouble.key) or ("",)))
+        incident.is_planned = is_planned(incident.cause, [trouble], self._in_maintenance)
         self._identify(incident, [trouble])
         if incident.record.series:
             occurrence = Occurrence(trouble.active_since, trouble.active_since, trouble.severity, is_brief=True)
@@ -117,7 +120,7 @@ class Recurrences:
         if current is None or not (causes and incident.record.series):
             return None
         lasted_s = now - current.began
-        if any(self._has_crashed(incident.cause, each) for each in causes):
+        if any(each.state == LivenessState.REBOOTED or self._crashed_node(incident.cause, each) for each in causes):
             severity = worst((current.severity, Severity.WARNING))
             return Occurrence(current.began, now, severity, is_brief=lasted_s < _BRIEF_S, rebooted=True)
         may_be_blip = all(each.can_be_blip for each in causes)
@@ -136,12 +139,12 @@ class Recurrences:
         node = self._fleet.nodes.get(trouble.subject) if trouble.state == LivenessState.REBOOTED else None
         return trouble.active_since if node is None or node.rebooted_at is None else node.rebooted_at - node.away_s
 
-    def _has_crashed(self, cause: IncidentCause, trouble: Trouble) -> bool:
+    def _crashed_node(self, cause: IncidentCause, trouble: Trouble) -> NodeState | None:
         name = trouble.subject if trouble.key[0] == "liveness" else ""
         if cause[:2] == ("link", "node") and trouble.grade == "down":
             name = cause.target
         node = self._fleet.nodes.get(name)
-        return trouble.state == LivenessState.REBOOTED or (node is not None and node.crashed_at >= trouble.active_since)
+        return node if node is not None and node.crashed_at >= trouble.active_since else None
 
     def _is_restart(self, trouble: Trouble) -> bool:
         """Return whether the problem only comes from a restart of the controller, or of the agent at a link's end."""
@@ -180,6 +183,13 @@ class Recurrences:
         """Return the relapses of the incident's problems, with the same keys as `IncidentReport.faults`."""
         found = ((key, self.memory.get(_relapse_key(key), now)) for key in incident.troubles)
         return {":".join(key): series for key, series in found if series is not NO_SERIES}
+
+
+def is_planned(cause: IncidentCause, troubles: list[Trouble], in_maintenance: Callable[[str], bool]) -> bool:
+    """Return whether each problem involves a node in maintenance. A peer's maintenance does not excuse a whole node."""
+    if cause.scope == "node":
+        return in_maintenance(cause.target)
+    return all(any(map(in_maintenance, nodes_of(each.key) or ("",))) for each in troubles)
 
 
 def _is_back_soon(incident: Incident) -> bool:

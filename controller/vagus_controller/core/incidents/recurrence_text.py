@@ -10,11 +10,11 @@ from vagus_controller.core.detect.machine import text as fault_text
 from vagus_controller.core.incidents.incident_text import location, time_of_day
 from vagus_controller.core.incidents.occurrences import OccurrenceSeries
 from vagus_controller.core.incidents.scopes import IncidentCause, Trouble
-from vagus_controller.models.labels import node_label, place_label
-from vagus_controller.models.phrases import count, sentence
+from vagus_controller.models.durations import seconds
+from vagus_controller.models.labels import node_label, node_labels, place_label
+from vagus_controller.models.phrases import count, join_limited, sentence
 
 _DAY_S: Final = 86_400.0
-STABLE_LEADER: Final = "etcd has stopped changing its leader"
 CHECK_THE_LINE: Final = "Check the router, the cables or Wi-Fi, and the power there."
 
 
@@ -28,8 +28,8 @@ def with_count(title: str, series: OccurrenceSeries, first_at: float, span_s: fl
     return f"{title}, {count(series.times, 'time')} {period}"
 
 
-def dropouts(cause: IncidentCause, series: OccurrenceSeries, *, have_stopped: bool = False) -> str:
-    verb = "has stopped" if have_stopped else "keeps"
+def dropouts(cause: IncidentCause, series: OccurrenceSeries, state: str) -> str:
+    verb = "keeps" if state == "open" else "kept"
     place = f"site {cause.target}" if cause.scope == "site" else node_label(cause.target) or "the fleet"
     if cause.kind == "link" and (cause.path or cause.scope not in ("node", "site")):
         place = location(cause)
@@ -40,6 +40,15 @@ def dropouts(cause: IncidentCause, series: OccurrenceSeries, *, have_stopped: bo
     if not series.keeps_rebooting:
         return f"{place} {verb} dropping out"
     return f"{place} {verb} {'dropping out or ' * (series.reboots < series.times)}rebooting unexpectedly"
+
+
+def quiet(title: str, quiet_s: float) -> str:
+    return f"quiet for {seconds(quiet_s)} ({title})"
+
+
+def after_crash(cause: IncidentCause, nodes: tuple[str, ...]) -> str:
+    which = f" of {join_limited(node_labels(nodes))}" * (cause.scope != "node")
+    return f" after an unexpected reboot{which}" * bool(nodes)
 
 
 def known_remedy(trouble: Trouble) -> str:

@@ -112,6 +112,11 @@ class IncidentReport(IncidentView, frozen=True, kw_only=True):
     idle_s: float = 0.0
     drops_out: bool = False
     keeps_rebooting: bool = False
+    # The nodes that came back with an unexpected reboot, unless that is a fault of its own.
+    crashed: tuple[str, ...] = ()
+    # How often the fault has become much more frequent, and the seconds since its last occurrence ended.
+    worsenings: int = 0
+    absent_s: float = 0.0
     # The problems that come and go while the incident's cause continues.
     relapses: dict[str, OccurrenceSeries] = field(default_factory=dict)
     # Whether the cause is a fault that its node already had when it joined the fleet.
@@ -150,6 +155,7 @@ class IncidentReport(IncidentView, frozen=True, kw_only=True):
             self,
             duration_s=self.duration_s + passed_s,
             lasted_s=self.lasted_s + passed_s,
+            absent_s=self.absent_s + passed_s,
             troubles=tuple(replace(each, since_s=each.since_s + passed_s) for each in self.troubles),
             as_of=now,
         )
@@ -173,12 +179,16 @@ class IncidentChanges(NamedTuple):
     more_severe: bool = False
     # True if a recurring fault lasts clearly longer than usual.
     is_longer: bool = False
+    # True if a recurring fault occurs much more often, or for much more of the day, than the channel knows.
+    is_more_frequent: bool = False
     # True if the channel does not know yet that etcd has lost its quorum.
     quorum_lost: bool = False
     # True if the incident ended before it could be reported.
     missed: bool = False
     # The incident's title at the time of the last notification.
     last_title: str = ""
+    # The title of the last alert, which a recovery quotes.
+    alert_title: str = ""
     # The restarts of tailscaled that the channel does not know of yet.
     restarts: tuple[RestartNote, ...] = ()
 
@@ -214,6 +224,7 @@ class IncidentEvent(Enum):
     OUTGREW = auto()
     RETURNED = auto()
     OVER = auto()
+    QUIET = auto()
     EXPLAINED = auto()
     MERGED = auto()
     RELEASED = auto()

@@ -46,6 +46,7 @@ _EVENTS: Final = {
     IncidentEvent.OUTGREW: "the acknowledgement has ended, because the problem has become worse",
     IncidentEvent.RETURNED: "the problem came back after {duration}",
     IncidentEvent.OVER: "closed, because everything has worked for {duration}",
+    IncidentEvent.QUIET: "closed, because the fault has not returned for {duration}",
     IncidentEvent.EXPLAINED: "found the cause of what was first reported as: {detail}",
     IncidentEvent.MERGED: "merged incident {who} into this one: {detail}",
     IncidentEvent.RELEASED: "moved to a separate incident, because the cause has ended: {detail}",

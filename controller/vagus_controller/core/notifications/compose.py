@@ -45,9 +45,10 @@ class Composer:
         view: IncidentReport,
         kind: NotificationKind,
         changes: IncidentChanges,
+        now: float,
         wall: float | None,
     ) -> Notification:
-        still_open = self._still_open(channel, wall) if kind == "over" else []
+        still_open = self._still_open(channel, now, wall) if kind == "over" else []
         fixes = self.obstacles.fixes_for(view, self._incidents.by_id.values())
         title, body = text.describe(
             view, kind, changes, self._url, tunnel=self._tunnel, still_open=still_open, fixes=fixes
@@ -68,11 +69,12 @@ class Composer:
             times=view.times * view.recurring,
         )
 
-    def wave(self, channel: Channel, message: SharedMessage, parts: Sequence[Notification]) -> Notification:
+    def wave(self, channel: Channel, message: SharedMessage, parts: Sequence[Notification], now: float) -> Notification:
         """Combine the notifications about the same fault on several nodes."""
         first, recovered = parts[0], tuple(key for each in parts for key in each.recovered)
         back = sorted(key.partition(":")[2] for key in recovered if key.startswith("liveness:"))
-        title, body = waves_text.describe(message, back, self._still_open(channel, first.at), self._site_of, self._url)
+        still_open = self._still_open(channel, now, first.at)
+        title, body = waves_text.describe(message, back, still_open, self._site_of, self._url)
         is_partial = first.what == "over" and bool(message.others)
         return replace(
             first,
@@ -119,8 +121,8 @@ class Composer:
     def _open(self, channel: Channel) -> list[IncidentReport]:
         return [view for view in self._incidents.open() if self._filter.is_routed_to(channel, view)]
 
-    def _still_open(self, channel: Channel, wall: float | None) -> list[IncidentReport]:
+    def _still_open(self, channel: Channel, now: float, wall: float | None) -> list[IncidentReport]:
         """Return the incidents that a recovery mentions, with the ongoing faults before the recurring ones."""
         lasting = (view for view in self._open(channel) if view.faults or view.recurring)
-        unexpected = (view for view in lasting if not self._holds.is_expected(channel, view, wall))
+        unexpected = (view.aged(now) for view in lasting if not self._holds.is_expected(channel, view, wall))
         return sorted(unexpected, key=lambda view: not view.faults)

@@ -99,7 +99,7 @@ class ChannelNews:
         if not view.faults:
             # Unless the incident is recurring, it is about to close, and "over" will report the recovery.
             self._differs_since.pop((channel.name, view.id), None)
-            return repeats.kind_between(view, sent)
+            return repeats.kind_between(view, sent, wanted)
         if view.recurring and sent.expects_repeats:
             return repeats.kind_during(view, sent, wait.wait_s(channel, view), now) if wanted else None
         if wanted and (worse := self._escalation_kind(channel, view, sent, now)):
@@ -140,8 +140,10 @@ class ChannelNews:
             more_severe=is_more_severe(view, sent),
             quorum_lost=view.quorum_lost and not self._sent.knows_loss(channel, QUORUM),
             is_longer=repeats.lasts_longer(view, wait.wait_s(settings, view), now),
+            is_more_frequent=repeats.is_more_frequent(view, sent),
             missed=sent.missed,
             last_title=sent.title,
+            alert_title=sent.alert_title or sent.title,
             restarts=tuple(each for each in view.restarts if each.key not in sent.advice),
         )
 

@@ -219,7 +219,7 @@ class NotificationPolicy:
             self._sent.record_wave(message)
         if not parts:
             return None
-        notification = self._composer.wave(channel, message, parts)
+        notification = self._composer.wave(channel, message, parts, now)
         return notification if self._standby.claim_shared(notification, message, now) else None
 
     def _prepare(
@@ -241,7 +241,7 @@ class NotificationPolicy:
         is_recovery = not changes.missed if kind == "over" else kind == "update" and not (changes.new or changes.advice)
         if is_recovery and not channel.recovery and not (changes.restarts or reports_recurrence):
             return None
-        return self._composer.single(channel, view.aged(now), kind, changes, wall)
+        return self._composer.single(channel, view.aged(now), kind, changes, now, wall)
 
     # --- keeping the stages up to date -------------------------------------------------------------------------------
 

@@ -25,8 +25,10 @@ _REBOOTS: Final = "reboots"
 _MIN_WAIT_S: Final = 10.0
 
 
-def kind_between(view: IncidentReport, sent: SentRecord) -> NotificationKind | None:
+def kind_between(view: IncidentReport, sent: SentRecord, wanted: bool) -> NotificationKind | None:
     """Return what is due between two occurrences."""
+    if wanted and is_more_frequent(view, sent):
+        return "worse"
     is_informed = sent.expects_repeats and sent.traits >= _traits(view, ())
     return "update" if view.is_dormant and not is_informed else None
 
@@ -40,9 +42,13 @@ def kind_during(view: IncidentReport, sent: SentRecord, wait_s: float, now: floa
     lasting = [each for each in measured if wait.has_lasted(each, max(wait_s, _MIN_WAIT_S), now)]
     if not (lasting and any(each.is_cause for each in faults)):
         return None
-    if lasts_longer(view, wait_s, now) or not sent.traits >= _traits(view, lasting):
+    if lasts_longer(view, wait_s, now) or is_more_frequent(view, sent) or not sent.traits >= _traits(view, lasting):
         return "worse"
     return "update" if view.awaiting or advice_keys(view) - sent.advice else None
+
+
+def is_more_frequent(view: IncidentReport, sent: SentRecord) -> bool:
+    return view.recurring and not sent.over and view.worsenings > sent.worsenings
 
 
 def lasts_longer(view: IncidentReport, wait_s: float, now: float) -> bool:
@@ -60,7 +66,7 @@ def record(view: IncidentReport, sent: SentRecord, *, is_longer: bool) -> None:
     is_usual = not needs_end and (sent.over or sent.expects_repeats)
     sent.expects_repeats = view.state == "open" and view.recurring and (is_usual or not view.faults)
     sent.traits |= _traits(view, (each for each in view.faults.values() if not each.implied), load_margin=1)
-    sent.times = view.times
+    sent.times, sent.worsenings = view.times, view.worsenings
 
 
 def _traits(view: IncidentReport, faults: Iterable[IncidentFault], load_margin: int = 0) -> set[str]:

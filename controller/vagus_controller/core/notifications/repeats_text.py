@@ -4,32 +4,49 @@ from __future__ import annotations
 
 from typing import Final
 
-from vagus_controller.core.incidents.report import IncidentReport
+from vagus_controller.core.incidents.occurrences import PRESENT
+from vagus_controller.core.incidents.report import IncidentChanges, IncidentReport
 from vagus_controller.models.durations import seconds
 
 ONLY_IF_WORSE: Final = "Repeats are reported only if they are worse or last much longer."
-LONGER: Final = ", this time for longer"
 
 
-def between(view: IncidentReport) -> list[str]:
+def worsening(changes: IncidentChanges) -> str:
+    """Return the end of a title that says how a recurring fault has become worse, or ""."""
+    return ", this time for longer" if changes.is_longer else ", now far more than usual" * changes.is_more_frequent
+
+
+def last_time(view: IncidentReport) -> str:
+    return f" (last {seconds(view.absent_s)} ago)" * view.is_between_occurrences
+
+
+def between(view: IncidentReport, changes: IncidentChanges) -> list[str]:
     """Return the lines of a notification that is sent between two occurrences."""
     last_s = view.occurrences[-1].lasted_s if view.occurrences else 0.0
     # A machine's fault ends only after its check has been clear for a while, so its length would mislead.
-    length = f" The last time, it lasted {seconds(last_s)}." * (last_s >= 1.0 and not view.is_about_machine)
+    length = f", and lasted {seconds(last_s)}" * (last_s >= 1.0 and not view.is_about_machine)
+    last = f" It last occurred {f'{seconds(view.absent_s)} ago' if view.absent_s >= 1.0 else 'just now'}{length}."
     advice = [f"To do: {view.advice}"] * bool(view.advice)
     state = "The fault is gone for now, but keeps coming back." if last_s else "This keeps happening."
-    return [state + length, *advice, f"Note: {ONLY_IF_WORSE}"]
+    return [*[_pace(view)] * changes.is_more_frequent, state + last, *advice, f"Note: {ONLY_IF_WORSE}"]
 
 
-def note(view: IncidentReport, *, is_longer: bool) -> str:
+def note(view: IncidentReport, changes: IncidentChanges) -> str:
     """Return the note for a notification that is sent during an occurrence, or ""."""
     if not view.recurring or view.repeat is None or view.quorum_lost:
         return ""
-    if is_longer:
+    if changes.is_longer:
         earlier = f"The earlier {view.times - 1} times, it usually" if view.times > 2 else "The first time, it"
         return f"{earlier} ended within {seconds(max(view.repeat.usual_s, 1.0))}."
-    return f"This keeps coming back. {ONLY_IF_WORSE}"
+    return f"{_pace(view) if changes.is_more_frequent else 'This keeps coming back.'} {ONLY_IF_WORSE}"
 
 
 def stayed_away(view: IncidentReport) -> str:
-    return f"The fault has not returned for {seconds(view.idle_s)}."
+    return f"The fault has not returned for {seconds(view.idle_s)}. vagus cannot tell whether its cause is fixed."
+
+
+def _pace(view: IncidentReport) -> str:
+    latest = view.occurrences[-PRESENT:]
+    span_s, down_s = latest[-1].at + latest[-1].lasted_s - latest[0].at, sum(each.lasted_s for each in latest)
+    down = f", and lasted {seconds(down_s)} in all" * (down_s >= 1.0)
+    return f"The last {len(latest)} occurrences came within {seconds(span_s)}{down}."

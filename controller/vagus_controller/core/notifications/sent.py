@@ -46,6 +46,8 @@ class SentRecord(Struct, kw_only=True):
     # records that release 0.2 saved.
     faults: dict[str, str] | None = None
     title: str = ""
+    # The title of the last notification that announced the incident or a higher severity.
+    alert_title: str = ""
     # The kind of the incident's cause at that time.
     cause: str = ""
     # The incident's age in seconds when the notification was sent. None in records saved before release 0.8.
@@ -72,6 +74,7 @@ class SentRecord(Struct, kw_only=True):
     expects_repeats: bool = False
     traits: set[str] = set()
     times: int = 0
+    worsenings: int = 0
 
     @property
     def awaits_end(self) -> bool:
@@ -172,6 +175,8 @@ class SentLog:
     ) -> None:
         """Remember what the channel knows after this notification."""
         sent = self._sent[channel, view.id]
+        if sent.over or (kind == "worse" and is_more_severe(view, sent)):
+            sent.alert_title = view.title
         sent.severity, sent.at, sent.title, sent.cause = view.severity, now, view.title, view.cause.kind
         sent.over, sent.missed = kind == "over", False
         sent.lasted_s, sent.inherited = view.aged(now).lasted_s, set()

@@ -57,7 +57,7 @@ _MAX_LISTED: Final = 8
 _IN_TITLE: Final = ("quorum", "stuck")
 # A notification states the age of an incident from this many seconds on. A younger one has only just been found.
 _OLD_S: Final = 180.0
-NOT_SEEN_TO_RECOVER: Final = "vagus has stopped reporting this problem, but has not seen it recover."
+_NOT_SEEN_TO_RECOVER: Final = "vagus has stopped reporting this problem, but has not seen it recover."
 _SUBJECTS: Final = {
     "link": "{path} between {pair}",
     "stuck": "traffic between {pair}",
@@ -69,7 +69,7 @@ _SUBJECTS: Final = {
     "drift": "the routes of {subject}",
     "access": "the access rules on {subject}",
 }
-_RECURRING_SPIKE: Final = "Repeats are reported only if they affect etcd or a link, or are much higher or longer."
+_RECURRING_SPIKE: Final = "Repeats are reported only if they affect etcd or a link, or are much worse."
 
 
 def describe(
@@ -91,18 +91,19 @@ def describe(
     if kind == "over":
         title, lines = _recovery(view, changes, still_open)
         return _join(title, [*lines, _reference(view, url)])
-    is_longer = changes.is_longer and kind != "lasts"
-    label = LABEL.get(kind, "")
+    label, suffix = LABEL.get(kind, ""), repeats_text.worsening(changes) * (kind != "lasts")
     if kind == "worse" and not changes.more_severe:
-        label = "worse, still " if is_longer else "new problem, still "
-    prefix, suffix = f"{label}{view.severity.value}: ", repeats_text.LONGER * is_longer
+        label = "worse, still " if suffix else "new problem, still "
+    prefix = f"{label}{view.severity.value}: "
     if view.is_between_occurrences:
         news = "recovered for now; " * (kind == "update" and bool(changes.recovered))
         has_other_kinds = any(not key.startswith(f"{view.cause.kind}:") for key in changes.recovered)
         has_more = has_other_kinds or bool(changes.recovered_earlier)
         lines = _labelled({"Recovered": join_limited(map(_subject, changes.recovered)) * has_more})
-        return _join(prefix + news + view.title, [*lines, *repeats_text.between(view), _reference(view, url)])
-    note = repeats_text.note(view, is_longer=changes.is_longer)
+        return _join(
+            prefix + news + view.title + suffix, [*lines, *repeats_text.between(view, changes), _reference(view, url)]
+        )
+    note = repeats_text.note(view, changes)
     if view.is_about_machine and view.faults:
         if kind == "update" and changes.advice - {UNSTABLE}:
             prefix += f"{_new_advice(view, changes)}; "
@@ -145,23 +146,33 @@ def _recovery(
     if by_hand:
         outcome, lines = f"resolved by {view.resolved_by}", []
     elif not view.recovered:
-        outcome, lines = "closed", [NOT_SEEN_TO_RECOVER]
-    elif view.recurring:
-        lines = [repeats_text.stayed_away(view)]
+        outcome, lines = "closed", [not_recovered(view)]
+    elif view.crashed:
+        node = view.crashed[0]
+        lines = [f"To do: {advice.liveness('rebooted', node_label(node), node)}"]
     # "Tailscale on x has recovered" already says what was wrong. "x is back" does not.
     is_obvious = view.cause.kind in ("link", "load") and view.recovered and view.worst is not Severity.CRITICAL
-    is_repetition = what == view.title or (is_obvious and not (changes.missed or view.recurring))
-    others = [each.title for each in sorted(still_open, key=lambda each: -rank(each.severity))]
+    problem = view.title if changes.missed else changes.alert_title
+    is_repetition = problem in what or view.recurring or (is_obvious and not changes.missed)
     parts = {
-        "Problem" if changes.missed else "Reported as": "" if is_repetition else _sentences(view, view.title),
+        "Problem" if changes.missed else "Reported as": "" if is_repetition else _sentences(view, problem),
         "Recovered": join_limited(map(_subject, changes.recovered_earlier)),
         "Repair": " ".join(each.text for each in changes.restarts),
         "Note": " ".join(view.resolution.split()),
         "During the incident": _response(view) if changes.missed or view.rescued else "",
-        "Still open": "; ".join(limit_lines(others, 3)),
+        "Still open": list_open(still_open),
     }
     after = f" after {seconds(_age_s(view))}" * (not view.recurring)
     return f"{outcome}{after}: {what}", lines + _labelled(parts)
+
+
+def not_recovered(view: IncidentReport) -> str:
+    return repeats_text.stayed_away(view) if view.recurring else _NOT_SEEN_TO_RECOVER
+
+
+def list_open(views: Iterable[IncidentReport]) -> str:
+    worst_first = sorted(views, key=lambda each: -rank(each.severity))
+    return "; ".join(limit_lines([each.title + repeats_text.last_time(each) for each in worst_first], 3))
 
 
 def _alert(
@@ -196,7 +207,7 @@ def _alert(
 
 def _news_first(view: IncidentReport, kind: NotificationKind, changes: IncidentChanges, new: Sequence[str]) -> str:
     """Return the incident's title, after a few words on what is new. `new` describes the new faults."""
-    if kind == "worse" and (changes.more_severe or changes.is_longer):
+    if kind == "worse" and (changes.more_severe or repeats_text.worsening(changes)):
         # The title starts with the most serious effect, which is the news.
         return view.title
     if new and not (kind == "update" and changes.restarts):
@@ -276,7 +287,8 @@ def describe_bundle(views: Sequence[IncidentReport], kind: NotificationKind, url
     if kind != "over":
         return printable(f"{LABEL.get(kind, '')}{views[0].severity.value}: {what}"), body
     outcome = "resolved" if views[0].recovered else "closed"
-    return printable(f"{outcome} after {seconds(_age_s(views[0]))}: {what}"), body
+    after = f" after {seconds(_age_s(views[0]))}" * (not views[0].recurring)
+    return printable(f"{outcome}{after}: {what}"), body
 
 
 def _is_tailscale_down(view: IncidentReport) -> bool:

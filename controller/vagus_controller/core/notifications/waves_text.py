@@ -16,8 +16,7 @@ from vagus_controller.core.notifications import repeats_text, text
 from vagus_controller.core.notifications.waves import SharedFault, SharedMessage, WaveMember
 from vagus_controller.models.durations import seconds
 from vagus_controller.models.labels import node_label, node_labels
-from vagus_controller.models.phrases import count, join_limited, limit_lines, path_name, printable
-from vagus_controller.models.records import rank
+from vagus_controller.models.phrases import count, join_limited, path_name, printable
 
 _MAX_NAMES: Final = 4
 _LIST_COMMAND: Final = "On the controller, `sudo vagusctl incidents --all -v` lists them."
@@ -57,12 +56,11 @@ def describe(
         what = f"{len(due)} nodes are back" if is_back else _headline(fault, due)
         lasted_s = max(view.lasted_s or view.duration_s for view in views)
         title = f"{outcome.get(message.phase, 'closed')} after {seconds(lasted_s)}: {what}"
-        titles = [each.title for each in sorted(still_open, key=lambda each: -rank(each.severity))]
         parts = {
             "Problem": _headline(fault, due) * is_back,
             "Recovered" if message.phase == "recovered" else "Nodes": _names(due),
-            "Note": text.NOT_SEEN_TO_RECOVER * (message.phase == "closed"),
-            "Still open": "; ".join(limit_lines(titles, 3)),
+            "Note": text.not_recovered(min(views, key=lambda each: each.idle_s)) * (message.phase == "closed"),
+            "Still open": text.list_open(still_open),
         }
     lines = [f"{label}: {part}" for label, part in parts.items() if part]
     example = next(iter(message.others), first.view.id)
