@@ -62,6 +62,11 @@ def _reset_names() -> None:
 
 def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--group", choices=("quick", "rest"), help="run only this group's tests (see tests/groups.py)")
+    parser.addoption(
+        "--only-files",
+        type=lambda text: set(text.split(",")),
+        help="collect only these files, for scripts/test --since",
+    )
     parser.addoption("--results-fd", type=int, help="append the results to this file descriptor, for scripts/test")
 
 
@@ -81,10 +86,15 @@ def _selected_group(config: pytest.Config) -> str | None:
 
 
 def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
-    """Keep a quick run from importing the files that have no test for it."""
-    if _selected_group(config) != "quick":
+    """Keep a quick run, or a run of chosen files, from importing the files that have no test for it."""
+    files = config.getoption("only_files")
+    if not files and _selected_group(config) != "quick":
         return None
     path = collection_path.relative_to(config.rootpath).as_posix() + ("/" if collection_path.is_dir() else "")
+    if files and not any(file.startswith(path) for file in files):
+        return True
+    if _selected_group(config) != "quick":
+        return None
     lacks_root = os.geteuid() != 0 and _is_plain_run(config) and not path.startswith("tests/unit/")
     return True if lacks_root or not may_have_quick_tests(path) else None
 

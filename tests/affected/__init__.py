@@ -1,0 +1,1 @@
+"""Selects the tests that a change can affect, for `scripts/test --since`. It needs only the standard library."""
