@@ -196,6 +196,10 @@ class Restarts:
         situation, ready = self._situation(now), []
         for node, since in list(self._suspects.items()):
             report = self._fleet.nodes[node].report if node in self._fleet.nodes else None
+            if report is not None and self._is_restarting(node):
+                # The symptom ends with the old process, and the owner must not be told to restart the new one.
+                self._fleet.repair_notes[node], self._suspects[node] = self._note(node, None), None
+                continue
             if report is not None and self._may_become_due(report, situation, now):
                 self._fleet.repair_notes[node] = RepairNote(text.planned_if_hung(node, STUCK_S), is_planned=True)
                 self._suspects[node] = None
@@ -221,7 +225,7 @@ class Restarts:
     def _may_become_due(self, report: Report, situation: Situation, now: float) -> bool:
         """Return whether tailscaled has only just stopped answering, and only evidence is missing for a restart."""
         node, repair = report.node, report.repair
-        if not self._is_undiagnosed(node, now) or self._is_restarting(node) or symptom_of(report) == FAILED_UNIT:
+        if not self._is_undiagnosed(node, now) or symptom_of(report) == FAILED_UNIT:
             return False
         if repair is None or not (repair.allowed and repair.attempts_left) or repair.refusal:
             return False

@@ -92,6 +92,18 @@ def test_without_consent_the_owner_gets_the_cause_and_the_command_once(cause, di
     assert (fleet.orders, len(fleet.outbox.incident_views)) == ([], 1)
 
 
+def test_owner_is_not_asked_to_restart_a_tailscaled_that_vagus_is_restarting() -> None:
+    fleet = SilentFleet()
+    fleet.cures = False
+    fleet.break_tunnels("b")
+    fleet.run(200)
+    fleet.set_repair("b", carries_nothing=False)
+    fleet.stop("b")
+    fleet.run(40)
+    assert fleet.states == ["restarted"]
+    assert BY_HAND not in str(fleet.texts)
+
+
 def test_unit_that_keeps_failing_is_started_twice() -> None:
     fleet = SilentFleet("ab")
     fleet.cures = False
