@@ -1,7 +1,8 @@
 """Finds out when the node's Kubernetes certificates expire. Those of k3s last a year, unless k3s restarts.
 
 An agent with a kubeconfig checks its own certificate and that of the API server. A k3s worker has no kubeconfig, but
-its kubelet shows any client a certificate, which k3s issues together with the worker's other ones.
+its kubelet shows any client a certificate, which k3s issues together with the worker's other ones. A k3s server
+renews all of these by itself, but not those in `server/tls`. Its API server's own port shows one of those.
 """
 
 from __future__ import annotations
@@ -22,13 +23,22 @@ from vagus_runtime.text import UnusableFile
 # k3s creates this directory on every node, and its uninstall script removes it.
 _K3S_RUN: Final = "/run/k3s"
 _KUBELET_PORT: Final = 10250
+_API_SERVER_PORT: Final = 6444
 _RECHECK_S: Final = 300.0
 _TIMEOUT_S: Final = 5.0
 
 
 class ClusterCertificates:
-    def __init__(self, file: Path | None, k3s_run: str = _K3S_RUN, kubelet_port: int = _KUBELET_PORT) -> None:
+    def __init__(
+        self,
+        file: Path | None,
+        k3s_run: str = _K3S_RUN,
+        kubelet_port: int = _KUBELET_PORT,
+        api_server_port: int = _API_SERVER_PORT,
+    ) -> None:
         self._kubeconfig, self._k3s_run, self._kubelet_port = file, k3s_run, kubelet_port
+        self._api_server_port = api_server_port
+        self._api_server_expiries: list[Expiry] = []
         self._first: Expiry | None = None
         self._is_complete = False
 
@@ -55,7 +65,7 @@ class ClusterCertificates:
     def _read(self) -> tuple[Expiry | None, bool]:
         """Return the certificate that expires first, and whether that result is certain. This call blocks."""
         servers = [("127.0.0.1", self._kubelet_port)] if self._has_k3s() else []
-        found: list[Expiry] = []
+        found = self._read_api_server() if self._has_k3s() else []
         is_loaded = self._kubeconfig is None
         if self._kubeconfig is not None:
             with suppress(UnusableFile):
@@ -66,3 +76,9 @@ class ClusterCertificates:
         found += (expiry for expiries in served for expiry in expiries)
         # If the API server answers, the kubelet may listen elsewhere: k3s renews its certificate at every start.
         return min(found, key=lambda expiry: expiry.at, default=None), is_loaded and all(served[-1:])
+
+    def _read_api_server(self) -> list[Expiry]:
+        """Return the last certificate that the port has shown, so that a stopped API server does not end a warning."""
+        served = certificates.server_expiries("127.0.0.1", self._api_server_port, kubeconfig.PemFiles(), _TIMEOUT_S)
+        self._api_server_expiries = served or self._api_server_expiries
+        return list(self._api_server_expiries)

@@ -50,8 +50,19 @@ def notified(probe: ClusterCertificates) -> str:
 @pytest.mark.parametrize(("days", "has_k3s", "warns"), [(10, True, True), (30, True, False), (10, False, False)])
 def test_k3s_worker_is_checked_through_its_kubelet(tmp_path: Path, days: int, has_k3s: bool, warns: bool) -> None:
     with tls_server(tmp_path, days, "IP:127.0.0.1") as port:
-        text = notified(ClusterCertificates(None, str(tmp_path if has_k3s else tmp_path / "none"), port))
+        text = notified(ClusterCertificates(None, str(tmp_path if has_k3s else tmp_path / "none"), port, port))
     assert (f"127.0.0.1:{port} expires within" in text and "k3s" in text) if warns else not text
+
+
+def test_restarted_k3s_server_is_checked_through_the_api_servers_own_port(tmp_path: Path) -> None:
+    (tmp_path / "api").mkdir()
+    with tls_server(tmp_path, 205, "IP:127.0.0.1") as kubelet:
+        with tls_server(tmp_path / "api", 5, "IP:127.0.0.1") as port:
+            probe = ClusterCertificates(None, str(tmp_path), kubelet, port)
+            assert f"127.0.0.1:{port} expires within 5 days" in notified(probe)
+        first, _ = probe._read()
+        assert first.where == f"127.0.0.1:{port}"
+        assert not notified(ClusterCertificates(None, str(tmp_path), kubelet, port))
 
 
 @pytest.mark.parametrize(("server_days", "client_days", "name"), [(10, 300, "127.0.0.1"), (300, 10, "kubeconfig")])
@@ -84,7 +95,7 @@ def test_certificates_are_found_with_the_files_that_setup_writes(
         for name, source in re.findall(r"(?m)^LoadCredential=(.+):(.+)", machine.read(K3S_DROP_IN) or ""):
             shutil.copy(machine.path(source), credentials / name)
         monkeypatch.setenv("CREDENTIALS_DIRECTORY", str(credentials))
-        on_machine = partial(ClusterCertificates, k3s_run=str(tmp_path), kubelet_port=port)
+        on_machine = partial(ClusterCertificates, k3s_run=str(tmp_path), kubelet_port=port, api_server_port=port)
         monkeypatch.setattr(kubernetes, "ClusterCertificates", on_machine)
         text = notified(kubernetes.KubernetesProbe(KubernetesConfig()).certificates)
     assert f"{'kubeconfig' if database else port} expires within" in text
