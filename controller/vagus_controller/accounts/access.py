@@ -12,7 +12,7 @@ import logging
 import math
 import secrets
 import time
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Callable, Iterable
 from pathlib import Path
 from time import monotonic
 from typing import Final, Literal, Protocol
@@ -46,6 +46,8 @@ _RELOAD_INTERVAL_S: Final = 1.0
 # Seconds between saves of the time at which each session was last used. Saving every minute would wear out an SD card.
 _SAVE_INTERVAL_S: Final = 600.0
 _RETRY_S: Final = 5.0
+# Seconds for which a sign-out waits for the disk.
+_SIGN_OUT_WAIT_S: Final = 10.0
 _CONSOLE_ACTOR: Final = "vagus-controller users"
 _ROLLBACK_HINT: Final = (
     "After the rollback, only this release's users can sign in: try operator, or ask your administrator."
@@ -130,6 +132,7 @@ class AccessManager:
         self._oidc_policy = hashlib.sha256(msgspec.json.encode(http.oidc)).hexdigest()[:16] if http.oidc else ""
         self._checked_at = monotonic()
         self._change_lock = asyncio.Lock()
+        self._save_lock = asyncio.Lock()
         self._save_requested = asyncio.Event()
         self._shift_task: asyncio.Future[None] | None = None
         self._accounts_error = ""
@@ -228,8 +231,8 @@ class AccessManager:
     @contextlib.asynccontextmanager
     async def running(self, _app: object = None) -> AsyncIterator[None]:
         """Save sessions to disk in the background while the app runs. Sessions stay valid if saving fails."""
-        # Recreate the asyncio lock and event, so that they belong to the event loop that serves requests.
-        self._change_lock, self._save_requested = asyncio.Lock(), asyncio.Event()
+        # Recreate the asyncio locks and event, so that they belong to the event loop that serves requests.
+        self._change_lock, self._save_lock, self._save_requested = asyncio.Lock(), asyncio.Lock(), asyncio.Event()
         save_task = asyncio.ensure_future(self._save_periodically())
         try:
             yield
@@ -251,6 +254,24 @@ class AccessManager:
                 self._save_requested.set()
 
     async def _save_sessions(self) -> None:
+        async with self._save_lock:
+            await self._write_sessions()
+
+    async def _save_sign_out(self) -> None:
+        """Raises `SaveError` unless the sign-out is on disk. The background task then keeps trying."""
+        try:
+            await asyncio.wait_for(asyncio.shield(self._save_sessions()), _SIGN_OUT_WAIT_S)
+            is_saved = not self._sessions_error
+        except TimeoutError:
+            is_saved = False
+        if not is_saved:
+            self._save_requested.set()
+            raise SaveError(
+                "the device is signed out for now, but a restart of the controller would undo that, because "
+                f"{self._sessions_file.path} cannot be written. Free some space, or check the disk; vagus keeps trying"
+            )
+
+    async def _write_sessions(self) -> None:
         if not self._sessions.dirty:
             return
         self._sessions.dirty = False
@@ -259,9 +280,10 @@ class AccessManager:
             await asyncio.to_thread(self._sessions_file.write, msgspec.json.encode(self._sessions.state))
         except OSError as error:
             self._sessions.dirty = True
+            problem = f"{path}: cannot be written ({error.strerror}): a restart would undo new sign-ins and sign-outs"
             if not self._sessions_error:
-                log.warning("%s: %s: new sessions will be lost on restart", path, error.strerror)
-            self._sessions_error = f"{path}: cannot be written ({error.strerror}): new sessions will be lost on restart"
+                log.warning("%s", problem)
+            self._sessions_error = problem
         else:
             self._sessions_error = ""
 
@@ -438,11 +460,13 @@ class AccessManager:
         """End a browser's old session when the browser signs in again. This is not recorded as a sign-out."""
         self._sessions.end(digest(secret))
 
-    def sign_out(self, secret: str) -> None:
-        session = self._sessions.end(digest(secret))
-        self._save_requested.set()
-        if session is not None:
+    async def sign_out(self, cookies: Iterable[str]) -> None:
+        """End the sessions of a browser's cookies. Raises `SaveError` if that does not survive a restart."""
+        ended = [session for secret in cookies if (session := self._sessions.end(digest(secret))) is not None]
+        for session in ended:
             self._audit(session.user, "sign-out", f"user {session.user}", "requested on the page")
+        if ended:
+            await self._save_sign_out()
 
     def sessions(self, caller: Identity) -> dict[str, BrowserSession]:
         """Return the valid sessions by key: all of them for an operator, and otherwise the caller's own."""
@@ -455,12 +479,12 @@ class AccessManager:
             and (caller.role == "operator" or (session.origin, session.user) == (caller.origin, caller.name))
         }
 
-    def revoke_session(self, caller: Identity, key: str) -> None:
-        """Sign a device out. Raises `KeyError` if the session does not exist or the caller may not see it."""
+    async def revoke_session(self, caller: Identity, key: str) -> None:
+        """Sign a device out. Raises `KeyError` if the caller sees no such session, and `SaveError` like `sign_out`."""
         session = self.sessions(caller)[key]
         self._sessions.end(key)
-        self._save_requested.set()
         self._audit(caller.actor, "sign-out", f"user {session.user}", f"signed out {session.browser or 'a browser'}")
+        await self._save_sign_out()
 
     async def _rehash(self, user: User, password: str) -> None:
         """Rehash a user's password with the current parameters, without ending any session.

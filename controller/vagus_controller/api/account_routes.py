@@ -162,14 +162,13 @@ def account_routes(access: AccessManager) -> tuple[HTTPRouteHandler, ...]:
 
     @delete(
         "/sessions/{session_id:str}",
-        sync_to_thread=False,
         opt={"viewer": True},
         summary="Sign a device out",
         tags=["accounts"],
     )
-    def end_session(request: ApiRequest, session_id: FromPath[str]) -> None:
+    async def end_session(request: ApiRequest, session_id: FromPath[str]) -> None:
         try:
-            access.revoke_session(require_manager(request), session_id)
+            await access.revoke_session(require_manager(request), session_id)
         except KeyError:
             raise NotFoundException(detail="that device is not signed in; see GET /sessions") from None
 

@@ -24,6 +24,8 @@ from vagus_controller.accounts.sessions import STAY_S
 from vagus_controller.api import auth
 from vagus_controller.api.auth import ApiRequest, SiteOrigin
 from vagus_controller.api.page import render_template
+from vagus_controller.models.phrases import sentence
+from vagus_controller.storage.state_file import SaveError
 
 _MAX_FIELD_LENGTH: Final = 300
 _EXPIRED_NOTE: Final = '<p class="note" role="status">Your session has expired. Sign in again to continue.</p>'
@@ -135,13 +137,16 @@ def login_routes(access: AccessManager, site: SiteOrigin, session_s: float, oidc
             return form_again("Too many sign-ins at once: try again.", 503)
         return signed_in_response(access, site, request, secrets, next_path, STAY_S if stays else session_s)
 
-    @post("/logout", include_in_schema=False, sync_to_thread=False, opt={"public": True})
-    def logout(request: ApiRequest) -> Response[str]:
+    @post("/logout", include_in_schema=False, opt={"public": True})
+    async def logout(request: ApiRequest) -> Response[str]:
         require_same_site(request)
-        for session in auth.get_cookies(request.headers, auth.SESSION_COOKIE):
-            access.sign_out(session)
-        cleared_cookie = site.make_cookie(request, auth.SESSION_COOKIE, "", 0)
-        return Response("", status_code=303, headers={"Location": "/login"}, cookies=[cleared_cookie])
+        response = Response("", status_code=303, headers={"Location": "/login"})
+        try:
+            await access.sign_out(auth.get_cookies(request.headers, auth.SESSION_COOKIE))
+        except SaveError as error:
+            response = render_login_form(sentence(str(error)), 503, oidc=oidc, may_stay=access.may_stay)
+        response.set_cookie(site.make_cookie(request, auth.SESSION_COOKIE, "", 0))
+        return response
 
     return (login_form, login, logout)
 

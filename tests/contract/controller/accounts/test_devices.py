@@ -2,15 +2,20 @@
 
 from __future__ import annotations
 
+import errno
 from collections.abc import Iterator
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
 from accounts_under_test import PASSWORD, VIEWER, VIEWER_PASSWORD, make_access
 from contract.api_harness import TOKEN, ApiServer
 from contract.clients import PAGE_HEADERS, anonymous_client, assert_problem, signed_in
+from vagus_controller.accounts.model import digest
 from vagus_controller.api.auth import SESSION_COOKIE
+from vagus_controller.storage.state_file import StateFile
+from vagus_lab.polling import until
 
 DAY_S = 86_400
 ANDROID = "Mozilla/5.0 (Linux; Android 10; K) AppleWebKit/537.36 Chrome/130.0.0.0 Mobile Safari/537.36"
@@ -58,6 +63,26 @@ def test_viewer_signs_out_one_device_and_only_an_own_one(server: ApiServer) -> N
         viewer.delete(f"/api/v1/sessions/{phone['id']}", headers=PAGE_HEADERS).raise_for_status()
         assert not link_opens(server, cookie)
         assert [each["id"] for each in viewer.get("/api/v1/sessions").json()] == [laptop["id"]]
+
+
+@pytest.mark.parametrize("by", ["another device", "itself"])
+def test_sign_out_that_cannot_be_saved_says_so_and_is_saved_later(tmp_path: Path, monkeypatch, by: str) -> None:
+    monkeypatch.setattr("vagus_controller.accounts.access._RETRY_S", 0.05)
+    with ApiServer(tmp_path / "vagus.db") as server, anonymous_client(server) as client:
+        cookie = stay_signed_in(server)
+        key, operator = digest(cookie), {"Authorization": f"Bearer {TOKEN}"}
+        until(lambda: any(key in file.read_text() for file in tmp_path.rglob("sessions.json")), "the session is saved")
+        with monkeypatch.context() as patch:
+            patch.setattr(StateFile, "write", Mock(side_effect=OSError(errno.ENOSPC, "No space left on device")))
+            if by == "itself":
+                response = client.post("/logout", headers={"Cookie": f"{SESSION_COOKIE}={cookie}"})
+                assert "Max-Age=0" in response.headers["set-cookie"]
+            else:
+                response = client.delete(f"/api/v1/sessions/{key}", headers=operator)
+        assert response.status_code == 503
+        assert "a restart of the controller would undo that" in response.text
+        assert not link_opens(server, cookie)
+        until(lambda: key not in next(tmp_path.rglob("sessions.json")).read_text(), "the sign-out is saved")
 
 
 @pytest.mark.parametrize(("method", "body"), [("PUT", {"password": PASSWORD}), ("DELETE", None)])
