@@ -39,6 +39,8 @@ log = logging.getLogger("vagus.notify")
 
 _RETRY_S: Final = 5.0
 _MAX_RETRY_S: Final = 300.0
+# The longest pause that a service can ask for, so that one wrong answer does not silence a channel.
+_MAX_RETRY_AFTER_S: Final = 3600.0
 _MAX_WAITING: Final = 100
 # A notification that is delayed by this many seconds or more mentions the delay.
 _LATE_S: Final = 60.0
@@ -163,6 +165,8 @@ class _ChannelWorker:
         self._stopping = False
         self._needs_set_up = True
         self._retry_at = 0.0
+        # The service has asked for a pause until this time. Unlike `_retry_at`, it also delays new notifications.
+        self._paused_until = 0.0
         self._failures = 0
         self._failed = self._dropped = 0
 
@@ -263,7 +267,10 @@ class _ChannelWorker:
                 self._deliver(due)
 
     def _set_up(self) -> None:
+        url = self._sender.url
         self._set_up_failure = self._sender.set_up(self.channel)
+        if self._sender.url != url:
+            self._paused_until = 0.0
         if not self._set_up_failure:
             self.record = self.record.for_url(self._sender.url)
 
@@ -277,10 +284,10 @@ class _ChannelWorker:
         return self._waiting[min(self._waiting, key=lambda incident: stuck.get(incident, -inf))]
 
     def _is_due(self) -> bool:
-        return bool(self._waiting) and monotonic() >= self._retry_at
+        return bool(self._waiting) and monotonic() >= max(self._retry_at, self._paused_until)
 
     def _wait_s(self) -> float:
-        retry_s = max(self._retry_at - monotonic(), 0.0)
+        retry_s = max(max(self._retry_at, self._paused_until) - monotonic(), 0.0)
         return min(retry_s, resolver.RETRY_S) if self._waiting else resolver.RETRY_S
 
     def _send_test(self) -> NotificationTest:
@@ -327,6 +334,7 @@ class _ChannelWorker:
             previous, self._set_up_failure = self.failure, ""
             record = self.record.for_url(self._sender.url) if self._sender.url else self.record
             self.record = record.after(failure, self._clock())
+            self._paused_until = monotonic() + min(self._sender.retry_after_s, _MAX_RETRY_AFTER_S)
             if failure:
                 self._failed += 1
             else:

@@ -52,6 +52,8 @@ _PLUGINS: Final = {
     "json": "custom_json",
     "jsons": "custom_json",
 }
+# Telegram's answer to too many messages has this JSON field. Apprise ignores it, but logs the answer.
+_RETRY_AFTER: Final = re.compile(r'"retry_after": ?(\d{1,9})')
 _SERVICES_PAGE: Final = "https://github.com/caronc/apprise/wiki"
 _NOTIFY_TYPES: Final = {
     Severity.OK: "success",
@@ -75,6 +77,8 @@ class AppriseSender:
         # The hosts that the service may connect to.
         self.hosts: set[str] = set()
         self.name = ""
+        # The seconds for which the service has asked to get no message, in its answer to the last one.
+        self.retry_after_s = 0.0
 
     def set_up(self, channel: Channel) -> str:
         """Create the Apprise service. Return an error message, or "" on success.
@@ -100,6 +104,7 @@ class AppriseSender:
 
     def send(self, channel: Channel, notification: Notification, delay_note: str = "") -> str:
         """Send a notification. Return an error message with secrets removed, or "" on success."""
+        self.retry_after_s = _captured.retry_after_s = 0.0
         if self._channel is not channel and (failure := self.set_up(channel)):
             return failure
         # Apprise rejects a notification that has a title but no body.
@@ -118,6 +123,7 @@ class AppriseSender:
         self.hosts |= hosts
         if accepted:
             return ""
+        self.retry_after_s = _captured.retry_after_s
         return network_failure(_captured.error, self._timeout_s, hosts) or redact(_captured.warning, self.url)
 
     def _prepare_service(self, notification: Notification) -> None:
@@ -138,11 +144,14 @@ class _LogCapture(threading.local):
 
     warning = ""
     error: BaseException | None = None
+    retry_after_s = 0.0
 
     def filter(self, record: logging.LogRecord) -> bool:
         self.error = sys.exception() or self.error
         if record.levelno >= logging.WARNING:
             self.warning = record.getMessage()
+        elif str(record.msg).startswith("Response Details") and (match := _RETRY_AFTER.search(record.getMessage())):
+            self.retry_after_s = max(self.retry_after_s, float(match[1]))
         return False
 
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable, Iterator
 from pathlib import Path
+from time import monotonic
 from typing import Any
 
 import pytest
@@ -254,6 +255,23 @@ def test_host_and_password_of_a_channels_url_are_removed_from_error_messages() -
     for part in ("p@ssword", "p%40ssword", "mail.example.org"):
         assert part not in redacted
     assert "\n" not in redacted
+
+
+def test_telegram_gets_no_message_during_the_pause_that_it_asks_for(
+    webhook: WebhookReceiver, make_harness: Callable[..., DispatcherHarness], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    url = "tgram://123456789:abcdefg_hijklmnop/100"
+    monkeypatch.setattr(type(create_service(url)), "notify_url", webhook.http_url)
+    monkeypatch.setattr(type(create_service(url)), "request_rate_per_sec", 0)
+    webhook.mode, webhook.reply = "fails", b'{"ok":false,"error_code":429,"parameters":{"retry_after":2}}'
+    harness, started = make_harness(Channel(name="ops", url=url)), monotonic()
+    harness.dispatcher.send([make_notification(1)])
+    until(lambda: harness.view.failed, "the first attempt fails")
+    webhook.mode = "takes"
+    harness.dispatcher.send([make_notification(2)])
+    until(lambda: harness.sent, "a notification is sent")
+    assert monotonic() - started >= 2
+    until(lambda: len(harness.sent) == 2, "both are sent")
 
 
 def test_alert_after_a_failed_test_is_sent_at_once(
