@@ -23,6 +23,10 @@ GROUPS: Final = {"vagus_brokers": "vagus_broker", "vagus_controllers": "vagus_co
 # Maximum length of an interface name in bytes; see dev_valid_name() in Linux.
 _MAX_INTERFACE_NAME_BYTES: Final = 15
 _BATCH_PATTERN: Final = re.compile(r"[1-9][0-9]*|([1-9][0-9]?|100)%")
+_FRUGAL_CONFLICT: Final = (
+    "conflicts with vagus_monitor_only: false, because a frugal node is only monitored: set vagus_monitor_only: true "
+    "for this host, or vagus_frugal: false"
+)
 # The values that `vagus_monitor_only` implies.
 _WITHOUT_FAILOVER: Final[Mapping[str, Any]] = {
     "vagus_backup_manage": False,
@@ -154,6 +158,8 @@ def read_inventory(
             roles.add("vagus_backup")
         values, errors = variables.read_variables(vars_by_host[name], frozenset(roles), declared, source_index)
         if values.get("vagus_frugal"):
+            if vars_by_host[name].get("vagus_monitor_only") is not None and not values["vagus_monitor_only"]:
+                errors.append(("vagus_frugal", _FRUGAL_CONFLICT))
             values["vagus_monitor_only"] = True
         if values["vagus_monitor_only"]:
             errors = [error for error in errors if not error[0].startswith("vagus_backup_")]

@@ -95,6 +95,13 @@ def test_broker_may_run_on_a_monitored_host_beside_a_cluster() -> None:
     assert (join["backup_networks"], join.get("monitor_only")) == (["10.88.0.0/24", "fd88::/64"], None)
 
 
+@pytest.mark.parametrize(("monitor_only", "conflicts"), [(False, True), (True, False), (None, False)])
+def test_frugal_host_conflicts_only_with_an_explicit_wish_for_failover(monitor_only: bool | None, conflicts) -> None:
+    kiosk = KIOSK | {"vagus_frugal": True, "vagus_monitor_only": monitor_only}
+    _, problems = read_fleet({"kiosk": kiosk}, vagus_nodes=[*CLUSTER, "kiosk"])
+    assert [problem.split(": ")[:2] for problem in problems] == [["kiosk", "vagus_frugal"]] * conflicts
+
+
 def test_cluster_cannot_use_a_monitored_host_as_its_relay() -> None:
     _, problems = read_fleet({"vps": KIOSK})
     assert [problem.split(": ")[:2] for problem in problems] == [["inventory", "vagus_backup_endpoint"]]
