@@ -115,7 +115,7 @@ def create_app(
                     guide_routes(guide or Guide()),
                     joining_routes(enrolment or DisabledEnrolment(), operator, profiles),
                     profile_routes(profiles),
-                    shared_line_routes(shared_lines),
+                    shared_line_routes(shared_lines, profiles),
                     upgrade_routes(upgrades or Upgrades(), rollout or RolloutProcess(http), checklist),
                 ),
             ),

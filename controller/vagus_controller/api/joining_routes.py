@@ -87,11 +87,11 @@ def joining_routes(
         if data.frugal and data.monitored is False:
             raise Refused("a frugal node is only monitored, so choose either frugal or failover")
         monitored = data.frugal or data.monitored
-        created = enrolment.add(
-            name, data.site, data.endpoint, again=data.again, who=request.state.who, monitored=monitored
-        )
+        site = profiles.checked_site(data.site, name) if profiles else data.site
+        is_new = profiles is not None and name not in profiles.labels()
+        created = enrolment.add(name, site, data.endpoint, again=data.again, who=request.state.who, monitored=monitored)
         if profiles is not None:
-            profiles.on_invited(name, label, data.site)
+            profiles.on_invited(name, label, site, is_new=is_new)
         return replace(created, line=with_options(created.line, allow_upgrades=data.allow_upgrades, frugal=data.frugal))
 
     @post(

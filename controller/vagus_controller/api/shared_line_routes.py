@@ -13,6 +13,7 @@ from msgspec.structs import replace
 
 from vagus_controller.api.auth import ApiRequest
 from vagus_controller.api.routes import RequestModel
+from vagus_controller.joining.profile_editor import ProfileEditor
 from vagus_controller.models.line_options import with_options
 from vagus_controller.models.records import Refused
 from vagus_controller.models.shared_lines import (
@@ -41,7 +42,9 @@ class SharedLineAsk(RequestModel, frozen=True, kw_only=True):
     frugal: bool = False
 
 
-def shared_line_routes(enrolment: SharedEnrolment | None) -> tuple[HTTPRouteHandler, ...]:
+def shared_line_routes(
+    enrolment: SharedEnrolment | None, profiles: ProfileEditor | None = None
+) -> tuple[HTTPRouteHandler, ...]:
     def enabled() -> SharedEnrolment:
         if enrolment is None:
             raise Refused("adding nodes is not enabled on this controller")
@@ -53,7 +56,8 @@ def shared_line_routes(enrolment: SharedEnrolment | None) -> tuple[HTTPRouteHand
 
     @post("/join-lines", sync_to_thread=False, summary="Create a join line that adds many monitored nodes")
     def create_join_line(request: ApiRequest, data: RequestBody[SharedLineAsk]) -> CreatedLineView:
-        created = enabled().create(data.count, data.expires_in_s, data.site, who=request.state.who)
+        site = profiles.checked_site(data.site) if profiles else data.site
+        created = enabled().create(data.count, data.expires_in_s, site, who=request.state.who)
         return replace(created, line=with_options(created.line, allow_upgrades=data.allow_upgrades, frugal=data.frugal))
 
     @delete("/join-lines/{line_id:str}", sync_to_thread=False, summary="Revoke a shared join line; its nodes stay")

@@ -23,6 +23,8 @@ _MAX_STEM: Final = 50
 _PLAIN: Final = str.maketrans(
     {"æ": "ae", "œ": "oe", "ø": "o", "ł": "l", "đ": "d", "ð": "d", "þ": "th", "\u0131": "i", "'": ""}
 )
+# Keyboards and clipboards add these marks to right-to-left text. The two marks that reverse letters are not among them.
+_DIRECTION_MARKS: Final = re.compile(r"[\u061c\u200e\u200f\u202a-\u202c\u2066-\u2069]")
 
 
 def is_name(text: str) -> bool:
@@ -34,7 +36,8 @@ def is_name(text: str) -> bool:
 
 
 def clean_text(field: str, typed: str) -> str:
-    """Return a label or site with single spaces. Raises `Refused`."""
+    """Return a label or site with single spaces, and without direction marks. Raises `Refused`."""
+    typed = _DIRECTION_MARKS.sub("", typed)
     if printable(typed) != typed:
         raise Refused(f"the {field} has a line break or a control character: type it as one line of plain text")
     if "`" in typed:

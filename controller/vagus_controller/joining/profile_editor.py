@@ -64,7 +64,7 @@ class ProfileEditor:
         async with self._lock:
             before = self._profiles.get(node)
             label = before.label if label is UNSET else self._checked_label(node, label)
-            site = before.site if site is UNSET else site and self._checked_site(node, site)
+            site = before.site if site is UNSET else site and self.checked_site(site, node)
             override = before.frugal if frugal is UNSET else self._frugal_override(node, frugal=frugal)
             await self._profiles.change(node, label=label, site=site, frugal=override)
         if override != before.frugal:
@@ -96,7 +96,10 @@ class ProfileEditor:
 
         return holder or naming.derive_name(text, is_taken), text
 
-    def on_invited(self, node: str, label: str, site: str) -> None:
+    def on_invited(self, node: str, label: str, site: str, *, is_new: bool) -> None:
+        if is_new:
+            # An earlier line for this name may have left a label, which another node can have taken since.
+            self._profiles.forget(node)
         if label:
             self._profiles.note(node, label=label)
         if site and self._profiles.get(node).site is not None:
@@ -154,8 +157,10 @@ class ProfileEditor:
             )
         return label
 
-    def _checked_site(self, node: str, typed: str) -> str:
+    def checked_site(self, typed: str, node: str = "") -> str:
+        """Return the site as the nodes other than `node` spell it, including those that have yet to join."""
         others = {state.site for name, state in self._engine.fleet.nodes.items() if name != node}
+        others |= {self.site_of(each) for each in self._enrolment.joining().nodes if each.name != node}
         return typed if typed in others else naming.spelled_like(naming.clean_text("site", typed), others)
 
     def _audit(self, who: str, node: str, text: str) -> None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from pathlib import Path
 from types import SimpleNamespace
+from unittest.mock import Mock
 
 import pytest
 from msgspec import UNSET
@@ -14,6 +15,8 @@ from contract.controller.joining.shared_line_harness import Controller, machine
 from profiles_under_test import ProfileParts
 from settings_under_test import make_settings_store
 from vagus_agent.collectors.system import board_hash
+from vagus_controller.api.joining_routes import AddAsk, joining_routes
+from vagus_controller.api.shared_line_routes import SharedLineAsk, shared_line_routes
 from vagus_controller.config import Channel, Config, HealthRule, Threshold, Window
 from vagus_controller.core.fleet.fleet import Fleet
 from vagus_controller.joining.boards import BoardWatch
@@ -92,6 +95,39 @@ def test_bad_labels_are_refused(fleet: OwnedFleet) -> None:
             fleet.change("power", label, "Faro")
     assert {node.display_name for node in fleet.view().nodes} == {"", "Front door"}
     assert fleet.engine.fleet.site_of("power") == "image"
+
+
+def test_direction_marks_are_dropped_from_a_label(fleet: OwnedFleet) -> None:
+    fleet.change("pi", "\u200fמחסן \u20662\u2069\u200e")
+    fleet.agents["pi"].has_power = False
+    assert "critical: מחסן 2 is unreachable" in fleet.messages(150)[0]
+
+
+def invite(fleet: OwnedFleet, name: str, site: str = "") -> str:
+    """Create a join line through the API's handler, and return the site that the line got."""
+    enrolment = Mock(wraps=fleet.parts)
+    _, add, *_ = joining_routes(enrolment, Mock(), fleet.parts.editor)
+    fleet.engine.add(add.fn(Mock(), AddAsk(name=name, site=site)).name)
+    return enrolment.add.call_args.args[1]
+
+
+def test_label_of_a_withdrawn_line_does_not_return_with_its_name(fleet: OwnedFleet) -> None:
+    invite(fleet, "Front door")
+    fleet.parts.remove("front-door", who="ann")
+    fleet.change("pi", "Front door")
+    invite(fleet, "front-door")
+    assert [node for node, label in fleet.parts.editor.labels().items() if label] == ["pi"]
+
+
+def test_site_of_a_new_node_is_cleaned_like_a_changed_one(fleet: OwnedFleet) -> None:
+    assert [invite(fleet, "a", " porto\u00a0"), invite(fleet, "b", "Vila  Real")] == ["Porto", "Vila Real"]
+    with pytest.raises(Refused, match="backtick"):
+        invite(fleet, "c", "`reboot`")
+    lines = Mock(create=Mock(side_effect=Refused("full")))
+    _, create, *_ = shared_line_routes(lines, fleet.parts.editor)
+    with pytest.raises(Refused, match="full"):
+        create.fn(Mock(), SharedLineAsk(count=2, site="PORTO"))
+    assert lines.create.call_args.args[2] == "Porto"
 
 
 def test_name_is_derived_from_the_label(fleet: OwnedFleet) -> None:
