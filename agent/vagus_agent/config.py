@@ -209,7 +209,7 @@ class TailscaleConfig(Section, frozen=True, kw_only=True):
     # Apply the tailnet's access rules to packets that arrive through the tunnels that vagus manages. The installers set
     # this on new nodes. It is off by default, so that an upgrade does not close a port that is in use.
     enforce_access: bool = False
-    # Allow vagus to restart a tailscaled that hangs or has lost its peers. The root unit vagus-repair@.service reads
+    # Allow vagus to restart a tailscaled that hangs, crashes or is stuck. The root unit vagus-repair@.service reads
     # this setting itself. Setup turns it on with a separate file; see `_fill_repair` in settings/loader.py.
     repair: bool = False
 

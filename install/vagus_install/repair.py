@@ -39,7 +39,7 @@ To turn that off: {_OFF_COMMAND}
 """
 _ANSWER_TEXT: Final = "While this file exists, vagus does not suggest restarts of a stuck tailscaled.\n"
 _QUESTION: Final = """\
-vagus can restart tailscaled when it hangs or has lost its peers, at most twice
+vagus can restart tailscaled when it hangs, crashes or is stuck, at most twice
 in six hours, and never after `tailscale down` or a logout.
 Let vagus restart a stuck tailscaled on this machine?"""
 

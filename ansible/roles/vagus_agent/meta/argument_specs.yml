@@ -74,7 +74,7 @@ argument_specs:
         type: bool
         default: false
         description: >-
-          Let vagus restart a tailscaled that hangs or has lost its peers, and install the root units that do so. Nodes
+          Let vagus restart a tailscaled that hangs, crashes or is stuck, and install the root units that do so. Nodes
           without Tailscale ignore it.
       vagus_watch_containers:
         type: bool
