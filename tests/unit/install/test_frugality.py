@@ -17,7 +17,7 @@ def test_ansible_sets_and_keeps_the_choice_and_uninstalling_removes_it(tmp_path,
     on = {"vagus_frugal": True}
     for variables, expected in ((on, True), ({}, True), ({"vagus_frugal": False}, False), (on, True)):
         planned = host_plan.__wrapped__(
-            vagus_monitor_only=variables != on, vagus_service_addresses=["100.64.1.1"], **variables
+            vagus_monitor_only=None if variables == on else True, vagus_service_addresses=["100.64.1.1"], **variables
         )
         planned["release_dir"] = str(tmp_path)
         task = descriptions.build_task(planned, "node", "present", restart=False, reloads=False, check=False)
