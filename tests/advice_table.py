@@ -247,11 +247,32 @@ WORKLOADS: Final = (
         shows="Cannot open display",
     ),
     Fault(
+        "failed-workload/FailedUserService",
+        user_service("restic.service", _CRASH.format("repository")),
+        "user service restic.service of kiosk failed",
+        shows="Cannot open repository",
+    ),
+    Fault(
+        "failed-workload/RestartingWorkload",
+        "docker swarm init --advertise-addr 127.0.0.1 --listen-addr 127.0.0.1; docker service create --detach "
+        "--no-resolve-image --network host --name shop app /bin/sh -c 'echo No license; sleep 10; exit 1'",
+        "container shop keeps restarting",
+        shows="No license",
+        undo="docker service rm shop; docker swarm leave --force",
+    ),
+    Fault(
         "failed-workload/StoppedWorkload",
         container("docker", "dns", "") + "; vagusctl health require container:dns; docker stop -t 0 dns",
         "container dns is not running",
         shows="dns$",
     ),
+)
+# A reboot causes these faults.
+AFTER_REBOOT: Final = tuple(
+    Fault(
+        "failed-workload/DeadWorkload", "", f"container {name} has died", ends=f"container {name} on austin has ended"
+    )
+    for name in ("podman-web", "rootless-web of kiosk")
 )
 RUNTIME_FAULTS: Final = (
     Fault(
@@ -382,6 +403,7 @@ NOT_CAUSED: Final = {
     "no-coordination-server/NoCoordination": "it takes 30 minutes",
     "network-stalls/Stalled": "it needs peers, and the advice has a command only for a host with Wi-Fi",
     "refused-address/FalseClaim": "it needs a second node in a fleet with failover",
+    "blind-spot/UnreadableContainer": "it needs a damaged overlay, and a booted host's Docker cannot use overlays",
     "blind-spot/RepeatingService": "it needs a host without the helper; the tests of the installer run its command",
     "stopped-tailscale/StoppedTailscale": "it needs a frugal node that reaches its broker without Tailscale",
     "left-out/LeftOut": "it needs a fleet of more than 80 nodes",

@@ -336,7 +336,7 @@ class Agent:
     # --- creating the components -------------------------------------------------------------------------------------
 
     def _create_collectors(self, config: Config) -> None:
-        self._workloads = WorkloadProbe()
+        self._workloads = WorkloadProbe(state_dir=config.state_dir)
         interfaces = [path.interface for path in config.paths]
         self._system = SystemProbe(config.report, interfaces=interfaces, container_of=self._workloads.container_of)
         self._checks = ServiceChecks(config.checks, config.addresses, self._health.on_service_change)

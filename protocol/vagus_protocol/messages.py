@@ -655,6 +655,8 @@ class Workload(Message, frozen=True, kw_only=True):
     memory_bytes: Count | None = None
     # Whether it has restarted, and the agent has not watched it for long enough to rule out a loop.
     undecided: bool = False
+    # For a broken one, the seconds since the first evidence of a fault that takes a while to find.
+    lasted_s: Seconds = 0.0
 
 
 class RuntimeProblem(Message, frozen=True, kw_only=True):
@@ -663,6 +665,8 @@ class RuntimeProblem(Message, frozen=True, kw_only=True):
     runtime: Text
     user: Text = ""
     cause: Text
+    # The runtime's systemd unit, if that has another name.
+    unit: Text = ""
 
 
 class Workloads(Message, frozen=True, kw_only=True):
@@ -693,6 +697,8 @@ class Units(Message, frozen=True, kw_only=True):
     omitted: tuple[Text, ...] = ()
     # The services that may have been broken before the agent started, and that it has not watched for long enough.
     undecided: tuple[Text, ...] = ()
+    # The seconds since the first restart of each service in `restarting`.
+    restarting_s: dict[Text, Seconds] = {}
 
 
 class PodLink(Message, frozen=True, kw_only=True):

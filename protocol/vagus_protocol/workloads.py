@@ -6,6 +6,7 @@ part of stored rules: "container:NAME", "container:USER/NAME", "user:USER/NAME.s
 
 from __future__ import annotations
 
+from collections.abc import Collection, Iterable
 from enum import StrEnum
 from shlex import quote
 from typing import Final
@@ -13,6 +14,9 @@ from typing import Final
 from vagus_protocol.messages import RuntimeProblem, Workload
 
 DOCKER, PODMAN, SYSTEMD = "docker", "podman", "systemd"
+# The runtime of a service of Docker Swarm, which is named like a container.
+SWARM: Final = "swarm"
+SNAP_DOCKER_UNIT: Final = "snap.docker.dockerd"
 FIRST_RELEASE: Final = "0.8"
 WATCH_COMMAND: Final = "sudo vagus-agent setup --watch-containers"
 # The files that show that a container runtime is installed.
@@ -21,6 +25,9 @@ RUNTIME_PROGRAMS: Final = {
     **dict.fromkeys(("/usr/bin/podman", "/usr/local/bin/podman"), PODMAN),
 }
 _LOG_LINES: Final = 50
+# The advice for a full disk has a command for at most this many runtimes.
+_MAX_RUNTIMES: Final = 3
+_ON_MANAGER: Final = "(on a manager, if this is a Swarm worker)"
 
 
 class WorkloadState(StrEnum):
@@ -39,6 +46,8 @@ class WorkloadState(StrEnum):
     DEAD = "dead"
     # A user service starts again and again. Without the helper, a crash looks the same as a timer.
     REPEATING = "repeating"
+    # Its runtime lists it, but cannot say anything about it.
+    UNREADABLE = "unreadable"
 
 
 class RuntimeCause(StrEnum):
@@ -80,6 +89,12 @@ def may_run_in(problem: RuntimeProblem, subject: str) -> bool:
     return subject == workload_name(problem.runtime, problem.user, _split(subject)[2])
 
 
+def needs_docker(subject: str) -> bool:
+    """Return whether `subject` is root's Docker, or can be one of its containers."""
+    kind, user, name = _split(subject)
+    return not user and (kind == "container" or (kind, name) == ("runtime", DOCKER))
+
+
 def is_blind_spot(problem: RuntimeProblem) -> bool:
     return problem.cause not in (RuntimeCause.PENDING, RuntimeCause.STOPPED, RuntimeCause.HANGS)
 
@@ -97,13 +112,18 @@ def _systemctl(user: str) -> str:
     return f"sudo systemctl --user -M {quote(user + '@')}" if user else "sudo systemctl"
 
 
+def _program(runtime: str, user: str) -> str:
+    return f"sudo {f'-iu {quote(user)} ' if user else ''}{PODMAN if runtime == PODMAN else DOCKER}"
+
+
 def _run(workload: Workload, arguments: str) -> str:
     _, user, name = _split(workload.name)
-    program = f"sudo {f'-iu {quote(user)} ' if user else ''}{PODMAN if workload.runtime == PODMAN else DOCKER}"
-    return f"run `{program} {arguments} {quote(name)}`"
+    return f"run `{_program(workload.runtime, user)} {arguments} {quote(name)}`"
 
 
 def log_remedy(workload: Workload) -> str:
+    if workload.runtime == SWARM:
+        return f"{_run(workload, f'service logs --tail {_LOG_LINES}')} {_ON_MANAGER} to see why"
     if workload.runtime != SYSTEMD:
         return f"{_run(workload, f'logs --tail {_LOG_LINES}')} to see why"
     unit = quote(_split(workload.name)[2])
@@ -111,6 +131,8 @@ def log_remedy(workload: Workload) -> str:
 
 
 def health_remedy(workload: Workload) -> str:
+    if workload.runtime == SWARM:
+        return log_remedy(workload)
     return _run(workload, "inspect -f '{{json .State.Health}}'") + " to see what its health check says"
 
 
@@ -118,17 +140,61 @@ def start_remedy(workload: Workload) -> str:
     kind, user, name = _split(workload.name)
     if kind == "user":
         return f"run `{_systemctl(user)} start {quote(name)}`"
-    return _run(workload, "start") if workload.runtime else "start Docker or Podman, or create the container again"
+    if workload.runtime == SWARM:
+        return _run(workload, "service update --detach --force")
+    if workload.runtime != PODMAN:
+        return _run(workload, "start") if workload.runtime else "start Docker or Podman, or create the container again"
+    # Podman has no daemon. A user's systemd, which runs that user's containers, also ends at logout unless it lingers.
+    linger = f"sudo loginctl enable-linger {quote(user)} && " if user else ""
+    return (
+        f"{_run(workload, 'start')}. To start it at boot, give it the restart policy always, and run "
+        f"`{linger}{_systemctl(user)} enable podman-restart`"
+    )
 
 
 def revive_remedy(workload: Workload) -> str:
-    return f"{log_remedy(workload)}, and then {start_remedy(workload)}"
+    remedy = f"{log_remedy(workload)}, and then {start_remedy(workload)}"
+    if workload.runtime != DOCKER:
+        return remedy
+    # `docker stop` changes nothing about a container that is down.
+    return f"{remedy}. If it should stay off, remove it or its restart policy"
+
+
+def inspect_remedy(workload: Workload) -> str:
+    return _run(workload, "inspect -f '{{.State.Status}}'") + " to see why, and then remove it or create it again"
 
 
 def hang_remedy(problem: RuntimeProblem) -> str:
     if problem.runtime == SYSTEMD:
         return "check the load and the disks, and reboot if it stays stuck"
-    return f"run `{_systemctl(problem.user)} restart {quote(problem.runtime)}`, which may restart its containers"
+    unit = quote(problem.unit or problem.runtime)
+    return f"run `{_systemctl(problem.user)} restart {unit}`, which may restart its containers"
+
+
+def space_remedy(
+    mount: str, mounts: Collection[str], listed: Iterable[Workload], problems: Iterable[RuntimeProblem]
+) -> str:
+    """Return how to see the space that containers take on a disk, or "" if it holds none by default.
+
+    `mounts` are all of the node's disks.
+    """
+    owners = [(each.runtime, _split(each.name)[1]) for each in listed]
+    owners += [(each.runtime, each.user) for each in problems if each.cause != RuntimeCause.PENDING]
+    runtimes = {(PODMAN if runtime == PODMAN else DOCKER, user) for runtime, user in owners if runtime != SYSTEMD}
+    here = [(runtime, user) for runtime, user in sorted(runtimes) if mount == _storage_disk(runtime, user, mounts)]
+    if not here:
+        return ""
+    commands = (f"`{_program(runtime, user)} system df`" for runtime, user in here[:_MAX_RUNTIMES])
+    logs = f"sudo find {quote(mount)} -xdev -name '*-json.log' -exec du -h {{}} + | sort -h | tail"
+    has_docker = any(runtime == DOCKER for runtime, _ in here)
+    return f"For the containers' images and volumes, run {' and '.join(commands)}" + (
+        f", and for their logs `{logs}`" if has_docker else ""
+    )
+
+
+def _storage_disk(runtime: str, user: str, mounts: Collection[str]) -> str:
+    folder = f"/home/{user}/" if user else "/var/lib/docker/" if runtime == DOCKER else "/var/lib/containers/"
+    return max((mount for mount in mounts if folder.startswith(mount.rstrip("/") + "/")), key=len, default="")
 
 
 def explain_blind_spot(problem: RuntimeProblem) -> tuple[str, str]:

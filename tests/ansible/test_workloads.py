@@ -11,13 +11,15 @@ from operator import attrgetter
 
 import pytest
 
-from advice_table import AS_KIOSK, RUNTIME_FAULTS, WORKLOADS, Fault, container, user_service
+from advice_table import AFTER_REBOOT, AS_KIOSK, RUNTIME_FAULTS, WORKLOADS, Fault, container, user_service
 from container_host import PLACEMENTS, SET_UP
 from hosts import Hosts, cgroup_roots
 from monitored_host import MonitoredHost, build_release
 from vagus_lab.harness.namespaces import set_cpu_weight
 from vagus_lab.polling import until
 
+# Without the trap, a shutdown would wait 90 s for the container.
+SERVES = "trap 'exit 0' TERM; sleep 99999 & wait"
 TITLE = attrgetter("title")
 _ASK_HELPER = """runuser -u vagus-agent -- python3 -c '
 import socket
@@ -37,11 +39,11 @@ def vps(booted: Callable[..., Hosts], tmp_path_factory: pytest.TempPathFactory) 
     vps.owner.create_user()
     for runtime in ("docker", "podman"):
         options = "--restart always --health-cmd true -e KEY=hunter2 -l key=hunter2"
-        web = container(runtime, f"{runtime}-web", options, "sleep 9999; echo hunter2")
+        web = container(runtime, f"{runtime}-web", options, f"{SERVES}; echo hunter2")
         vps.run(f"{web}; {runtime} stop -t 0 {runtime}-web; {runtime} rm {runtime}-web; {web}")
         vps.run(f"{container(runtime, f'{runtime}-off', '--restart always')}; {runtime} stop -t 0 {runtime}-off")
         vps.run(container(runtime, f"{runtime}-job", "--restart on-failure", "true"))
-    vps.run(container("sudo -iu kiosk podman", "rootless-web", "--restart always"))
+    vps.run(container("sudo -iu kiosk podman", "rootless-web", "--restart always", SERVES))
     vps.run(user_service("music.service", "ExecStart=sleep infinity", "Restart=always"))
     vps.run(user_service("poll.service", "ExecStart=true", "Restart=always", "RestartSec=20"))
     vps.run(f"{AS_KIOSK} systemd-run --user --unit sync --on-calendar '*:*:0/20' --timer-property AccuracySec=1 true")
@@ -103,6 +105,25 @@ def test_hanging_dockerd_and_unwatched_podman_are_reported_and_delay_nothing_els
         vps.owner.follow_advice(fault)
     for fault in RUNTIME_FAULTS:
         vps.owner.wait_for(fault.ends)
+
+
+def test_after_a_reboot_only_the_containers_that_ran_and_stay_down_are_reported(vps: MonitoredHost) -> None:
+    vps.run("vagusctl health reset user:kiosk/music.service")
+    vps.owner.cause(())
+    vps.host.reboot()
+    for fault in AFTER_REBOOT:
+        vps.owner.follow_advice(fault)
+    sent = "\n".join(vps.owner.notifications())
+    assert [name for name in ("docker-web", "-off", "-job", "cannot watch") if name in sent] == []
+    for fault in AFTER_REBOOT:
+        vps.owner.wait_for(fault.ends)
+    # The advice has made them start at boot.
+    vps.host.reboot()
+
+    def are_running() -> bool:
+        return "podman-web" in vps.run("podman ps") and "rootless-web" in vps.run("sudo -iu kiosk podman ps")
+
+    until(are_running, "Podman to start the containers", every_s=3)
 
 
 def test_uninstalling_removes_the_helper_and_leaves_the_containers(vps: MonitoredHost) -> None:

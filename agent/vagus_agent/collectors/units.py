@@ -95,7 +95,8 @@ class UnitProbe:
         starting = {unit.name for unit in services if unit.state == "activating"}
         # A job that a timer starts again has not recovered until it succeeds.
         failed |= starting & self._failed
-        looping = set(self._find_loops(services, now))
+        ages = dict(self._find_loops(services, now))
+        looping = set(ages)
         self._failed, known = failed, self._known
         listed_failed, omitted_failed = unit_lists.fit(failed, known.failed + known.more_failed)
         listed_loops, omitted_loops = unit_lists.fit(looping, known.restarting + known.more_restarting)
@@ -106,6 +107,7 @@ class UnitProbe:
             more_failed=listed_failed[MAX_BROKEN_UNITS:],
             restarting=listed_loops[:MAX_BROKEN_UNITS],
             more_restarting=listed_loops[MAX_BROKEN_UNITS:],
+            restarting_s={name: ages[name] for name in listed_loops[:MAX_BROKEN_UNITS]},
             omitted=tuple(sorted(omitted_failed | omitted_loops)),
             undecided=unit_lists.fit(self._undecided(starting, looping, now), ())[0],
             revision=known.revision + (active != known.active),
@@ -134,7 +136,8 @@ class UnitProbe:
         suspects = {name for name, history in self._restarts.items() if history.has_recent_restart} - looping
         return self._starting | self._restarted | (suspects if now - self._began_at < _SLOWEST_LOOP_S else set())
 
-    def _find_loops(self, services: list[ListedUnit], now: float) -> Iterator[str]:
+    def _find_loops(self, services: list[ListedUnit], now: float) -> Iterator[tuple[str, float]]:
+        """Yield each service that is in a restart loop, with the loop's age in seconds."""
         self._polls += 1
         histories = {}
         for index, unit in enumerate(unit for unit in services if unit.substate != "exited"):
@@ -144,8 +147,8 @@ class UnitProbe:
             elif history.has_recent_restart or unit.state != "active" or (index + self._polls) % _SLICES == 0:
                 history.observe(self._bus.service_property(unit, "NRestarts"), now)
             histories[unit.name] = history
-            if history.is_looping:
-                yield unit.name
+            if history.looping_since is not None:
+                yield unit.name, float(round(now - history.looping_since))
         self._restarts = histories
 
     def _restarts_by_design(self, unit: ListedUnit) -> bool:

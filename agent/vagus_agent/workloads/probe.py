@@ -6,23 +6,28 @@ import asyncio
 import logging
 import pwd
 from collections.abc import Callable
+from contextlib import suppress
 from functools import partial
 from math import inf
+from pathlib import Path
 from time import monotonic
 from typing import Final
 
 from msgspec.structs import replace
 
+from vagus_agent.config import DEFAULT_STATE_DIR
 from vagus_agent.schedule import periods, ticks
 from vagus_agent.workloads import query, user_cgroups
 from vagus_agent.workloads.history import RuntimeHistory
 from vagus_agent.workloads.processes import ContainerProcesses, ContainerUsage
 from vagus_agent.workloads.query import RuntimeAnswer, RuntimeKey
+from vagus_agent.workloads.stops import KnownContainers, SavedContainers
 from vagus_agent.workloads.summary import summarize
 from vagus_agent.workloads.user_cgroups import UserCgroups
 from vagus_protocol.messages import Workloads
-from vagus_protocol.workloads import DOCKER, PODMAN, SYSTEMD, RuntimeCause
+from vagus_protocol.workloads import DOCKER, PODMAN, SYSTEMD, RuntimeCause, WorkloadState
 from vagus_runtime import threads
+from vagus_runtime.json_file import JsonFile
 
 log = logging.getLogger(__name__)
 
@@ -34,11 +39,13 @@ _SHORT_ID: Final = 12
 class WorkloadProbe:
     """`latest` is None on a machine without workloads. `queries` holds each runtime's latest query."""
 
-    def __init__(self, root: str = "") -> None:
+    def __init__(self, root: str = "", state_dir: str = DEFAULT_STATE_DIR) -> None:
         self.latest: Workloads | None = None
         self.queries: dict[RuntimeKey, asyncio.Task[None]] = {}
         self._root = root
         self._processes = ContainerProcesses(root)
+        self._file = JsonFile(root + state_dir, "containers.json", SavedContainers)
+        self._known = KnownContainers(self._file.load(), _boot_id(root))
         self._cgroups: dict[int, UserCgroups] = {}
         self._unreadable: set[int] = set()
         self._users: dict[int, str] = {}
@@ -47,6 +54,7 @@ class WorkloadProbe:
         self._usage: dict[str, ContainerUsage] = {}
         self._measured_at = self._sent_at = -inf
         self.usage_period_s = periods.CONTAINER_USAGE_S
+        self._saving = asyncio.Lock()
         self._revision = 0
         self._sent: object = None
         self._poll_early: Callable[[], object] | None = None
@@ -90,16 +98,20 @@ class WorkloadProbe:
 
     async def poll(self, now: float) -> None:
         """Look for changes, and start the queries that are due."""
+        remembered = self._known.runtimes()
         try:
-            active = await threads.run("workloads", partial(self._scan, now))
+            active = await threads.run("workloads", partial(self._scan, remembered, now))
         except OSError as error:
             log.warning("cannot look for containers: %s", error)
             return
+        for runtime in remembered - self._runtimes.keys():
+            self._runtimes[runtime] = RuntimeHistory(_CALM_S[runtime.name], now)
+            self._runtimes[runtime].is_used = True
         for runtime in self._runtimes.keys() - active.keys():
             if (task := self.queries.pop(runtime, None)) is not None:
                 task.cancel()
             if runtime.name in self._processes.installed:
-                self._runtimes[runtime].observe(RuntimeAnswer(cause=RuntimeCause.STOPPED), now)
+                self._runtimes[runtime].observe(self._answer_while_stopped(runtime), now, self._processes.supervisors)
             else:
                 del self._runtimes[runtime]
         for runtime, fingerprint in active.items():
@@ -107,9 +119,27 @@ class WorkloadProbe:
             if (runtime not in self.queries or self.queries[runtime].done()) and history.is_due(fingerprint, now):
                 history.record_query(fingerprint, now)
                 self.queries[runtime] = asyncio.create_task(self._ask(runtime, history, now))
-        self._summarize()
+            if fingerprint and runtime.name == PODMAN:
+                self._known.record_use(runtime)
+        self._summarize(now)
+        await self._save()
 
-    def _scan(self, now: float) -> dict[RuntimeKey, set[str]]:
+    def _answer_while_stopped(self, runtime: RuntimeKey) -> RuntimeAnswer:
+        if runtime.name == PODMAN:
+            return self._known.without_session(runtime)
+        # With Docker's live-restore, containers keep running without the daemon.
+        running = (each for each in self._runtimes[runtime].workloads if each.state is WorkloadState.RUNNING)
+        return RuntimeAnswer(
+            tuple(each for each in running if each.id in self._processes.supervisors), RuntimeCause.STOPPED
+        )
+
+    async def _save(self) -> None:
+        # A disk that accepts no writes is a fault of its own, and the next poll tries again.
+        with suppress(OSError):
+            async with self._saving:
+                await self._file.save_in_thread(dict(self._known.saved))
+
+    def _scan(self, remembered: set[RuntimeKey], now: float) -> dict[RuntimeKey, set[str]]:
         active = self._processes.scan()
         if now - self._measured_at >= self.usage_period_s - 1:
             self._usage, self._measured_at = self._processes.measure(now), now
@@ -118,7 +148,10 @@ class WorkloadProbe:
             self._cgroups.pop(uid).close()
         for uid, path in managers.items():
             active[RuntimeKey(SYSTEMD, uid)] = self._scan_user(uid, path)
-        for uid in {runtime.uid for runtime in active} - self._users.keys():
+            # Rootless Podman has no process once all of its containers have ended.
+            if PODMAN in self._processes.installed:
+                active.setdefault(RuntimeKey(PODMAN, uid), set())
+        for uid in {runtime.uid for runtime in (*active, *remembered)} - self._users.keys():
             self._users[uid] = _user_name(uid)
         return active
 
@@ -138,23 +171,32 @@ class WorkloadProbe:
         answer = await query.ask(runtime, self._root + query.SOCKET)
         cgroups = self._cgroups.get(runtime.uid)
         if runtime.name != SYSTEMD:
-            history.observe(answer, now)
+            history.observe(self._known.correct(runtime, answer), now, self._processes.supervisors)
         elif answer.cause == RuntimeCause.NO_HELPER and cgroups is not None and runtime.uid not in self._unreadable:
             history.observe_cgroups(cgroups.running, dict(cgroups.starts), now)
         else:
             watched = tuple(each for each in answer.workloads if user_cgroups.is_watched(each.name))
-            history.observe(replace(answer, workloads=watched), now)
-        self._summarize()
+            history.observe(replace(answer, workloads=watched), now, {})
+        self._summarize(now)
+        await self._save()
 
-    def _summarize(self) -> None:
+    def _summarize(self, now: float) -> None:
         runtimes = [
             (name, self._users[uid] if uid or name == SYSTEMD else "", history)
             for (name, uid), history in sorted(self._runtimes.items())
         ]
-        self._names = {each.id: each.name for *_, history in runtimes for each in history.workloads if each.id}
-        summary = summarize(runtimes, self._usage)
+        readings = (each for *_, history in runtimes for each in history.workloads if each.id)
+        self._names = {key: each.name for each in readings for key in (each.id, *each.other_ids)}
+        summary = summarize(runtimes, self._usage, self._processes.docker_unit, now)
         self._revision += (summary and summary.listed) != (self.latest and self.latest.listed)
         self.latest = summary and replace(summary, revision=self._revision)
+
+
+def _boot_id(root: str) -> str:
+    try:
+        return Path(f"{root}/proc/sys/kernel/random/boot_id").read_text().strip()
+    except OSError:
+        return "unknown"
 
 
 def _user_name(uid: int) -> str:

@@ -14,7 +14,7 @@ from itertools import pairwise
 from typing import Final, NamedTuple
 
 from vagus_agent.workloads.query import RuntimeKey
-from vagus_protocol.workloads import DOCKER, PODMAN, RUNTIME_PROGRAMS
+from vagus_protocol.workloads import DOCKER, PODMAN, RUNTIME_PROGRAMS, SNAP_DOCKER_UNIT
 
 # The names of the processes that show a runtime. Rootless Podman keeps a pause process after its containers have ended.
 _RUNTIMES: Final = {
@@ -44,10 +44,15 @@ _UNRELATED: Final = _Role()
 
 
 class ContainerProcesses:
-    """`installed` holds the names of the runtimes that this machine has."""
+    """`installed` holds the names of the runtimes that this machine has, and `docker_unit` the unit of root's Docker.
+
+    `supervisors` has the PIDs of each running container's supervisors, by the container's ID.
+    """
 
     def __init__(self, root: str) -> None:
         self.installed: set[str] = set()
+        self.docker_unit = DOCKER
+        self.supervisors: dict[str, frozenset[str]] = {}
         self._root = root
         self._roles: dict[str, _Role] = {}
         self._new: set[str] = set()
@@ -69,9 +74,12 @@ class ContainerProcesses:
             # Docker's containers can outlive dockerd. A query would then start the daemon, which its owner has stopped.
             if role.runtime is not None and (role.runtime.name == PODMAN or not role.container):
                 found[role.runtime] = set()
+        supervisors: dict[str, frozenset[str]] = {}
         for pid, role in roles.items():
-            if role.runtime in found and role.container:
-                found[role.runtime].add(pid)
+            if role.runtime is not None and role.container:
+                supervisors[role.container] = supervisors.get(role.container, frozenset()) | {pid}
+                found.get(role.runtime, set()).add(pid)
+        self.supervisors = supervisors
         with suppress(KeyError, OSError):
             found[RuntimeKey(DOCKER, 0)].add(str(os.stat(f"{self._root}/{_DOCKER_TASKS}").st_mtime_ns))
         return found
@@ -121,6 +129,8 @@ class ContainerProcesses:
         if re.search(r"\nNSpid:\t\d+\t", status):
             return _UNRELATED
         runtime = RuntimeKey(_RUNTIMES[name], int(status.partition("\nUid:")[2].split()[0]))
+        if name == "dockerd" and not runtime.uid:
+            self.docker_unit = SNAP_DOCKER_UNIT if self._is_snap(pid) else DOCKER
         if name not in ("containerd-shim", "conmon"):
             return _Role(runtime)
         options = dict(pairwise(self._read(pid, "cmdline").split("\0")))
@@ -130,6 +140,12 @@ class ContainerProcesses:
         if "--exit-command" in options and "--exec-process-spec" not in options:
             return _Role(runtime, options.get("-c", ""))
         return _UNRELATED
+
+    def _is_snap(self, dockerd: str) -> bool:
+        try:
+            return SNAP_DOCKER_UNIT in self._read(dockerd, "cgroup")
+        except OSError:
+            return os.path.exists(f"{self._root}/snap/bin/docker")
 
     def _read(self, pid: str, file: str) -> str:
         with open(f"{self._root}/proc/{pid}/{file}", "rb", buffering=0) as stream:

@@ -30,6 +30,15 @@ class WorkloadReading(Struct, frozen=True):
     restarts: int = 0
     id: str = ""
     is_job: bool = False
+    # Whether the container's restart policy is "always" or "unless-stopped".
+    is_permanent: bool = True
+    # True for such a container if it is down, and the runtime does not show whether the owner has stopped it.
+    is_guess: bool = False
+    # The seconds that the container's health check can take to reach a result. None if it has no schedule.
+    start_limit_s: float | None = 0.0
+    # A Swarm service has one reading for all of its containers on the node.
+    is_swarm: bool = False
+    other_ids: tuple[str, ...] = ()
 
 
 class RuntimeAnswer(Struct, frozen=True):
@@ -37,6 +46,8 @@ class RuntimeAnswer(Struct, frozen=True):
 
     workloads: tuple[WorkloadReading, ...] = ()
     cause: Annotated[str, Meta(max_length=32)] = ""
+    # Whether the runtime marks the containers that a user has stopped, at least until the next boot.
+    shows_stops: bool = False
 
 
 async def ask(runtime: RuntimeKey, socket: str) -> RuntimeAnswer:

@@ -10,46 +10,60 @@ import msgspec
 from vagus_agent.workloads.history import RuntimeHistory
 from vagus_agent.workloads.processes import ContainerUsage
 from vagus_protocol.messages import RuntimeProblem, Workload, Workloads
-from vagus_protocol.workloads import RuntimeCause, WorkloadState, workload_name
+from vagus_protocol.workloads import DOCKER, SWARM, RuntimeCause, WorkloadState, workload_name
 
-_BROKEN: Final = (WorkloadState.RESTARTING, WorkloadState.DEAD, WorkloadState.UNHEALTHY, WorkloadState.REPEATING)
+_BROKEN: Final = (
+    *(WorkloadState.RESTARTING, WorkloadState.DEAD, WorkloadState.UNHEALTHY),
+    *(WorkloadState.REPEATING, WorkloadState.UNREADABLE),
+)
 # The bytes of a report that the broken workloads, and the list of all workloads, may use.
 _MAX_BROKEN_BYTES, _MAX_LIST_BYTES = 4000, 16_000
 
 
 def summarize(
-    runtimes: Iterable[tuple[str, str, RuntimeHistory]], usage: Mapping[str, ContainerUsage]
+    runtimes: Iterable[tuple[str, str, RuntimeHistory]],
+    usage: Mapping[str, ContainerUsage],
+    docker_unit: str,
+    now: float,
 ) -> Workloads | None:
     """Each of the `runtimes` has its name and its user's name. Return None if there is nothing to report."""
-    causes, found = {}, []
+    causes, found, ages = {}, [], {}
     for runtime, user, history in runtimes:
         if history.cause and (history.is_used or history.cause in (RuntimeCause.HANGS, RuntimeCause.PENDING)):
             causes[runtime, user] = history.cause
         for reading in history.workloads:
-            cpu, memory_bytes = usage.get(reading.id, (None, None))
+            used = [usage[key] for key in (reading.id, *reading.other_ids) if key in usage]
+            cores = [each.cpu for each in used if each.cpu is not None]
             workload = Workload(
                 name=workload_name(runtime, user, reading.name),
-                runtime=runtime,
+                runtime=SWARM if reading.is_swarm else runtime,
                 state=reading.state.value,
-                cpu=cpu,
-                memory_bytes=memory_bytes,
+                cpu=round(sum(cores), 2) if cores else None,
+                memory_bytes=sum(each.memory_bytes for each in used) if used else None,
                 undecided=reading.name in history.undecided,
             )
-            found.append((workload, user))
+            found.append((workload, (runtime, user)))
+            if reading.name in history.began_at:
+                ages[workload.name] = float(max(round(now - history.began_at[reading.name]), 0))
     found.sort(key=lambda each: (each[0].state not in _BROKEN, each[0].state == WorkloadState.STOPPED, each[0].name))
     listed, size = [], 0
-    for workload, user in found:
+    for workload, owner in found:
         new_size = size + len(msgspec.json.encode(workload))
         if new_size <= (_MAX_BROKEN_BYTES if workload.state in _BROKEN else _MAX_LIST_BYTES):
             listed.append(workload)
             size = new_size
         elif workload.state != WorkloadState.STOPPED:
-            causes[workload.runtime, user] = RuntimeCause.TOO_MANY
+            causes[owner] = RuntimeCause.TOO_MANY
     if not (listed or causes):
         return None
-    broken = (each for each in listed if each.state in _BROKEN)
-    return Workloads(
-        broken=tuple(Workload(name=each.name, runtime=each.runtime, state=each.state) for each in broken),
-        problems=tuple(RuntimeProblem(runtime=key[0], user=key[1], cause=str(why)) for key, why in causes.items()),
-        listed=tuple(listed),
+    broken = (
+        Workload(name=each.name, runtime=each.runtime, state=each.state, lasted_s=ages.get(each.name, 0.0))
+        for each in listed
+        if each.state in _BROKEN
     )
+    units = {(DOCKER, ""): docker_unit} if docker_unit != DOCKER else {}
+    problems = (
+        RuntimeProblem(runtime=runtime, user=user, cause=str(cause), unit=units.get((runtime, user), ""))
+        for (runtime, user), cause in causes.items()
+    )
+    return Workloads(broken=tuple(broken), problems=tuple(problems), listed=tuple(listed))

@@ -426,6 +426,7 @@ WALL_CLOCK_EXEMPTIONS = {
     "vagus_agent.diagnostics.facts": "WireGuard reports its last handshake as a date, which only explains a dead link",
     "vagus_runtime.certificates": "a certificate expires on a date",
     "vagus_agent.collectors.clock": "it reports jumps of the wall clock",
+    "vagus_agent.workloads.helper": "Docker reports the end of a container as a date",
     "vagus_agent.overlay.localapi": "Tailscale reports key expiry as a date",
     "vagus_controller.clock.timekeeper": "it checks the wall clock, and provides the time of day to other modules",
     "vagus_controller.history.event_log": "timestamps of stored rows",

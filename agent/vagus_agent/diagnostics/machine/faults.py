@@ -12,9 +12,10 @@ from vagus_agent.diagnostics.finding import FAULT, STOPS_PROGRAMS, Finding
 from vagus_agent.diagnostics.machine import workloads
 from vagus_agent.diagnostics.model import MachineFacts, MachineState
 from vagus_protocol import health
-from vagus_protocol.messages import DamagedMount, Disk, System, UnreadCause
+from vagus_protocol.messages import DamagedMount, Disk, System, UnreadCause, Workloads
 from vagus_protocol.metrics import MEMORY_USED, SENSORS, memory_used
 from vagus_protocol.phrases import count
+from vagus_protocol.workloads import space_remedy
 
 # The kernel drops new connections only once its table is full. The count of entries varies a little below the limit.
 _CONNTRACK_DROPS: Final = 0.98
@@ -31,7 +32,7 @@ def find(config: Config, facts: MachineFacts) -> Iterator[Finding]:
     agent = facts.agent or MachineState()
     if (system := state.system) is not None:
         yield from _conntrack(system)
-        yield from _disks(config, system, agent.system)
+        yield from _disks(config, system, agent.system, agent.workloads)
         yield from _unread_mounts(state)
         yield from _redundancy(system)
         yield from _memory(system)
@@ -61,14 +62,17 @@ def _conntrack(system: System) -> Iterator[Finding]:
         )
 
 
-def _disks(config: Config, system: System, seen_by_agent: System | None) -> Iterator[Finding]:
+def _disks(
+    config: Config, system: System, seen_by_agent: System | None, containers: Workloads | None
+) -> Iterator[Finding]:
     # Only the agent knows that a disk used to be writable.
     read_only = {each.mount for each in _file_systems(system, seen_by_agent) if each.read_only}
     mounts = {each.mount for each in _file_systems(system)} | read_only
     # Other disks, such as one for backups, do not explain why a service stops.
     system_disks = {_mount_of(directory, mounts) for directory in (config.state_dir, "/var/lib", "/run")}
     for disk in system.disks:
-        yield from _space(disk, is_system_disk=disk.mount in system_disks)
+        more = space_remedy(disk.mount, mounts, containers.listed or (), containers.problems) if containers else ""
+        yield from _space(disk, more, is_system_disk=disk.mount in system_disks)
     for mount in sorted(read_only):
         yield _fault(
             "read-only-disk", f"disk {mount} has turned read-only", _CHECK_DISK, is_cause=mount in system_disks
@@ -99,7 +103,7 @@ def _mount_of(directory: str, mounts: Iterable[str]) -> str:
     return max((mount for mount in mounts if f"{directory}/".startswith(mount.rstrip("/") + "/")), key=len, default="")
 
 
-def _space(disk: Disk, *, is_system_disk: bool) -> Iterator[Finding]:
+def _space(disk: Disk, more_remedy: str, *, is_system_disk: bool) -> Iterator[Finding]:
     def exceeds(share: float, free_bytes: int) -> bool:
         return disk.used >= share and disk.free_bytes < free_bytes
 
@@ -109,7 +113,8 @@ def _space(disk: Disk, *, is_system_disk: bool) -> Iterator[Finding]:
         yield _fault(
             "full-disk" if is_full else "low-disk-space",
             f"disk {disk.mount} is {disk.used:.0%} full, with {free} free",
-            f"run `sudo du -xh -d2 {mount} | sort -h | tail` to see what takes the space",
+            f"run `sudo du -xh -d2 {mount} | sort -h | tail` to see what takes the space"
+            + (f". {more_remedy}" if more_remedy else ""),
             is_cause=is_full and is_system_disk,
         )
     if (inodes := disk.inodes_used or 0.0) >= health.DEFAULT_DISK_USED:

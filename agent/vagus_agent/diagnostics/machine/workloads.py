@@ -31,7 +31,12 @@ def find(report: Workloads) -> Iterator[Finding]:
         name = workloads.label(workload.name)
         if workload.state in _FAULTS:
             text, advise = _FAULTS[workload.state]
+            if (workload.state, workload.runtime) == (WorkloadState.DEAD, workloads.SYSTEMD):
+                text, advise = "has failed", workloads.log_remedy
             yield Finding("note", FAULT, f"{name} {text}", advise(workload), "failed-workload")
+        elif workload.state == WorkloadState.UNREADABLE:
+            text = f"vagus cannot watch {name}, because its runtime cannot read it"
+            yield Finding("note", BLIND_SPOT, text, workloads.inspect_remedy(workload), "blind-spot")
         else:
             yield Finding(
                 "note", BLIND_SPOT, f"{name} may be crashing", f"run `{workloads.WATCH_COMMAND}`", "blind-spot"

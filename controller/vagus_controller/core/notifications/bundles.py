@@ -1,7 +1,7 @@
 """Combines the notifications about several faults of one machine that are due at the same moment.
 
-Each fault keeps its own incident, acknowledgement and reminders. Only the message is shared, and only in two cases: the
-node had the faults when it joined, or many faults of one kind are due, as when all datasets of a pool are full.
+Each fault keeps its own incident, acknowledgement and reminders. Only the message is shared, and only if the node had
+the faults when it joined, if they come in groups like failing containers, or if many faults of one kind are due.
 """
 
 from __future__ import annotations
@@ -10,6 +10,7 @@ from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Final, Protocol, TypeVar
 
+from vagus_controller.core.detect.machine.checks import GROUPED_CODES
 from vagus_controller.core.incidents.report import IncidentReport
 from vagus_controller.models.records import Severity
 
@@ -37,15 +38,18 @@ def group(notifications: Iterable[N], incidents: Mapping[int, IncidentReport]) -
     similar: defaultdict[tuple[object, ...], list[N]] = defaultdict(list)
     for each in notifications:
         view = incidents.get(each.incident)
-        if view is None or not view.is_about_machine or each.what == "update" or each.nodes:
+        is_update = each.what == "update" and not (view and view.is_between_occurrences)
+        if view is None or not view.is_about_machine or is_update or each.nodes:
             yield [each]
         else:
             kind = "" if view.at_joining else view.cause.state
-            similar[kind, view.cause.target, view.state, view.recovered, each.channel, each.what, each.severity].append(
-                each
-            )
+            phase = view.state, view.recovered, view.recurring, view.is_between_occurrences
+            similar[kind, view.cause.target, phase, each.channel, each.what, each.severity].append(each)
     for (code, *_), same in similar.items():
-        if not code or len(same) >= _MANY:
+        if code in GROUPED_CODES:
+            # The first container to fail is the likeliest cause.
+            yield sorted(same, key=lambda each: incidents[each.incident].began_at or 0.0)
+        elif not code or len(same) >= _MANY:
             yield same
         else:
             yield from ([each] for each in same)

@@ -8,7 +8,7 @@ from msgspec.structs import replace
 
 from vagus_controller.config import Channel, SshTunnel
 from vagus_controller.core.incidents.report import IncidentChanges, IncidentReport, NotificationKind
-from vagus_controller.core.notifications import text, waves_text
+from vagus_controller.core.notifications import machine_text, text, waves_text
 from vagus_controller.core.notifications.current import CurrentIncidents
 from vagus_controller.core.notifications.holds import Holds
 from vagus_controller.core.notifications.notification import Notification
@@ -94,10 +94,10 @@ class Composer:
         if len(same) == 1:
             return first
         views = [self._incidents.by_id[each.incident].aged(now) for each in same]
-        title, body = text.describe_bundle(views, first.what, self._url)
+        others, body = machine_text.summarise(views, self._url, is_over=first.what == "over")
         return replace(
             first,
-            title=f"[{self._fleet}] {title}",
+            title=first.title + others,
             text=body,
             faults={key: state for each in same for key, state in each.faults.items()},
             recovered=tuple(key for each in same for key in each.recovered),

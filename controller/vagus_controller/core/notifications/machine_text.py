@@ -7,8 +7,10 @@ from typing import Final
 
 from vagus_controller.core.detect.machine import text as fault_text
 from vagus_controller.core.detect.machine.fault import MachineFault, parse_fault
+from vagus_controller.core.detect.machine.schedule_text import suggest_window
 from vagus_controller.core.detect.verdict import awaiting_restart
 from vagus_controller.core.incidents.report import IncidentChanges, IncidentReport
+from vagus_controller.core.notifications.repeats_text import ONLY_IF_WORSE
 from vagus_controller.models.durations import seconds
 from vagus_controller.models.phrases import count, join_limited, printable
 from vagus_controller.models.records import TroubleView
@@ -32,6 +34,7 @@ def describe(view: IncidentReport, changes: IncidentChanges, url: str, note: str
         _labelled("To do", first.advice) * (not is_repairing),
         _labelled("If this is expected", _how_to_ignore(view, first)),
         _labelled("Note", note),
+        suggest_window(_faults(view), view),
         f"Began {seconds(first.since_s)} ago.",
         f"{url}/incidents/{view.id}" if url else f"Incident {view.id}",
     ]
@@ -39,9 +42,9 @@ def describe(view: IncidentReport, changes: IncidentChanges, url: str, note: str
 
 
 def summarise(views: Sequence[IncidentReport], url: str, *, is_over: bool) -> tuple[str, str]:
-    """Return the title and body of one notification about several incidents of the same node."""
+    """Return the end of the title, and the body, of one notification about several incidents of the same node."""
     node = views[0].cause.target
-    lines = []
+    lines = ["These faults are gone for now, but keep coming back."] * views[0].is_between_occurrences
     for view in views[:_MAX_DETAILED]:
         if is_over or not (ongoing := _ongoing(view)):
             lines.append(f"- {view.ending or view.title}.")
@@ -54,19 +57,25 @@ def summarise(views: Sequence[IncidentReport], url: str, *, is_over: bool) -> tu
         for trouble in view.troubles
         if is_over or not trouble.over
     )
-    can_ignore = not is_over and any(_how_to_ignore(view, each) for view in views for each in _ongoing(view)[:1])
+    causes = [(view, each) for view in views for each in _ongoing(view)[:1] if not is_over]
     lines += [
         _labelled("Also", ", ".join(rest)),
-        "You can ignore a harmless fault on the node's page." * can_ignore,
+        "You can ignore a harmless fault on the node's page." * any(_how_to_ignore(*each) for each in causes),
+        _labelled("Note", ONLY_IF_WORSE * (views[0].recurring and not is_over)),
+        suggest_window(_faults(views[0]), views[0]),
+        f"The first began {seconds(max(each.since_s for _, each in causes))} ago." if causes else "",
         url and f"{url}/nodes/{node}",
     ]
-    title = (views[0].ending if is_over else "") or views[0].title
-    return f"{title}, and {count(len(views) - 1, 'more fault')}", "\n".join(filter(None, lines))
+    names = fault_text.short_names(each.name for view in views[1:] for each in view.troubles[:1])
+    return f", and {count(len(views) - 1, 'more fault')}{names}", "\n".join(filter(None, lines))
+
+
+def _faults(view: IncidentReport) -> list[MachineFault]:
+    return [each.facts for each in view.faults.values() if isinstance(each.facts, MachineFault)]
 
 
 def _how_to_ignore(view: IncidentReport, trouble: TroubleView) -> str:
-    faults = (each.facts for each in view.faults.values() if isinstance(each.facts, MachineFault))
-    same = (fault for fault in faults if (fault.check.code, fault.subject) == (trouble.state, trouble.name))
+    same = (fault for fault in _faults(view) if (fault.check.code, fault.subject) == (trouble.state, trouble.name))
     return next(map(fault_text.how_to_ignore, same), "")
 
 

@@ -281,16 +281,6 @@ def _response(view: IncidentReport) -> str:
     return _sentences(view, view.did, rescued_packets(view.rescued) if view.rescued else "")
 
 
-def describe_bundle(views: Sequence[IncidentReport], kind: NotificationKind, url: str) -> tuple[str, str]:
-    """Return the title and body of one notification about several faults of a machine."""
-    what, body = machine_text.summarise(views, url, is_over=kind == "over")
-    if kind != "over":
-        return printable(f"{LABEL.get(kind, '')}{views[0].severity.value}: {what}"), body
-    outcome = "resolved" if views[0].recovered else "closed"
-    after = f" after {seconds(_age_s(views[0]))}" * (not views[0].recurring)
-    return printable(f"{outcome}{after}: {what}"), body
-
-
 def _is_tailscale_down(view: IncidentReport) -> bool:
     links = (fault for fault in view.faults.values() if fault.kind == "link" and not fault.implied)
     return any(fault.state in UNUSABLE and is_tailscale_overlay(parse_link(fault.subject)[1]) for fault in links)

@@ -3,15 +3,17 @@
 from __future__ import annotations
 
 import asyncio
+import hashlib
 import json
 import os
+import shutil
 import tempfile
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
 from pathlib import Path
 from typing import Any
 
-from vagus_agent.workloads import query
+from vagus_agent.workloads import helper, query
 from vagus_agent.workloads.probe import WorkloadProbe
 
 ID = "ab" * 32
@@ -25,6 +27,8 @@ class WorkloadMachine:
         self.answers: dict[str, Any] = {}
         self.asked: list[str] = []
         self.has_helper = True
+        self._supervisors: dict[str, int] = {}
+        self._last_pid = 1000
         self.cgroups = root / "sys/fs/cgroup/user.slice/user-0.slice/user@0.service/app.slice"
         self.write("run/utmp", "")
 
@@ -47,6 +51,36 @@ class WorkloadMachine:
     def set_viewer(self, state: str = "running", restarts: int = 0) -> None:
         self.process(100 + restarts, "containerd-shim", "-namespace", "moby", "-id", ID)
         self.answers["docker 0"] = {"workloads": [{"name": "viewer", "id": ID, "state": state, "restarts": restarts}]}
+
+    def set_containers(self, runtime: str = "docker 0", *, shows_stops: bool = False, **inspected: dict) -> None:
+        """Answer as the helper does for these inspected containers, and give each running one a supervisor."""
+        program, uid = runtime.split()
+        found = []
+        for name, details in inspected.items():
+            key = hashlib.sha256(name.encode()).hexdigest()
+            found.append({"name": name, "id": key, **helper.read_container(details, program)})
+            if details["State"]["Status"] != "running":
+                self.end_supervisor(name)
+            elif name not in self._supervisors:
+                self._supervisors[name] = self._last_pid = self._last_pid + 1
+                shim, conmon = ("containerd-shim", "-namespace", "moby", "-id"), ("conmon", "--exit-command", "x", "-c")
+                self.process(self._last_pid, *(shim if program == "docker" else conmon), key, uid=int(uid))
+        self.answers[runtime] = {"workloads": found, "shows_stops": shows_stops}
+
+    def end_supervisor(self, name: str) -> None:
+        if name in self._supervisors:
+            shutil.rmtree(self.root / f"proc/{self._supervisors.pop(name)}")
+
+    def reboot(self) -> None:
+        """End all processes, and start a new probe."""
+        shutil.rmtree(self.root / "proc")
+        self._supervisors.clear()
+        self.write("proc/sys/kernel/random/boot_id", os.urandom(8).hex())
+        self.restart_agent()
+
+    def restart_agent(self) -> None:
+        self.probe.close()
+        self.probe = WorkloadProbe(str(self.root))
 
     def run_service(self, name: str) -> None:
         (self.cgroups / name).mkdir()
@@ -74,5 +108,7 @@ def workload_machine() -> Iterator[WorkloadMachine]:
     # pytest's directories are too long for the path of a socket.
     with tempfile.TemporaryDirectory(dir="/tmp") as folder:
         machine = WorkloadMachine(Path(folder))
-        with closing(machine.probe):
+        try:
             yield machine
+        finally:
+            machine.probe.close()

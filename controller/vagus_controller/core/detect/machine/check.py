@@ -89,6 +89,8 @@ class Check(Generic[F]):
     timing: Timing = LASTING
     # Returns a shorter hold time for a case that needs less evidence, or None.
     shorter_hold: Callable[[Observation], float | None] | None = None
+    # Returns for how many seconds there was evidence before `find` yielded a subject. The fault is dated back by that.
+    earlier_s: Callable[[Observation, str, F], float] | None = None
     severity: Severity = Severity.WARNING
     # The code of a milder stage of the same fault. A disk that fills up completely keeps its incident.
     stage_of: str = ""
@@ -99,6 +101,8 @@ class Check(Generic[F]):
     detail: Callable[[F], str] | None = None
     impact: str = ""
     remedy: Callable[[F], str]
+    # Returns a further sentence of advice for a subject that depends on the rest of the node, or "".
+    more_remedy: Callable[[Observation, str], str] | None = None
     # Whether the remedy is carried out on the node. Its text then starts with "On NODE,".
     is_remedy_local: bool = True
     # Whether a restart of tailscaled can end the fault. If vagus plans one, the plan replaces the remedy.
@@ -108,6 +112,8 @@ class Check(Generic[F]):
     can_be_harmless: bool = False
     # False if the fault gets one notification and no reminders.
     has_reminders: bool = True
+    # Whether a node's faults with this code often have one cause, and so begin and end in a shared notification.
+    comes_in_groups: bool = False
 
     # The codes of the faults that this one can cause. They join its incident, and send no notification of their own.
     explains: Mapping[str, Relation] = field(default_factory=dict)

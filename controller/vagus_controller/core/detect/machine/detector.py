@@ -163,7 +163,7 @@ class MachineDetector:
         for node, machine in self._machines.items():
             for name, old in machine.verdicts.items():
                 if isinstance(fault := old.facts, MachineFault):
-                    remedy = text.remedy(fault.check, node, fault.facts, fault.repair)
+                    remedy = text.remedy(fault.check, node, fault.facts, fault.repair, fault.more_remedy)
                     fault = replace(fault, brief=text.title(fault.check, node, fault.subject), remedy=remedy)
                     if (reason := text.describe(fault)) != old.reason:
                         machine.verdicts[name] = replace(old, reason=reason, facts=fault)
@@ -273,6 +273,7 @@ def _verdict(node: str, record: FaultRecord, previous: Verdict | None, repair: R
         repair = None
     if previous is not None and isinstance(old := previous.facts, MachineFault):
         is_same = (old.check, old.facts, old.is_hidden, old.repair) == (check, record.facts, record.is_hidden, repair)
+        is_same = is_same and old.more_remedy == record.more_remedy
         if is_same and (previous.severity, old.risen_from) == (record.severity, record.risen_from):
             return previous
     fault = MachineFault(
@@ -284,7 +285,8 @@ def _verdict(node: str, record: FaultRecord, previous: Verdict | None, repair: R
         is_hidden=record.is_hidden,
         risen_from=record.risen_from,
         brief=text.title(check, node, subject),
-        remedy=text.remedy(check, node, record.facts, repair),
+        remedy=text.remedy(check, node, record.facts, repair, record.more_remedy),
+        more_remedy=record.more_remedy,
         repair=repair,
         awaiting_restart=(node,) if is_cause and repair and repair.is_planned else (),
         unrepaired=(node,) if is_cause and repair and repair.is_held_back else (),

@@ -51,6 +51,7 @@ class MachineFault(RepairableFacts, frozen=True, gc=False, kw_only=True):
     repair: RepairNote | None = None
     # The number of errors that the owner ignored, if there are far more now.
     risen_from: int | None = None
+    more_remedy: str = ""
 
     @property
     def variant(self) -> str:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from shlex import quote
 from typing import Any, Final
 
@@ -15,7 +15,7 @@ from vagus_controller.core.detect.machine.label_text import SUBJECT_LABELS
 from vagus_controller.core.detect.machine.variants import MILDER_STAGES, parse_rule, rule_name
 from vagus_controller.core.fleet.node import RepairNote
 from vagus_controller.models.labels import node_label
-from vagus_controller.models.phrases import printable, sentence
+from vagus_controller.models.phrases import join_limited, printable, sentence
 from vagus_protocol import workloads
 
 _HIDDEN: Final = "vagus cannot check this at the moment"
@@ -44,6 +44,14 @@ def shared_title(template: str, code: str, nodes: Sequence[str], subject: str) -
     return f"{len(nodes)} nodes have the same fault: {_fill(template, nodes[0], subject)}"
 
 
+def short_names(subjects: Iterable[str]) -> str:
+    """Return the end of a title that names further containers or user services, or "" for other subjects."""
+    names = list(subjects)
+    if not all(map(workloads.is_workload, names)):
+        return ""
+    return printable(f" ({join_limited([name.partition(':')[2] for name in names])})")
+
+
 def recovery(code: str, node: str, subject: str) -> str:
     return (
         _fill(BY_CODE[code].recovery, node, subject)
@@ -63,7 +71,7 @@ def _fill(template: str, node: str, subject: str) -> str:
     return template.format(node=node_label(node), subject=printable(workloads.label(name)) or "(unknown)")
 
 
-def remedy(check: Check[Any], node: str, facts: object, repair: RepairNote | None = None) -> str:
+def remedy(check: Check[Any], node: str, facts: object, repair: RepairNote | None = None, more: str = "") -> str:
     if repair is not None and repair.is_planned:
         return repair.text
     if facts is None:
@@ -71,6 +79,7 @@ def remedy(check: Check[Any], node: str, facts: object, repair: RepairNote | Non
     return printable(
         f"on {node_label(node)}, " * check.is_remedy_local
         + check.remedy(facts)
+        + (f". {more}" if more else "")
         + (f". {repair.text}" if repair else "")
     )
 

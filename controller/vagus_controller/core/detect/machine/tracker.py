@@ -22,6 +22,8 @@ _JOINING_S: Final = 60.0
 _SUMMARY_S: Final = 330.0
 # A cause that is due within this many seconds becomes a fault together with its effect.
 _NEARLY_DUE_S: Final = 60.0
+# A fault that comes in groups waits for up to this many seconds for the others, before it begins and before it ends.
+_GROUP_S: Final = 60.0
 # Ignored errors are reported again once their number has doubled, and has grown by at least this many.
 _MIN_RISE: Final = 10
 
@@ -43,6 +45,7 @@ class FaultRecord:
     due_in_s: float = math.inf
     # The lowest number of errors since a rule began to ignore them.
     ignored_count: int | None = None
+    more_remedy: str = ""
 
     @property
     def risen_from(self) -> int | None:
@@ -132,16 +135,25 @@ class FaultTracker:
             elif check.timing.counts_during_boot or not is_booting:
                 record.present_s += step_s + record.absent_s * check.timing.comes_and_goes
             record.check, record.facts, record.absent_s, record.is_hidden = check, facts, 0.0, False
+            record.more_remedy = check.more_remedy(seen, record.subject) if check.more_remedy is not None else ""
+            if check.earlier_s is not None and not record.is_fault:
+                record.began_at = min(record.began_at, seen.now - check.earlier_s(seen, record.subject, facts))
             shorter_s = check.shorter_hold(seen) if check.shorter_hold is not None else None
             record.due_in_s = (check.timing.hold_s if shorter_s is None else shorter_s) - record.present_s
-        dropped = {}
+        dropped, ended = {}, []
         for key, record in list(records.items()):
             if key in found or record.check not in checks:
                 continue
             if reason := self._reason_to_drop(record, seen):
                 dropped[fault_id(record.check, record.subject)] = reason
             counts = record.check.timing.counts_during_boot or not is_booting
-            if reason or self._has_ended(record, seen, step_s * counts):
+            if reason:
+                del records[key]
+            elif self._has_ended(record, seen, step_s * counts):
+                ended.append(key)
+        waiting = _waiting_to_end(records, ended)
+        for key in ended:
+            if key not in waiting:
                 del records[key]
         pending = (record for key, record in records.items() if key in found or record.due_in_s <= 0)
         self._confirm([record for record in pending if not record.is_fault], seen)
@@ -184,7 +196,7 @@ class FaultTracker:
 
     def _confirm(self, pending: list[FaultRecord], seen: Observation) -> None:
         """Turn those of the `pending` conditions into faults that have lasted long enough."""
-        due = [record for record in pending if record.due_in_s <= 0]
+        due = [record for record in pending if record.due_in_s <= 0 and not _awaits_group(record, pending)]
         if self._awaits_summary(pending, seen.now):
             due = [record for record in due if not record.at_joining or record.check.severity is Severity.CRITICAL]
         causes = [record for record in pending if 0 < record.due_in_s <= _NEARLY_DUE_S and _causes_any(record, due)]
@@ -196,6 +208,22 @@ class FaultTracker:
             return False
         left_s = self.joined_at + _SUMMARY_S - now
         return any(record.at_joining and 0 < record.due_in_s <= left_s for record in pending)
+
+
+def _awaits_group(record: FaultRecord, pending: list[FaultRecord]) -> bool:
+    """Return whether another condition of the record's group is due before the first one has waited too long."""
+    if not record.check.comes_in_groups:
+        return False
+    due_in_s = [each.due_in_s for each in pending if each.check.code == record.check.code]
+    return any(0 < each <= min(due_in_s) + _GROUP_S for each in due_in_s)
+
+
+def _waiting_to_end(records: _Records, ended: list[tuple[str, str]]) -> set[tuple[str, str]]:
+    """Return those of the `ended` faults that wait for another one of their group, whose condition has gone too."""
+    group = {key: each for key, each in records.items() if each.is_fault and each.check.comes_in_groups}
+    clearing = {key[0] for key, each in group.items() if key not in ended and each.absent_s and not each.is_hidden}
+    overdue = {key[0] for key, each in group.items() if each.absent_s >= each.check.timing.clear_s + _GROUP_S}
+    return {key for key in ended if key in group and key[0] in clearing - overdue}
 
 
 def _causes_any(cause: FaultRecord, effects: Iterable[FaultRecord]) -> bool:

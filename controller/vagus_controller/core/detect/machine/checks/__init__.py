@@ -46,5 +46,6 @@ CHECKS: Final[tuple[Check[Any], ...]] = (
 )
 # The first row of each code.
 BY_CODE: Final = {check.code: check for check in reversed(CHECKS)}
+GROUPED_CODES: Final = {check.code for check in CHECKS if check.comes_in_groups}
 # The key of the owner's threshold that applies to all stages of a fault.
 THRESHOLDS: Final = {check.family: check.threshold for check in CHECKS if check.threshold}

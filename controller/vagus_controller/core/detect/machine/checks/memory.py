@@ -131,6 +131,7 @@ CHECKS: Final[tuple[Check[Any], ...]] = (
         code="io-stall",
         find=_thrashing,
         facts=Thrashing,
+        earlier_s=lambda _seen, _subject, stall: stall.lasted_s,
         fixed_subject="io",
         is_hidden=_may_be_stuck,
         # This row and the next need no hold time, because `load/stall.py` reports only stalls that have lasted.
@@ -146,6 +147,7 @@ CHECKS: Final[tuple[Check[Any], ...]] = (
         code="io-stall",
         find=_slow_disk,
         facts=SlowDisk,
+        earlier_s=lambda _seen, _subject, stall: stall.lasted_s,
         fixed_subject="io",
         is_hidden=_may_be_stuck,
         timing=AT_ONCE,

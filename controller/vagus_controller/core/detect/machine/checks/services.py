@@ -21,7 +21,7 @@ from vagus_controller.core.detect.machine.checks.blind_spots import is_before_0_
 from vagus_controller.core.detect.machine.observation import Observation
 from vagus_protocol.messages import Units
 from vagus_protocol.units import is_watched
-from vagus_protocol.workloads import is_workload
+from vagus_protocol.workloads import SNAP_DOCKER_UNIT, is_workload, needs_docker
 
 CHECK_PREFIX: Final = "check:"
 _KUBERNETES_UNITS: Final = re.compile(
@@ -30,6 +30,7 @@ _KUBERNETES_UNITS: Final = re.compile(
 )
 # An agent before 0.7 lists no undecided services, and needs this many seconds to find the slowest loop again.
 _LOOP_WITH_OLD_AGENT_S: Final = 5700.0
+_DOCKER_UNITS: Final = ("docker.service", f"{SNAP_DOCKER_UNIT}.service", "containerd.service")
 _NO_UNITS: Final = Units()
 
 
@@ -153,12 +154,25 @@ def _is_checked_by(unit: str, check: str) -> bool:
     return re.fullmatch(rf"{name}(d|-server|-ftl|@.*)?\.service", unit, re.IGNORECASE) is not None
 
 
+def _is_needed_by(unit: str, other: str) -> bool:
+    """systemd fails a socket once it has given up on the socket's service. Docker also needs containerd."""
+    if unit == "containerd.service" and other in ("docker.service", "docker.socket"):
+        return True
+    return unit.endswith(".service") and other == f"{unit.removesuffix('.service')}.socket"
+
+
+def _runs_container(unit: str, subject: str) -> bool:
+    return unit in _DOCKER_UNITS and needs_docker(subject)
+
+
 def _read_log(unit: FailedUnit | RestartingUnit) -> str:
     return f"run `sudo journalctl -eu {quote(unit.name)} --no-pager` to see why"
 
 
 _CONSEQUENCES: Final = {
     "failing-check": _is_checked_by,
+    "failed-service": _is_needed_by,
+    **dict.fromkeys(("failed-workload", "unresponsive-runtime", "blind-spot"), _runs_container),
     **dict.fromkeys(("kubernetes-api-failure", NOT_READY), lambda unit, _: runs_kubernetes(unit)),
 }
 _RECOVERY: Final = "{subject} on {node} has recovered"
@@ -180,6 +194,7 @@ CHECKS: Final[tuple[Check[Any], ...]] = (
         code="failed-service",
         find=lambda seen: ((name, RestartingUnit(name)) for name in _restarting(seen)),
         facts=RestartingUnit,
+        earlier_s=lambda seen, name, _: _units(seen).restarting_s.get(name, 0.0),
         # An agent must watch a service for minutes to find a restart loop. That also makes a hold time needless.
         is_hidden=_may_still_loop,
         is_unwatched=_is_ignored_by_alias,

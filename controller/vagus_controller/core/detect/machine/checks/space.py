@@ -13,6 +13,7 @@ from vagus_controller.core.detect.machine.observation import Observation
 from vagus_controller.models.records import Severity
 from vagus_protocol.health import DEFAULT_DISK_USED, FULL_DISK, LOW_DISK, NO_INODES
 from vagus_protocol.messages import Disk
+from vagus_protocol.workloads import space_remedy
 
 # To end a fault, the used share must fall this far below its limit, or the free space must rise by this factor.
 _CLEAR_MARGIN, _CLEAR_FACTOR = 0.02, 1.5
@@ -112,6 +113,11 @@ def _find_large_files(disk: LowSpace | FullDisk | NearEviction) -> str:
     return f"run `sudo du -xh -d2 {quote(disk.mount)} | sort -h | tail` to see what takes the space"
 
 
+def _find_container_data(seen: Observation, mount: str) -> str:
+    problems = seen.report.workloads.problems if seen.report.workloads is not None else ()
+    return space_remedy(mount, [disk.mount for disk in seen.disks], seen.trends.workloads.listed or (), problems)
+
+
 def _find_small_files(disk: LowInodes) -> str:
     return f"run `sudo du -x --inodes -d3 {quote(disk.mount)} | sort -n | tail` to find the many small files"
 
@@ -132,6 +138,7 @@ CHECKS: Final[tuple[Check[Any], ...]] = (
         detail=lambda disk: f"it has {disk.free_bytes >> 20} MiB free",
         impact="programs cannot save data there",
         remedy=_find_large_files,
+        more_remedy=_find_container_data,
         explains={**REFUSED_WRITES, "kubernetes-pressure": always},
         blocks_upgrade=True,
     ),
@@ -162,6 +169,7 @@ CHECKS: Final[tuple[Check[Any], ...]] = (
         recovery=_HAS_ROOM,
         detail=lambda disk: f"it is {disk.used:.0%} full (threshold {disk.threshold:.0%})",
         remedy=_find_large_files,
+        more_remedy=_find_container_data,
         blocks_upgrade=True,
     ),
     Check(
@@ -174,6 +182,7 @@ CHECKS: Final[tuple[Check[Any], ...]] = (
         recovery=_HAS_ROOM,
         detail=_describe_space,
         remedy=_find_large_files,
+        more_remedy=_find_container_data,
         explains={"kubernetes-pressure": always},
     ),
     Check(
@@ -198,6 +207,7 @@ CHECKS: Final[tuple[Check[Any], ...]] = (
             f"it is {disk.used:.0%} full, and by default Kubernetes evicts pods at {disk.evicts_at:.0%}"
         ),
         remedy=_find_large_files,
+        more_remedy=_find_container_data,
         explains={"kubernetes-pressure": always},
     ),
 )

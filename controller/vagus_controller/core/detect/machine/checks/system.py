@@ -133,6 +133,7 @@ CHECKS: Final[tuple[Check[Any], ...]] = (
         code="busy-cpu",
         find=_busy_cpu,
         facts=BusyCpu,
+        earlier_s=lambda _seen, _subject, cpu: cpu.busy_s,
         is_accepted=lambda seen, _: seen.trends.cpu.is_workload,
         fixed_subject="cpu",
         # No hold time is needed: `cpu.py` reports a busy CPU only after an hour or more.
@@ -150,6 +151,7 @@ CHECKS: Final[tuple[Check[Any], ...]] = (
         code="stolen-cpu",
         find=_stolen_cpu,
         facts=StolenCpu,
+        earlier_s=lambda _seen, _subject, cpu: cpu.lasted_s,
         fixed_subject="cpu",
         is_hidden=lambda seen, _: seen.system is None or "steal" in seen.around.stalls,
         # No hold time is needed: `load/stall.py` reports CPU steal only after an hour or more.

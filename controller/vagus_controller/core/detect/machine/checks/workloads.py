@@ -5,7 +5,9 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from typing import Any, Final, NamedTuple, TypeVar
 
-from vagus_controller.core.detect.machine.check import AT_ONCE, LOOP_AFTER_BOOT_S, WARM_UP_S, Check
+from msgspec.structs import replace
+
+from vagus_controller.core.detect.machine.check import AT_ONCE, LOOP_AFTER_BOOT_S, WARM_UP_S, Check, same_subject
 from vagus_controller.core.detect.machine.checks.blind_spots import SEES_AGAIN
 from vagus_controller.core.detect.machine.observation import Observation
 from vagus_protocol import workloads
@@ -18,6 +20,8 @@ F = TypeVar("F")
 # An agent that has just started needs up to this many seconds to find its runtimes.
 _FIRST_POLL_S: Final = 60.0
 _CODE: Final = "failed-workload"
+# These states show neither a fault nor a recovery.
+_UNDECIDED: Final = (WorkloadState.STARTING, WorkloadState.WAITING, WorkloadState.REPEATING, WorkloadState.UNREADABLE)
 # The owner may also have stopped or removed the workload, so this does not say that it runs.
 _RECOVERY: Final = "the fault of {subject} on {node} has ended"
 
@@ -27,6 +31,14 @@ class RestartingWorkload(NamedTuple):
 
 
 class DeadWorkload(NamedTuple):
+    workload: Workload
+
+
+class FailedUserService(NamedTuple):
+    workload: Workload
+
+
+class UnreadableContainer(NamedTuple):
     workload: Workload
 
 
@@ -42,12 +54,24 @@ class RepeatingService(NamedTuple):
     workload: Workload
 
 
-def _in_state(state: WorkloadState, facts: Callable[[Workload], F]) -> Callable[[Observation], list[tuple[str, F]]]:
-    def find(seen: Observation) -> list[tuple[str, F]]:
-        report = seen.report.workloads
-        return [(each.name, facts(each)) for each in report.broken if each.state == state] if report else []
+def _broken(seen: Observation) -> tuple[Workload, ...]:
+    return seen.report.workloads.broken if seen.report.workloads is not None else ()
 
-    return find
+
+def _in_state(state: WorkloadState, facts: Callable[[Workload], F]) -> Callable[[Observation], list[tuple[str, F]]]:
+    # The age is left out, because facts that change would make a new verdict for each report.
+    return lambda seen: [
+        (each.name, facts(replace(each, lasted_s=0.0))) for each in _broken(seen) if each.state == state
+    ]
+
+
+def _failed_services(seen: Observation) -> list[tuple[str, FailedUserService]]:
+    dead = _in_state(WorkloadState.DEAD, FailedUserService)(seen)
+    return [(name, facts) for name, facts in dead if facts.workload.runtime == workloads.SYSTEMD]
+
+
+def _lasted_s(seen: Observation, name: str, _facts: object) -> float:
+    return max(each.lasted_s for each in _broken(seen) if each.name == name)
 
 
 def _problems(seen: Observation) -> tuple[RuntimeProblem, ...]:
@@ -74,13 +98,15 @@ def is_unknown(seen: Observation, name: str) -> bool:
     """Return whether vagus cannot tell if a workload runs."""
     if _has_not_looked(seen) or seen.trends.workloads.listed is None:
         return True
-    return _listed(seen, name) is None and bool(_causes(seen, name) - {RuntimeCause.STOPPED})
+    if (workload := _listed(seen, name)) is not None:
+        return workload.state == WorkloadState.UNREADABLE
+    return bool(_causes(seen, name) - {RuntimeCause.STOPPED})
 
 
 def _may_be_broken(seen: Observation, name: str) -> bool:
     if (workload := _listed(seen, name)) is None:
         return is_unknown(seen, name) or bool(_causes(seen, name))
-    return workload.state in (WorkloadState.STARTING, WorkloadState.WAITING, WorkloadState.REPEATING)
+    return workload.state in _UNDECIDED
 
 
 def _may_still_loop(seen: Observation, name: str) -> bool:
@@ -128,8 +154,10 @@ CHECKS: Final[tuple[Check[Any], ...]] = (
     ),
     Check(
         code=_CODE,
+        comes_in_groups=True,
         find=_in_state(WorkloadState.RESTARTING, RestartingWorkload),
         facts=RestartingWorkload,
+        earlier_s=_lasted_s,
         is_hidden=_may_still_loop,
         timing=AT_ONCE,
         title="{subject} keeps restarting on {node}",
@@ -139,6 +167,18 @@ CHECKS: Final[tuple[Check[Any], ...]] = (
     ),
     Check(
         code=_CODE,
+        comes_in_groups=True,
+        find=_failed_services,
+        facts=FailedUserService,
+        is_hidden=_may_be_broken,
+        title="{subject} failed on {node}",
+        recovery=_RECOVERY,
+        remedy=lambda facts: workloads.log_remedy(facts.workload),
+        can_be_harmless=True,
+    ),
+    Check(
+        code=_CODE,
+        comes_in_groups=True,
         find=_in_state(WorkloadState.DEAD, DeadWorkload),
         facts=DeadWorkload,
         is_hidden=_may_be_broken,
@@ -150,8 +190,10 @@ CHECKS: Final[tuple[Check[Any], ...]] = (
     ),
     Check(
         code=_CODE,
+        comes_in_groups=True,
         find=_in_state(WorkloadState.UNHEALTHY, UnhealthyContainer),
         facts=UnhealthyContainer,
+        earlier_s=_lasted_s,
         is_hidden=_may_be_broken,
         title="{subject} is unhealthy on {node}",
         recovery=_RECOVERY,
@@ -160,6 +202,7 @@ CHECKS: Final[tuple[Check[Any], ...]] = (
     ),
     Check(
         code=_CODE,
+        comes_in_groups=True,
         find=_stopped,
         facts=StoppedWorkload,
         is_hidden=is_unknown,
@@ -184,8 +227,22 @@ CHECKS: Final[tuple[Check[Any], ...]] = (
     ),
     Check(
         code="blind-spot",
+        find=_in_state(WorkloadState.UNREADABLE, UnreadableContainer),
+        facts=UnreadableContainer,
+        is_hidden=_may_be_broken,
+        title="vagus cannot watch {subject} on {node}",
+        recovery=_RECOVERY,
+        can_be_harmless=True,
+        has_reminders=False,
+        impact="its runtime lists it but cannot read it, so it may be damaged",
+        remedy=lambda facts: workloads.inspect_remedy(facts.workload),
+        explains={"unknown-service-state": same_subject},
+    ),
+    Check(
+        code="blind-spot",
         find=_in_state(WorkloadState.REPEATING, RepeatingService),
         facts=RepeatingService,
+        earlier_s=_lasted_s,
         is_hidden=lambda seen, name: seen.trends.watched_s < WARM_UP_S or is_unknown(seen, name),
         timing=AT_ONCE,
         title="{subject} may be crashing on {node}",

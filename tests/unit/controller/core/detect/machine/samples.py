@@ -239,6 +239,8 @@ SAMPLES = (
     Sample("stolen-cpu", "StolenCpu", "cpu", {"cpu_steal": 0.9}),
     Sample("wrong-clock", "WrongClock", "clock", {"clock_ahead_s": -90}),
     _workload("failed-workload", "RestartingWorkload", "container:viewer", "restarting"),
+    _workload("failed-workload", "FailedUserService", "user:pi/restic.service", "dead"),
+    _workload("blind-spot", "UnreadableContainer", "container:old", "unreadable"),
     _workload("failed-workload", "DeadWorkload", "container:pi/zigbee", "dead"),
     _workload("failed-workload", "UnhealthyContainer", "container:wiki", "unhealthy"),
     Sample("failed-workload", "StoppedWorkload", "user:pi/music.service", prepare=_require("user:pi/music.service")),
