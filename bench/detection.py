@@ -1,6 +1,6 @@
 """Measure load spike detection: its delay, its false alerts, and whether it names the right cause.
 
-vagus's detector runs on generated reports from eight kinds of machine (`load_traces.py`), and common alternative
+vagus's detector runs on generated reports from nine kinds of machine (`load_traces.py`), and common alternative
 detectors run on the same traces. A last table shows the delay when the controller restarts during a spike, or when the
 machine has just booted.
 
@@ -46,7 +46,7 @@ _MEMORY: Final = 4 << 30
 
 
 # The acceptable number of false alerts per node and day, for each kind of machine.
-FALSE_ALERT_TARGETS: Final = dict(zip(MACHINES, (0.02, 0.05, 0.2, 0.2, 0.1, 1.0, 0.2, 1.0), strict=True))
+FALSE_ALERT_TARGETS: Final = dict(zip(MACHINES, (0.02, 0.05, 0.2, 0.2, 0.1, 1.0, 0.2, 1.0, 1.0), strict=True))
 # In the boot scenario, the machine boots `_BOOTED_S` seconds before the spike, and its agent starts reporting
 # `_AGENT_S` seconds before the spike.
 _BOOTED_S: Final = 60.0

@@ -59,10 +59,11 @@ def _linear_disk(trace: DiskTrace) -> Iterator[bool]:
 
 
 def _vagus_cpu(shares: list[float]) -> Iterator[bool]:
-    watch = CpuWatch()
+    watch, is_open = CpuWatch(), False
     for minute, share in enumerate(shares):
         watch.observe(share, STEP_S, minute * STEP_S)
-        yield watch.is_unusual
+        is_open = watch.busy_s > 0 if is_open else watch.is_unusual
+        yield is_open
 
 
 def _lasting(conditions: Iterable[bool], minutes: int) -> Iterator[bool]:

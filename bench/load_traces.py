@@ -1,4 +1,4 @@
-"""Generates reproducible load traces for eight kinds of machine: the agent's reports, and the ground truth.
+"""Generates reproducible load traces for nine kinds of machine: the agent's reports, and the ground truth.
 
 A node is modelled as tasks in continuous time, each either runnable or waiting for a disk. Task counts are sampled when
 an agent would sample them, and load averages use the kernel's own timing and fixed-point arithmetic. Lag and noise are
@@ -9,7 +9,7 @@ therefore realistic.
     spikes     8 to 30 extra tasks (scaled up above four cores), starting at once or ramping up over 20-60 s,
                and lasting 1.5 to 10 minutes; each has a cause, with matching metrics
 
-On five machines, a task's duration does not depend on other load. On the other three, work queues up (`load_queue.py`).
+On five machines, a task's duration does not depend on other load. On the other four, work queues up (`load_queue.py`).
 
 Ordinary load should not wake anybody, so an alert outside a spike counts as false.
 """
@@ -17,6 +17,7 @@ Ordinary load should not wake anybody, so an alert outside a spike counts as fal
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
+from functools import partial
 from typing import Any, Final, NamedTuple
 
 import numpy as np
@@ -27,6 +28,7 @@ REPORT_S: Final = 2.0
 # The number of times that an agent samples the task count per report.
 _SAMPLES_PER_REPORT: Final = 4
 DAY_S: Final = 86400.0
+_LONG_FACTOR: Final = 30.0
 # The kernel's load average constants: an update every 5 s plus one tick at 250 Hz, and 11 fractional bits
 # (include/linux/sched/loadavg.h).
 LOAD_FREQ_S: Final = 5.004
@@ -151,10 +153,11 @@ def _add_k3s_load(rng: Any, tasks: _Tasks, span: float, number: int) -> None:
         tasks.add_job(rng, start, int(rng.integers(2, 7)), duration, 0.3)
 
 
-def _add_oversold_load(rng: Any, tasks: _Tasks, span: float, number: int) -> None:
+def _add_oversold_load(rng: Any, tasks: _Tasks, span: float, number: int, long_share: float = 0.0) -> None:
     """Add an oversold VPS's load: a dozen times a day, its hypervisor takes 40 to 80 % of the CPU for 10 to 600 s."""
     runs = _recurring_runs(rng, span, DAY_S / 12 - 305.0, (10.0, 600.0))
-    _add_queued_load(rng, tasks, span, 2, (0.25, 0.45), [Episode(*run, steal=rng.uniform(0.4, 0.8)) for run in runs])
+    episodes = [Episode(*run, steal=rng.uniform(0.4, 0.8)) for run in runs]
+    _add_queued_load(rng, tasks, span, 2, (0.25, 0.45), episodes, long_share)
 
 
 def _add_make_load(rng: Any, tasks: _Tasks, span: float, number: int) -> None:
@@ -174,14 +177,26 @@ def _add_backup_load(rng: Any, tasks: _Tasks, span: float, number: int) -> None:
 
 
 def _add_queued_load(
-    rng: Any, tasks: _Tasks, span: float, cores: int, busy: tuple[float, float], episodes: list[Episode]
+    rng: Any,
+    tasks: _Tasks,
+    span: float,
+    cores: int,
+    busy: tuple[float, float],
+    episodes: list[Episode],
+    long_share: float = 0.0,
 ) -> None:
     """Add queued requests that each need 1/3 s of CPU on average.
 
     The average number of cores that the requests keep busy is chosen at random from the range `busy`.
+    The share `long_share` of the requests needs `_LONG_FACTOR` times the average, and the others need less.
     """
     at = rng.uniform(0.0, span, rng.poisson(3 * rng.uniform(*busy) * span))
-    requests = zip(at.tolist(), rng.exponential(1 / 3, len(at)).tolist(), strict=True)
+    work = rng.exponential(1 / 3, len(at))
+    if long_share:
+        work *= np.where(
+            rng.random(len(at)) < long_share, _LONG_FACTOR, (1 - long_share * _LONG_FACTOR) / (1 - long_share)
+        )
+    requests = zip(at.tolist(), work.tolist(), strict=True)
     starts, ends = np.array(serve(cores, requests, episodes)).T
     tasks.add(starts, ends - starts, blocked=False)
     tasks.episodes = episodes
@@ -203,6 +218,7 @@ MACHINES: Final = {
     "steal, 2 cores": MachineProfile(2, _add_oversold_load),
     "make -j12, 8 cores": MachineProfile(8, _add_make_load),
     "nightly backup, 4 cores": MachineProfile(4, _add_backup_load),
+    "steal and long tasks, 2 cores": MachineProfile(2, partial(_add_oversold_load, long_share=0.01)),
 }
 
 

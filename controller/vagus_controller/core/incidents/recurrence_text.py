@@ -2,17 +2,20 @@
 
 from __future__ import annotations
 
+from shlex import quote
 from typing import Final
 
 from vagus_controller.core.assessment import advice_text
 from vagus_controller.core.detect.liveness.facts import LivenessState
 from vagus_controller.core.detect.machine import text as fault_text
+from vagus_controller.core.detect.machine.fault import MachineFault
 from vagus_controller.core.incidents.incident_text import location, time_of_day
 from vagus_controller.core.incidents.occurrences import OccurrenceSeries
 from vagus_controller.core.incidents.scopes import IncidentCause, Trouble
 from vagus_controller.models.durations import seconds
 from vagus_controller.models.labels import node_label, node_labels, place_label
 from vagus_controller.models.phrases import count, join_limited, sentence
+from vagus_protocol.workloads import log_remedy
 
 _DAY_S: Final = 86_400.0
 CHECK_THE_LINE: Final = "Check the router, the cables or Wi-Fi, and the power there."
@@ -52,7 +55,22 @@ def after_crash(cause: IncidentCause, nodes: tuple[str, ...]) -> str:
 
 
 def known_remedy(trouble: Trouble) -> str:
-    return fault_text.advice(trouble.fault) if trouble.fault is not None else trouble.facts.remedy
+    """Return the detector's advice in a form that is also right while the fault is absent."""
+    if (fault := trouble.fault) is None:
+        remedy, is_lasting = trouble.facts.remedy, trouble.key[0] == "quorum" and trouble.state == "churning"
+    elif log := _read_log(fault):
+        return f"On {node_label(fault.node)}, {log}."
+    else:
+        remedy, is_lasting = fault_text.advice(fault), fault.check.timing.comes_and_goes
+    return remedy if is_lasting or not remedy else f"While it lasts: {sentence(remedy, trouble.nodes)}"
+
+
+def _read_log(fault: MachineFault) -> str:
+    if workload := getattr(fault.facts, "workload", None):
+        return log_remedy(workload) if workload.runtime else ""
+    return f"run `sudo journalctl -eu {quote(fault.subject)} --no-pager` to see why" * (
+        fault.check.code == "failed-service"
+    )
 
 
 def advice(cause: IncidentCause, series: OccurrenceSeries, remedy: str, *, lacks_power: bool) -> str:

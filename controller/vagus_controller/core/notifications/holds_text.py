@@ -10,7 +10,7 @@ from vagus_controller.models.durations import seconds
 QUIET_HOURS: Final = "quiet hours"
 NO_CHANNEL: Final = "No notification was sent, because there is no channel. Add one under Settings."
 _SUPPRESSED: Final = {
-    Suppression.ROUTINE_SPIKE: "it was notified of a spike with the same cause before",
+    Suppression.ROUTINE_SPIKE: "it was notified of a spike with the same cause before, or brief CPU steal explains it",
     Suppression.QUIET_HOURS: "of its quiet hours",
     Suppression.MAINTENANCE: "of a maintenance window",
     Suppression.MUTE: "of a mute",

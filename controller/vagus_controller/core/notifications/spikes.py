@@ -2,6 +2,7 @@
 
 A channel is notified the first time that a cause, such as a process, produces a spike on a node. Later spikes with the
 same cause on the same node are "routine", and are not notified. A spike whose cause is not identified is never routine.
+A spike that a short period of CPU steal explains is routine from the first time.
 """
 
 from __future__ import annotations
@@ -9,6 +10,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Final, NamedTuple
 
+from vagus_controller.core.detect.load.steal import MAX_EPISODE_S, StolenLoad
 from vagus_controller.core.detect.verdict import LoadFacts
 from vagus_controller.core.incidents.occurrences import Occurrence, Occurrences
 from vagus_controller.core.incidents.report import IncidentFault, IncidentReport
@@ -50,6 +52,11 @@ class Spikes:
         routine = not notified and self._is_routine(channel, report, now)
         if notified or routine:
             self._observe(channel, report, now, notified=notified)
+        if notified:
+            self._occurrences.forget(_repeats_key(channel, report))
+        elif routine and report.faults:
+            began = min(each.began for each in report.faults.values())
+            self._occurrences.add(_repeats_key(channel, report), Occurrence(began, now))
         return routine
 
     def _is_routine(self, channel: str, report: IncidentReport, now: float) -> bool:
@@ -57,15 +64,18 @@ class Spikes:
         return is_harmless and all(self._is_known(channel, report, fault, now) for fault in report.faults.values())
 
     def _is_known(self, channel: str, report: IncidentReport, fault: IncidentFault, now: float) -> bool:
+        if isinstance(fault.facts, StolenLoad) and now - fault.began < MAX_EPISODE_S:
+            return True
         # If the CPU is busy but no single process is responsible, the node may be catching up on work that piled up
         # earlier in this spike. So use the causes that the incident has had.
         keys = (_key(channel, fault.subject, cause) for cause in _causes(fault) or report.spike_causes)
         known = [each for key in keys for each in self._occurrences.get(key, now).latest]
         is_long = all(now - fault.began > max(_DURATION_FACTOR * each.lasted_s, _MIN_LONG_SPIKE_S) for each in known)
         is_high = 0 < _LOAD_FACTOR * max((each.level for each in known), default=0.0) <= _level(fault)
+        is_frequent = self._occurrences.get(_repeats_key(channel, report), now).worsenings > 0
         # After a controller restart, the cause of a spike is missing until the node reports again. Treat such a spike
         # as known in the meantime, so that the restart does not trigger a notification.
-        return not fault.measured or not (is_long or is_high)
+        return not fault.measured or not (is_long or is_high or is_frequent)
 
     def _observe(self, channel: str, report: IncidentReport, now: float, *, notified: bool) -> None:
         """Record that the causes of a spike were seen now.
@@ -87,6 +97,11 @@ class Spikes:
 
 def _key(channel: str, node: str, cause: str) -> str:
     return "|".join(("spike", node, cause, channel))
+
+
+def _repeats_key(channel: str, report: IncidentReport) -> str:
+    """Return the key of the routine repeats since the channel's last notification."""
+    return f"repeats|{report.id}|{channel}"
 
 
 def _level(fault: IncidentFault) -> float:

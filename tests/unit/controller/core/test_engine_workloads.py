@@ -73,6 +73,14 @@ def test_only_a_threshold_above_the_load_ends_the_incident(tasks: int, threshold
     assert not news(harness, 1.5 * HOUR, load(tasks))
 
 
+def test_end_of_a_long_job_is_no_busy_cpu() -> None:
+    harness = spiking(load(8))
+    harness.live(1.2 * HOUR, load(8))
+    harness.step_s = 10
+    [title] = news(harness, 90) + news(harness, 10, on_a(cpu_user=0.97)) + news(harness, 300)
+    assert title.endswith("the load spike on a has ended")
+
+
 def test_busy_cpu_is_reported_again_after_an_accepted_workload_has_ended() -> None:
     harness = spiking(load(8))
     harness.set_thresholds(Threshold(load_per_core=2.5))
@@ -105,6 +113,21 @@ def test_routine_spike_is_news_if_it_grows_much_higher_in_its_first_minute() -> 
     harness.live(1200)
     assert not news(harness, 50, load(8))
     assert len(news(harness, 90, load(25))) == 1
+
+
+@pytest.mark.parametrize(
+    ("seconds", "busiest", "expected"),
+    [(240, (), []), (1000, (), ["began", "over"]), (240, load(0)("a", 0)["busiest"], ["began", "over"])],
+    ids=["short", "long", "busy process"],
+)
+def test_spike_that_steal_explains_is_sent_only_if_it_lasts(
+    seconds: float, busiest: tuple[Process, ...], expected: list[str]
+) -> None:
+    harness = HealthHarness()
+    harness.live(60)
+    sent = harness.live(seconds, load(20, cpu_user=0.3, cpu_steal=0.6, busiest=busiest))
+    assert harness.view.incidents
+    assert [each.what for each in sent + harness.live(300)] == expected
 
 
 def test_early_burst_hides_no_later_rise_and_an_hourly_job_is_news_once() -> None:

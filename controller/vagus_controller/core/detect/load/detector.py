@@ -39,7 +39,7 @@ from vagus_controller.core.detect.load.facts import SpikeCause, SpikeKind
 from vagus_controller.core.detect.load.load1 import Load1
 from vagus_controller.core.detect.load.progress import Acceptance, SpikeProgress
 from vagus_controller.core.detect.load.stall import Stall
-from vagus_controller.core.detect.load.steal import MAX_EPISODE_S, Steal
+from vagus_controller.core.detect.load.steal import MAX_EPISODE_S, Steal, StolenLoad
 from vagus_controller.core.detect.load.surge import Surge
 from vagus_controller.core.detect.quorum import members
 from vagus_controller.core.detect.thresholds import NO_THRESHOLDS, Thresholds
@@ -545,7 +545,11 @@ class LoadDetector:
         is_thrashing = found[0].kind == "memory" and "memory" in series.stalls
         evidence = text.evidence(system, causes.impaired_links(report))
         reason = text.subsiding(level, system.cores) if ending else text.spike(level, usual, system.cores, found)
-        facts = LoadFacts(
+        if ending and previous is not None:
+            is_stolen = isinstance(previous.facts, StolenLoad)
+        else:
+            is_stolen = series.steal.may_explain(level * system.cores, now) and self._is_only_queue(node, report)
+        facts = (StolenLoad if is_stolen else LoadFacts)(
             brief=text.describe(found[0]),
             load=level * system.cores,
             kinds=tuple(cause.kind for cause in found),
@@ -556,6 +560,12 @@ class LoadDetector:
             problems=progress.codes,
         )
         return next_verdict(series.verdict, "load", node, "spike", Severity.WARNING, reason, evidence, now, facts)
+
+    def _is_only_queue(self, node: str, report: Report) -> bool:
+        """Return whether the node's spike has no cause but steal, does no harm, and exceeds no operator's threshold."""
+        is_unexplained = all(cause.kind in ("steal", "cpu") for cause in self.causes[node])
+        has_threshold = "load_per_core" in self._thresholds.for_node(node)
+        return is_unexplained and not (has_threshold or causes.does_harm(report, self._election_s(report)))
 
 
 def _context(series: _NodeLoad, system: System, started_at: float) -> SpikeContext:

@@ -14,6 +14,8 @@ The load detector ignores a queue in two cases, for at most `MAX_EPISODE_S` seco
   arrives at once, if a busy process explains it, or if it exceeds those peaks. Other new work is detected once the
   queue should have emptied.
 - A node with several periods of steal a day: a few times the mean length is ignored, however quickly it has grown.
+
+Any other queue is a spike. It sends no notification in that time either, unless it does harm or has another cause.
 """
 
 from __future__ import annotations
@@ -21,6 +23,7 @@ from __future__ import annotations
 import math
 from typing import Final
 
+from vagus_controller.core.detect.verdict import LoadFacts
 from vagus_protocol.messages import System
 
 # A steal episode begins when the host steals at least this share of the CPU time. The episode ends after `_DRAIN_S`
@@ -49,6 +52,10 @@ _UNLIKELY, _MAX_BACKLOG = 1e-5, 40.0
 _RELAXATION_S: Final = 2.5
 # The most tasks by which the usual work lengthens its queue in one sample, and in two.
 _MAX_RISE, _MAX_DOUBLE_RISE = 7.0, 10.0
+
+
+class StolenLoad(LoadFacts, frozen=True, gc=False, kw_only=True):
+    """Marks a harmless spike that a short episode of steal explains."""
 
 
 class Steal:
@@ -97,6 +104,11 @@ class Steal:
             self._queue = max(self._queue, _PEAK_FACTOR * utilisation**2 / (1.0 - utilisation))
         self._update_backlog(system, tasks, step, now, is_calm=tasks <= usual_tasks + _CALM_TASKS)
         return self._queue if self.episodes > _ROUTINE_EPISODES and now - self._started_at < MAX_EPISODE_S else 0.0
+
+    def may_explain(self, tasks: float, now: float) -> bool:
+        """Return whether a short episode, which is in progress or draining, can have queued that many tasks."""
+        is_short = now - self._started_at < MAX_EPISODE_S
+        return is_short and now - self._last_seen_at <= _DRAIN_S and tasks <= _MAX_BACKLOG
 
     def _update_backlog(self, system: System, tasks: float, step: float, now: float, *, is_calm: bool) -> None:
         if is_calm:

@@ -40,17 +40,18 @@ class SavedCpu(Struct, frozen=True):
 class CpuWatch:
     """`busy_s` is the length of the current busy period."""
 
-    __slots__ = ("_jobs", "_limit_s", "_rest_s", "busy_s")
+    __slots__ = ("_is_saturated", "_jobs", "_limit_s", "_rest_s", "busy_s")
 
     def __init__(self) -> None:
         self.busy_s = self._rest_s = 0.0
-        self._limit_s = _MIN_BUSY_S
+        self._limit_s, self._is_saturated = _MIN_BUSY_S, False
         # The end and the length of each recent job that raises the limit.
         self._jobs: list[tuple[float, float]] = []
 
     @property
     def is_unusual(self) -> bool:
-        return self.busy_s >= self._limit_s
+        """Whether an unusually long busy period continues right now. After a pause, it must first make up for that."""
+        return self.busy_s >= self._limit_s and self._is_saturated and not self._rest_s
 
     @property
     def is_workload(self) -> bool:
@@ -65,13 +66,14 @@ class CpuWatch:
 
     def observe(self, share: float, step_s: float, now: float) -> None:
         """Add `step_s` seconds in which `share` of the CPU time was used."""
-        if share >= SATURATED_CPU:
+        self._is_saturated = share >= SATURATED_CPU
+        if self._is_saturated:
             if not self.busy_s:
                 self._jobs = [job for job in self._jobs if now - job[0] <= _REMEMBER_S]
                 self._limit_s = max((_USUAL_FACTOR * length for _, length in self._jobs), default=_MIN_BUSY_S)
             self.busy_s += step_s
             self._rest_s = max(self._rest_s - step_s / _REST_WEIGHT, 0.0)
-        elif self.busy_s and (share < _IDLE_SHARE or not self.is_unusual):
+        elif self.busy_s and (share < _IDLE_SHARE or self.busy_s < self._limit_s):
             self._rest_s += step_s
             if self._rest_s >= (_WORKLOAD_PAUSE_S if self.is_workload else _PAUSE_S):
                 if _MIN_BUSY_S / _USUAL_FACTOR < self.busy_s <= _MAX_JOB_S:

@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import random
+from itertools import accumulate, repeat
+
 import msgspec
 import pytest
 
@@ -60,3 +63,41 @@ def test_ages_survive_a_reboot_of_the_controller():
     memory.restore(msgspec.json.decode(saved, type=list[SavedSeries]), 0.0)
     memory.add_downtime(HOUR)
     assert [each.began / HOUR for each in memory.get("fault", 0.0).latest] == [-3, -2]
+
+
+def worsenings(starts_h, lengths_s=None):
+    """Return the hours at which the fault counts as worse."""
+    memory, found = Occurrences(), []
+    for hour, lasted_s in zip(starts_h, lengths_s or repeat(20), strict=False):
+        series = memory.add("fault", Occurrence(hour * HOUR, hour * HOUR + lasted_s))
+        found += [hour] * (series.worsenings - len(found))
+    return found
+
+
+def loop(start_h):
+    return [start_h + number / 30 for number in range(60)]
+
+
+@pytest.mark.parametrize("per_day", [2, 8, 100])
+def test_steady_fault_at_random_times_is_never_worse(per_day):
+    draw = random.Random(1).expovariate
+    assert worsenings(accumulate(draw(per_day / 24) for _ in range(30 * per_day))) == []
+
+
+def test_burst_on_every_evening_is_never_worse():
+    assert worsenings(24 * day + number / 5 for day in range(30) for number in range(10)) == []
+
+
+def test_loop_is_worse_within_half_an_hour_and_again_after_a_calm_week():
+    first, second = worsenings([*range(0, 96, 12), *loop(96), *range(108, 300, 12), *loop(300)])
+    assert first < 96.5
+    assert 300 < second < 301
+
+
+def test_slow_rise_of_the_count_or_the_downtime_is_worse():
+    assert worsenings(accumulate(8 * 0.97**number for number in range(80)))
+    assert worsenings(range(0, 240, 6), (60 * 1.1**number for number in range(40)))
+
+
+def test_single_long_occurrence_does_not_change_the_pace():
+    assert worsenings(range(0, 60, 6), [60] * 5 + [5 * HOUR] + [60] * 4) == []

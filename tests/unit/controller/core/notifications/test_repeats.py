@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from itertools import product
 
 import pytest
@@ -9,10 +10,13 @@ from msgspec.structs import replace
 
 from unit.controller.core.assessment.owner_harness import default_channel
 from unit.controller.core.health_harness import HealthHarness, on_a
+from vagus_controller.config import HealthRule, NotifyConfig
 from vagus_controller.core.detect.verdict import LoadFacts, QuorumFacts, Verdict
 from vagus_controller.models.records import Severity
+from vagus_lab.offline.days.fleet import play
+from vagus_lab.offline.days.schedule import Scenario, parse
 from vagus_lab.offline.notifications import VerdictFeedHarness, notification_kinds
-from vagus_protocol.messages import Throttling
+from vagus_protocol.messages import ActiveServices, Throttling, Units, Workload, Workloads
 
 HOUR = 3600.0
 NODE = "berlin-1"
@@ -69,6 +73,7 @@ def test_recurring_warning_is_one_incident_that_ends_after_several_gaps():
     assert home.wait(8 * HOUR) == []
     [end] = home.wait(2 * HOUR)
     assert (end.what, end.times) == ("over", 5)
+    assert "closed: quiet for 10 h" in end.title
     assert "has not returned for 10 h" in end.text
 
 
@@ -232,7 +237,7 @@ def test_second_voltage_dip_is_recurring_and_a_lasting_one_is_news():
 def test_recovery_mentions_a_recurring_fault_between_its_occurrences():
     home = flaky_home(30)
     assert home.spike() == ["began", "over"]
-    assert "Still open: berlin-1 keeps dropping out" in home.sent[-1].text
+    assert re.search(r"Still open: berlin-1 keeps dropping out, .* \(last 1 h \d min ago\)", home.sent[-1].text)
 
 
 def test_reboot_that_first_looks_like_a_stopped_agent_ends_as_a_reboot():
@@ -243,3 +248,84 @@ def test_reboot_that_first_looks_like_a_stopped_agent_ends_as_a_reboot():
     home.set_verdict("liveness", NODE, "fresh", Severity.OK)
     [end] = home.run(60)
     assert "rebooted" in end.text
+
+
+def test_acknowledged_fault_is_news_once_when_it_becomes_much_more_frequent():
+    home = Home()
+    for _ in range(3):
+        home.outage(20, gap_s=2.5 * HOUR)
+    home.acknowledge()
+    home.restart()
+    assert [kind for _ in range(40) for kind in home.outage(20, gap_s=0)] == ["worse"]
+    assert home.sent[-1].title.endswith("now far more than usual")
+    assert "The last 5 occurrences came within" in home.sent[-1].text
+    assert not home.incident.acknowledged_by
+
+
+def test_reminder_says_when_the_fault_last_occurred():
+    home = flaky_home(30, repeat_s=4 * HOUR)
+    home.outage(30)
+    [reminder] = home.wait(2.5 * HOUR)
+    assert "It last occurred 3 h 4 min ago" in reminder.text
+
+
+def container(state):
+    listed = (Workload(name="container:web", runtime="docker", state=state),)
+    return on_a(workloads=Workloads(revision=len(state), listed=listed))
+
+
+@pytest.mark.parametrize(
+    ("name", "fault", "cure", "advice"),
+    [
+        ("k3s.service", on_a(units=Units(revision=2, active=ActiveServices())), None, "journalctl -eu k3s.service"),
+        ("container:web", container("stopped"), container("running"), "docker logs"),
+    ],
+    ids=["service", "container"],
+)
+def test_reminder_does_not_advise_starting_what_is_running(name, fault, cure, advice):
+    harness = HealthHarness(HealthRule(scope="node", target="a", name=name, action="require"), step_s=60.0)
+    channel = replace(harness.config.notify.channel[0], repeat_s=HOUR)
+    harness.engine.reconfigure(replace(harness.config, notify=NotifyConfig(channel=(channel,))))
+    for _ in range(4):
+        harness.live(420, fault)
+        harness.live(420, cure)
+    [reminder] = harness.live(HOUR, cure)
+    assert reminder.what == "lasts"
+    assert advice in reminder.text
+    assert " start " not in reminder.text
+
+
+def play_at_home(events, seconds):
+    fleet = Scenario({"home": ["pi", "nas"]}, (), seconds)
+    return play(fleet._replace(events=parse(events, fleet.nodes)))
+
+
+@pytest.mark.parametrize(("away_s", "expected"), [(40, ["over"]), (240, ["began", "over"])])
+def test_every_crash_is_reported_as_a_reboot(away_s, expected):
+    sent = play_at_home(f"watchdog:pi:0:{away_s}", 480)
+    assert [each.what for each in sent] == expected
+    assert sent[-1].title.endswith("pi is back after an unexpected reboot")
+    assert "journalctl -b -1" in sent[-1].text
+
+
+def test_recovery_quotes_the_alert_that_the_channel_got():
+    home = Home()
+    home.unplug()
+    home.run(20)
+    home.set_verdict("liveness", NODE, "rebooted")
+    [alert] = home.run(60)
+    home.set_verdict("liveness", NODE, "fresh", Severity.OK)
+    [end] = home.run(60)
+    assert alert.title.endswith("berlin-1 rebooted unexpectedly")
+    assert "Reported as: berlin-1 rebooted unexpectedly." in end.text
+
+
+def test_reboots_stay_open_as_long_as_the_under_voltage_and_end_only_as_quiet():
+    crashes = " ".join(f"watchdog:pi:{start}:40" for start in (600, 840, 1080))
+    dips = " ".join(f"voltage-dip:pi:{start}:20" for start in range(0, 2 * 3600, 960))
+    sent = play_at_home(f"{crashes} {dips}", 5 * 3600)
+    voltage, reboots = (each for each in sent if each.what == "over" and each.at > HOUR)
+    assert "under-voltage on pi" in voltage.title
+    assert re.fullmatch(
+        r".* closed: quiet for 3 h \d+ min \(pi kept rebooting unexpectedly, 3 times .*\)", reboots.title
+    )

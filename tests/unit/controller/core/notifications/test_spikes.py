@@ -43,6 +43,12 @@ def test_nightly_backup_spike_is_notified_once_across_restarts() -> None:
     assert incident.duration_s < 1500
 
 
+def test_routine_spike_is_news_once_when_it_becomes_much_more_frequent() -> None:
+    feed = VerdictFeedHarness()
+    assert [kind for _ in range(4) for kind in spike(feed, duration_s=10)] == NOTIFIED
+    assert [kind for _ in range(16) for kind in spike(feed, duration_s=10, idle_s=600)] == NOTIFIED
+
+
 def test_repeated_cpu_steal_is_one_incident_whichever_process_is_busiest() -> None:
     feed = VerdictFeedHarness()
     for index in range(12):
