@@ -80,7 +80,7 @@ def test_owner_learns_that_a_watchdog_keeps_rebooting_a_node(away_s: int) -> Non
 def test_quick_reboots_are_counted_once_and_blamed_on_the_known_under_voltage() -> None:
     reboots = " ".join(f"watchdog:{NODE}:{number * HOUR}:6" for number in (1, 2, 3))
     last = play(scenario_of(f"voltage-dip:{NODE}:0:20 {reboots}", 1, aftermath_s=HOUR))[-1]
-    assert last.at > 3 * HOUR
+    assert 2 * HOUR < last.at < 3 * HOUR
     assert "has also had under-voltage" in str(last)
 
 

@@ -193,7 +193,7 @@ def is_planned(cause: IncidentCause, troubles: list[Trouble], in_maintenance: Ca
 
 
 def _is_back_soon(incident: Incident) -> bool:
-    """Return whether two occurrences are enough: the owner knows of the fault, or it comes in brief dips."""
+    """Return whether two occurrences are enough: the owner knows of the fault, or they are crashes or dips."""
     series = incident.series
     if not 0 < series.longest_gap_s <= _SOON_S:
         return False
@@ -202,7 +202,7 @@ def _is_back_soon(incident: Incident) -> bool:
     is_intermittent = any(timing.comes_and_goes and timing.hold_s < BLIP_S for timing in timings)
     # Two dips within minutes may be one disturbance.
     are_dips = is_intermittent and series.latest[0].lasted_s < _BRIEF_S and series.longest_gap_s >= MIN_QUIET_S
-    return are_dips or bool(incident.record.acknowledged_by)
+    return are_dips or series.keeps_rebooting or bool(incident.record.acknowledged_by)
 
 
 def _series_key(cause: IncidentCause, variant: str = "") -> str:

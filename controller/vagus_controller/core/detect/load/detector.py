@@ -520,7 +520,8 @@ class LoadDetector:
         assert progress is not None
         started_at = surge.started_at if surge.started_at is not None else now
         level, usual = _per_core(surge, system)
-        found = causes.find_causes(report, system, _context(series, system, started_at))
+        context = _context(series, system, started_at)
+        found = causes.find_causes(report, system, context)
         known_kinds = {cause.kind for cause in self.causes.get(node, found)}
         # While a spike fades, its cause can wrongly appear to be plain CPU load. It can also appear to be blocked
         # tasks, because the load average lags. So a new "cpu", "blocked" or "io" cause replaces the known cause only
@@ -548,7 +549,9 @@ class LoadDetector:
         if ending and previous is not None:
             is_stolen = isinstance(previous.facts, StolenLoad)
         else:
-            is_stolen = series.steal.may_explain(level * system.cores, now) and self._is_only_queue(node, report)
+            is_stolen = series.steal.may_explain(level * system.cores, now) and self._is_only_queue(
+                node, report, system, context
+            )
         facts = (StolenLoad if is_stolen else LoadFacts)(
             brief=text.describe(found[0]),
             load=level * system.cores,
@@ -561,11 +564,11 @@ class LoadDetector:
         )
         return next_verdict(series.verdict, "load", node, "spike", Severity.WARNING, reason, evidence, now, facts)
 
-    def _is_only_queue(self, node: str, report: Report) -> bool:
-        """Return whether the node's spike has no cause but steal, does no harm, and exceeds no operator's threshold."""
-        is_unexplained = all(cause.kind in ("steal", "cpu") for cause in self.causes[node])
-        has_threshold = "load_per_core" in self._thresholds.for_node(node)
-        return is_unexplained and not (has_threshold or causes.does_harm(report, self._election_s(report)))
+    def _is_only_queue(self, node: str, report: Report, system: System, context: SpikeContext) -> bool:
+        """Return whether the node's tasks only wait for the CPU, without a busy process or an operator's threshold."""
+        if "load_per_core" in self._thresholds.for_node(node) or causes.busy_processes(system, context):
+            return False
+        return causes.is_benign(report, system, context, self._election_s(report))
 
 
 def _context(series: _NodeLoad, system: System, started_at: float) -> SpikeContext:

@@ -98,7 +98,7 @@ def test_quick_reboots_that_first_show_as_dead_links_are_one_incident():
         home.run(20)
         home.set_verdict("liveness", NODE, "fresh", Severity.OK)
         home.wait(HOUR)
-    assert notification_kinds(home.sent) == ["began", "over", "back", "over", "back"]
+    assert notification_kinds(home.sent) == ["began", "over", "back"]
     assert "berlin-1 keeps rebooting unexpectedly, 6 times" in home.incident.title
 
 
