@@ -62,6 +62,7 @@ from vagus_controller.mqtt.decompression import ReportExpander
 from vagus_controller.mqtt.home_assistant import HomeAssistant
 from vagus_controller.notify import resolver
 from vagus_controller.notify.heartbeat import HeartbeatSender
+from vagus_controller.notify.internet import InternetCheck, on_the_internet
 from vagus_controller.notify.saved_deliveries import SavedDeliveries
 from vagus_controller.notify.service import NotificationService
 from vagus_controller.recovery.monitor import FileMonitor
@@ -457,6 +458,7 @@ class Controller:
 
     async def _tick_loop(self) -> None:
         due = status_due = monotonic()
+        internet = InternetCheck(lambda: on_the_internet(resolver.RESOLVER.known()), self._engine.on_internet_check)
         while True:
             started = monotonic()
             self._check_clock()
@@ -465,6 +467,7 @@ class Controller:
             if self._engine.fleet.overlay_is_tailscale():
                 name_overlay(tailscale=True)
             self._engine.tick(started, self.clock())
+            internet.tick(started, is_wanted=self._engine.liveness.contact.wants_internet_check)
             self._archive.collect(self._engine.fleet.nodes, started, self.clock())
             self._engine.history_used = self._archive.used_share
             self._availability.add(self.clock(), self._meter.sample(self._engine, started))

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import random
 from collections.abc import Callable, Iterable, Sequence
+from math import inf
 from typing import NamedTuple, Protocol
 
 from sim import settings
@@ -26,6 +27,8 @@ _PREFIXES = (f"{topics.ROOT}/{settings.FLEET}/nodes/", f"{topics.ROOT}/{settings
 # Time limit, in seconds, for an operator's move that has several stages. The limit also applies if another controller
 # has to finish the move.
 _PLAN_S = 30.0
+# The daemon's interval and timeout for checking its own internet connection, in seconds.
+_INTERNET_EVERY_S, _INTERNET_TIMEOUT_S = 5.0, 3.0
 
 
 class ControllerObserver(Protocol):
@@ -89,6 +92,9 @@ class SimController:
         # The notifications that wait for delivery, oldest first.
         self.unsent: list[Notification] = []
         self._is_online = True
+        # Whether a notification channel is on the internet, so that the controller can check its own connection.
+        self.checks_internet = False
+        self._internet_checked_at = -inf
         # Seconds between ticks. Longer steps than the real ones save CPU time.
         self.tick_s = TICK_S
         # The last incident ID that was allocated, and its value at the last save.
@@ -263,10 +269,21 @@ class SimController:
             # The engine would take a long step for a suspension or an overload of its process.
             self.engine._last_call_at = self.engine._local_health._at = now
         self.engine.tick(now, wall)
+        if self.checks_internet and self.engine.liveness.contact.wants_internet_check:
+            self._check_internet()
         if self._schedule.due(wall):
             self._observer.drill_requested()
             Commands(self.engine).scheduled_drill(now)
         self.process.after(self.tick_s, self._tick)
+
+    def _check_internet(self) -> None:
+        if self._scheduler.now - self._internet_checked_at >= _INTERNET_EVERY_S:
+            self._internet_checked_at = self._scheduler.now
+            self.process.after(0.1 if self._is_online else _INTERNET_TIMEOUT_S, self._internet_checked, self._is_online)
+
+    def _internet_checked(self, is_online: bool) -> None:
+        assert self.engine is not None
+        self.engine.on_internet_check(is_online, self.process.now)
 
     def command(self, action: str, *args: str) -> None:
         """Run an operator's command. A refusal is only logged in the trace."""

@@ -81,6 +81,8 @@ class StormFleet(Faults):
             notify=config.NotifyConfig(channel=(config.Channel(name="owner"),)),
         )
         self.controller = SimController("north", self.scheduler, self.broker, defaults, rng, observer, self.trace)
+        # With every fourth seed, the owner has only channels on the local network, so there is no such check.
+        self.controller.checks_internet = bool(layout.host) and seed % 4 != 3
         if is_fast:
             self.controller.tick_s = _FAST_TICK_S
         self._active: list[TimedFault] = []

@@ -7,7 +7,7 @@ import random
 import pytest
 
 from seed_share import sixth
-from vagus_controller.core.detect.liveness import detector as liveness
+from vagus_controller.core.detect.liveness import evidence as liveness
 from vagus_controller.core.detect.machine.rules import NodeRules
 from vagus_controller.core.incidents.occurrences import Occurrences, OccurrenceSeries
 from vagus_controller.core.notifications import reminders, repeats

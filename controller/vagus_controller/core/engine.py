@@ -18,6 +18,7 @@ then calls these methods:
   An empty payload means that a retained message was cleared.
 - `on_settled`, after each connect, once the broker has delivered all retained messages. The controller cannot become
   the leader before this call.
+- `on_internet_check`, every few seconds while `liveness.contact.wants_internet_check` is true, if it can check that.
 - `tick`, every `TICK_S` seconds, even while the broker is not connected.
 - `incidents.on_delivered` and `incidents.save`, after the caller has delivered a notification.
 
@@ -62,6 +63,8 @@ from vagus_controller.core.fleet.displaced_sessions import DisplacedSessions
 from vagus_controller.core.fleet.event_limits import CLUSTER_RATE, MONITORED_RATE, EventLimits
 from vagus_controller.core.fleet.fleet import Fleet
 from vagus_controller.core.fleet.local_health import LocalHealth
+from vagus_controller.core.fleet.memory import NodeMemory
+from vagus_controller.core.fleet.node import KnownNode
 from vagus_controller.core.fleet.pair import ordered, parse_pair, subject
 from vagus_controller.core.fleet.peering import PeerEvidence
 from vagus_controller.core.fleet.rosters import Rosters
@@ -80,6 +83,7 @@ from vagus_controller.core.moves.plans import PlanRecord, Plans
 from vagus_controller.core.moves.transaction import MovePlan
 from vagus_controller.core.moves.unfinished import open_trials
 from vagus_controller.core.notifications.manager import IncidentManager, IncidentOutbox
+from vagus_controller.core.notifications.mutes import active_mutes, is_muted
 from vagus_controller.core.notifications.policy import NotificationPolicy
 from vagus_controller.core.outbox import Outbox
 from vagus_controller.core.repair.restarts import Restarts
@@ -144,6 +148,7 @@ class _EngineState(msgspec.Struct):
     memory: PolicyState = PolicyState()
     drills: dict[str, LastDrill] = {}
     plans: dict[int, PlanRecord] = {}
+    nodes: dict[str, KnownNode] = {}
 
 
 class Engine:
@@ -170,6 +175,7 @@ class Engine:
         self.session = session
         self.removed = set(removed)
         self.fleet = Fleet(config, removed)
+        self._memory = NodeMemory(self.fleet)
         self.leadership = leadership.Leadership(config.name, session)
         self.pauses = Pauses()
         self.outbox: Outbox = IncidentTap(outbox, self._on_verdicts, self._on_action)
@@ -233,7 +239,7 @@ class Engine:
             self._assessor,
             self.quorum.missing,
             self._thresholds,
-            self._is_in_window,
+            self._is_planned,
             self.machines,
         )
         notification_policy = NotificationPolicy(
@@ -259,7 +265,6 @@ class Engine:
         self._recorded_link_states: dict[tuple[str, str, str], tuple[str, LinkState]] = {}
         self._event_limits = EventLimits()
         self.displaced = DisplacedSessions(self.fleet)
-        self._wall_offset: float | None = None
         # For this many more ticks, the leader publishes its status to show newly connected clients that it is alive.
         self._announcements_left = 0
         # True if another client has overwritten this controller's presence (its retained status message) on the broker.
@@ -278,7 +283,7 @@ class Engine:
         self._thresholds.reconfigure(config.thresholds)
         self.machines.reconfigure(config.health)
         self.failover.reconfigure(config.failover)
-        self.liveness.reconfigure(config.liveness.blind_share)
+        self.liveness.contact.blind_share = config.liveness.blind_share
         self.links.reconfigure(config.failover)
         self.load.reconfigure(config)
         self.incidents.policy.reconfigure(config.notify)
@@ -325,6 +330,7 @@ class Engine:
         self.failover.restore(state.memory, now)
         self.drills.restore({pair: last for name, last in state.drills.items() if (pair := parse_pair(name))})
         self.plans.records = state.plans
+        self._memory.restore({name: known for name, known in state.nodes.items() if name not in self.removed})
         return ""
 
     def on_restored_from_backup(self) -> None:
@@ -340,6 +346,7 @@ class Engine:
             memory=self.failover.snapshot(now),
             drills=self.drills.snapshot(),
             plans=self.plans.records,
+            nodes=self._memory.snapshot(now, knows_all_nodes=self._settled),
         )
         return msgspec.json.encode(saved)
 
@@ -357,6 +364,12 @@ class Engine:
             self._settled = False
             # Otherwise `on_settled` would publish the order again, however long the connection was lost.
             self.restarts.withdraw(now)
+
+    def on_internet_check(self, is_online: bool, now: float) -> None:
+        if is_online:
+            self.fleet.online_at = now
+        else:
+            self.fleet.offline_at = now
 
     def on_settled(self, now: float) -> None:
         """Record that the broker has delivered all retained messages.
@@ -450,7 +463,7 @@ class Engine:
             pressures=pressures if cluster.current else None,
             api_error=cluster.errors.get(node, ""),
             has_load_spike=self.load.explains_busy_cpu(node),
-            wall_offset=self._wall_offset,
+            wall_offset=self.fleet.wall_offset,
             agent_version=presence.version if (presence := self.fleet.nodes[node].presence) else "",
             stalls=self.load.stalls(node),
             spike_reports_thrashing=self.load.reports_thrashing(node),
@@ -746,16 +759,16 @@ class Engine:
         """
         self._detect_suspend(now)
         self.fleet.timeout_factor = self._local_health.tick(now)
-        self._wall_offset = None if wall is None else wall - now
+        self.fleet.wall_offset = None if wall is None else wall - now
         expired = self.pauses.expire(now)
         for pause in expired if self.leadership.leads else ():
             self.outbox.decision("vagus", "resume", pauses_text.scope_name(pause), pauses_text.EXPIRED)
-        if expired:
-            self.outbox.save()
         self.certificates.evaluate(now)
-        self.liveness.expired = self.certificates.expired
+        self.liveness.contact.expired = self.certificates.expired
         self.observer = self.liveness.controller(self.fleet, now)
         self.liveness.evaluate(self.fleet, now, lambda node: self._in_maintenance(node, wall))
+        if self._memory.needs_saving((verdict.subject for verdict in self.liveness.updates), now) or expired:
+            self.outbox.save()
         self.restarts.tick(now, leads=self._settled and self.leadership.leads)
         self.links.evaluate(self.fleet, now)
         self.quorum_verdict = self.quorum.evaluate(self.fleet, now)
@@ -844,8 +857,16 @@ class Engine:
 
     def _is_in_window(self, node: str) -> bool:
         """Return whether a maintenance window covers the node now, or the whole fleet if `node` is ""."""
-        wall = None if self._wall_offset is None else self._last_call_at + self._wall_offset
-        return bool(self.failover.windows.covering(node, self.fleet.site_of(node), wall))
+        return bool(self.failover.windows.covering(node, self.fleet.site_of(node), self._wall))
+
+    def _is_planned(self, node: str) -> bool:
+        """Return whether a maintenance window or a mute covers the node now, or the whole fleet if `node` is ""."""
+        mutes = active_mutes(self.handover.mutes, self._wall)
+        return self._is_in_window(node) or is_muted(mutes, node, self.fleet.site_of(node))
+
+    @property
+    def _wall(self) -> float | None:
+        return None if self.fleet.wall_offset is None else self._last_call_at + self.fleet.wall_offset
 
     def _decide(self, now: float, pairs: Iterable[Pair]) -> None:
         if not (self._settled and self.leadership.leads):
@@ -868,7 +889,7 @@ class Engine:
             busy=self.plans.busy(now),
             planned=self.plans.executor.planned,
             heard=self._has_answered,
-            wall=None if self._wall_offset is None else now + self._wall_offset,
+            wall=None if self.fleet.wall_offset is None else now + self.fleet.wall_offset,
         )
 
     def _has_answered(self, node: str) -> bool:

@@ -73,7 +73,7 @@ def print_upgrade_steps(config: Config) -> None:
 
 
 def is_reporting(node: NodeView) -> bool:
-    return node.online and node.report_age_s is not None
+    return node.online and node.report is not None
 
 
 def wait_for_nodes(

@@ -10,7 +10,10 @@ from __future__ import annotations
 import re
 from collections.abc import Iterable, Mapping
 from itertools import pairwise
+from typing import Final
 
+# A home without a site name is called this, followed by the name of one of its nodes.
+UNNAMED_HOME: Final = "home of "
 _labels: Mapping[str, str] = {}
 
 
@@ -26,6 +29,12 @@ def node_label(node: str) -> str:
 
 def node_labels(nodes: Iterable[str]) -> list[str]:
     return [node_label(node) for node in nodes]
+
+
+def site_label(site: str) -> str:
+    """Return "site tokyo", or "the home of pi1" for a home without a site name."""
+    node = site.removeprefix(UNNAMED_HOME)
+    return f"site {site}" if node == site else f"the {UNNAMED_HOME}{node_label(node)}"
 
 
 def place_label(scope: str, target: str) -> str:

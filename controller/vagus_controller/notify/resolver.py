@@ -82,6 +82,11 @@ class DeliveryResolver:
         finally:
             _on_lookup.reset(token)
 
+    def known(self) -> dict[str, list[str]]:
+        """Return the last known addresses of the names that deliveries use."""
+        with self._lock:
+            return {name: addresses for name, addresses in self._addresses.items() if name in self._due}
+
     def is_stale(self, host: str) -> bool:
         """Return whether DNS failed for the latest connection to `host`, which then used the last known address."""
         return _dns_name(host) in self._stale

@@ -17,6 +17,7 @@ from vagus_controller.views.fault_draft import FaultDraft, gone_nodes
 _VERDICT_LAGS_S: Final = 15.0
 # With these statuses, no agent reports on the etcd member, so the member itself may well answer.
 _UNREPORTED: Final = (
+    VoterStatus.OUT_OF_SIGHT,
     VoterStatus.NO_AGENT,
     VoterStatus.AGENT_STOPPED,
     VoterStatus.AGENT_STARTING,
@@ -45,7 +46,7 @@ def with_etcd(engine: Engine, drafts: list[FaultDraft], now: float) -> list[Faul
 
 
 def _summary(engine: Engine) -> text.EtcdSummary:
-    voters = engine.quorum.findings.voters
+    voters, facts = engine.quorum.findings.voters, engine.quorum_verdict.facts
     return text.EtcdSummary(
         engine.quorum_verdict.state,
         len(voters),
@@ -53,6 +54,7 @@ def _summary(engine: Engine) -> text.EtcdSummary:
         missing=tuple(each.node or each.name for each in voters if each.etcd is None and not each.excused),
         readers=sum(each.condition == "reads" for each in voters),
         unreported=tuple(each.node or each.name for each in voters if each.status in _UNREPORTED),
+        is_out_of_sight=isinstance(facts, QuorumFacts) and facts.is_out_of_sight,
         replaced=tuple(each.node or each.name for each in voters if each.status is VoterStatus.OTHER_MEMBER),
     )
 
@@ -76,7 +78,7 @@ def _with_healthy_etcd(
 def _explains(engine: Engine, fault: FaultDraft, etcd: text.EtcdSummary) -> bool:
     """Return whether `fault` accounts for all that is wrong with etcd."""
     facts = engine.quorum_verdict.facts
-    if isinstance(facts, QuorumFacts) and (facts.finding_leads or facts.impact):
+    if isinstance(facts, QuorumFacts) and (facts.finding_leads or (facts.impact and not facts.is_out_of_sight)):
         return False
     if etcd.missing:
         return fault.kind == "liveness" and gone_nodes(engine) >= set(etcd.missing) <= set(fault.nodes)

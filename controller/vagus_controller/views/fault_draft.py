@@ -60,5 +60,5 @@ def members(engine: Engine, scope: str, targets: tuple[str, ...]) -> tuple[str, 
     The result is empty unless `scope` is "node" or "site".
     """
     if scope == "site":
-        return tuple(sorted(node for node in engine.fleet.nodes if engine.fleet.site_of(node) in targets))
+        return tuple(sorted(node for node in engine.fleet.nodes if engine.fleet.homes.of(node) in targets))
     return targets if scope == "node" else ()

@@ -139,7 +139,7 @@ def _node_fault(engine: Engine, kind: FaultKind, verdicts: Sequence[Verdict], wo
 
 
 def _absent_nodes(engine: Engine, lost_relays: Counter[str]) -> Iterator[FaultDraft]:
-    site_of = engine.fleet.site_of
+    site_of = engine.fleet.homes.of
     present = (LivenessState.FRESH, LivenessState.LATE)
     absent = [verdict for verdict in engine.liveness.verdicts.values() if verdict.state not in present]
     if not absent:
@@ -175,7 +175,7 @@ def _absence(
     problems = [*(fault.problems or map(FleetProblem.of, verdicts)), *implied]
     by_node = {}
     for verdict in verdicts:
-        place = engine.fleet.site_of(verdict.subject) if scope == "site" else verdict.subject
+        place = engine.fleet.homes.of(verdict.subject) if scope == "site" else verdict.subject
         by_node[verdict.subject] = text.liveness(scope, (place,), [verdict]).advice
     return fault._replace(problems=problems, scope=scope, targets=targets, pairs=relayed, advice_by_node=by_node)
 

@@ -10,16 +10,17 @@ from vagus_controller.core.assessment.places_text import absence, absent_site
 from vagus_controller.core.detect.link.status import Condition
 from vagus_controller.core.detect.link.tailnet_text import lockout_remedy, what_happened
 from vagus_controller.core.detect.liveness.facts import LivenessState
+from vagus_controller.core.detect.liveness.text import contact_title
 from vagus_controller.core.detect.machine.fault import MachineFault
 from vagus_controller.core.detect.machine.label_text import fault_label
 from vagus_controller.core.detect.machine.text import shared_title
-from vagus_controller.core.detect.quorum.text import OOM_KILLED, STATES, WRITES_REFUSED
-from vagus_controller.core.detect.verdict import ControllerFacts, LoadFacts, Lockout, QuorumFacts, Verdict, successor_of
+from vagus_controller.core.detect.quorum.text import OOM_KILLED, OUT_OF_SIGHT, STATES, WRITES_REFUSED
+from vagus_controller.core.detect.verdict import LoadFacts, Lockout, QuorumFacts, Verdict, successor_of
 from vagus_controller.core.fleet import unprotected_text
 from vagus_controller.core.fleet.fleet import Pair
 from vagus_controller.core.fleet.unprotected import UnprotectedAt
 from vagus_controller.models import phrases
-from vagus_controller.models.labels import node_label, node_labels, place_label
+from vagus_controller.models.labels import UNNAMED_HOME, node_label, node_labels, place_label, site_label
 from vagus_controller.models.phrases import count
 from vagus_controller.models.records import FaultScope, IncidentBrief
 
@@ -86,6 +87,7 @@ class EtcdSummary(NamedTuple):
     leader: Literal["", "kept", "elected"] = ""
     unreported: tuple[str, ...] = ()
     replaced: tuple[str, ...] = ()
+    is_out_of_sight: bool = False
 
     @property
     def silent(self) -> tuple[str, ...]:
@@ -133,8 +135,10 @@ def _place(scope: FaultScope, targets: Sequence[str]) -> str:
     match scope:
         case "fleet":
             return "the whole fleet"
+        case "site" if len(targets) > 1 and not any(each.startswith(UNNAMED_HOME) for each in targets):
+            return f"sites {join_names(targets)}"
         case "site":
-            return f"{_inflect(len(targets), 'site', 'sites')} {join_names(targets)}"
+            return join_names(list(map(site_label, targets)))
         case "node":
             return join_names(node_labels(targets))
     if scope == "pair" and len(targets) > _MAX_PAIRS:
@@ -164,12 +168,11 @@ def summary(sentences: Sequence[str], ignored: int = 0) -> str:
 def controller(observer: Verdict, certificates: Verdict) -> FaultText:
     if observer.state == "settling":
         return FaultText("This controller has just connected", "", "waiting for the nodes' reports")
-    advice = f"{advice_text.CONTROLLER} The agents still fail over on their own."
+    check = f"{_capitalize(observer.facts.remedy)}." if observer.facts.remedy else advice_text.CONTROLLER
+    advice = f"{check} The agents still fail over on their own."
     if certificates.state == "expired":
         advice = certificate(certificates).advice
-    connected = not isinstance(observer.facts, ControllerFacts) or observer.facts.has_session
-    cause = f"The controller lost {'contact with the fleet' if connected else 'its MQTT broker'}"
-    return FaultText(cause, advice, detail=_capitalize(observer.reason))
+    return FaultText(_capitalize(contact_title(observer.facts)), advice, detail=_capitalize(observer.reason))
 
 
 def certificate(verdict: Verdict) -> FaultText:
@@ -423,6 +426,8 @@ def etcd_outcome(etcd: EtcdSummary) -> str:
     match etcd.state, etcd.leader:
         case "lost", _:
             return STATES["lost"] + f" ({len(etcd.working)} of {etcd.voters} members left)" * bool(etcd.missing)
+        case "unknown", _ if etcd.is_out_of_sight:
+            return OUT_OF_SIGHT
         case "healthy" | "at-risk", _ if etcd.missing and etcd.readers > etcd.voters // 2:
             return f"etcd has quorum with {etcd.readers} of {etcd.voters} members"
         case "healthy", "kept":
@@ -446,6 +451,8 @@ def etcd_advice(etcd: EtcdSummary) -> str:
         )
         verb = _inflect(needed, "is", "are")
         return f"etcd accepts no writes until {members} {verb} back. {advice_text.KEEP_MEMBERS}"
+    if etcd.is_out_of_sight:
+        return f"etcd may still have its quorum there, but the other nodes cannot use it. {advice_text.KEEP_MEMBERS}"
     if etcd.state == "at-risk" and etcd.missing:
         return f"Do not restart {join_names(node_labels(etcd.working), 'or')}, because etcd would lose quorum."
     return ""
@@ -488,6 +495,6 @@ def quorum(verdict: Verdict, etcd: EtcdSummary) -> FaultText:
     elif etcd.silent and verdict.state in ("lost", "at-risk"):
         check = f"Check that etcd is running on {join_names(node_labels(etcd.silent))}."
     advice = f"{check} {etcd_advice(etcd)}".rstrip()
-    cause = STATES.get(verdict.state, "etcd needs attention")
+    cause = OUT_OF_SIGHT if etcd.is_out_of_sight else STATES.get(verdict.state, "etcd needs attention")
     detail = {"unknown": "", "healthy": absent or facts.brief}.get(verdict.state, absent)
     return FaultText(f"{cause}: {detail}" if detail else cause, advice, label=label, detail=facts.impact)

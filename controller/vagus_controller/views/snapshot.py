@@ -227,7 +227,7 @@ def _node_view(engine: Engine, name: str, now: float, dormant: Sequence[DormantF
         reflex=presence.reflex if presence is not None else "",
         addresses=presence.addresses if presence is not None else (),
         paths=tuple(path.name for path in presence.paths) if presence is not None else (),
-        report_age_s=now - state.report_at if report is not None and state.report_at is not None else None,
+        report_age_s=engine.fleet.report_age(state, now),
         broker=report.broker if report is not None else "",
         reports_lost=state.lost_reports,
         epoch=observed.epoch if observed is not None else 0,

@@ -217,6 +217,8 @@ class IncidentHarness:
         self.fleet_harness.advance(TICK_S)
         self._send_reports()
         observer = self.liveness.controller(self.fleet, self.now)
+        if self.liveness.contact.wants_internet_check:
+            self.fleet.online_at = self.now
         self.liveness.evaluate(self.fleet, self.now)
         self.links.evaluate(self.fleet, self.now)
         quorum = self.quorum.evaluate(self.fleet, self.now)

@@ -22,11 +22,11 @@ _AGENT_LOG: Final = "On {node}, `sudo journalctl -u vagus-agent -n 20` shows why
 _LIVENESS: Final[dict[str, str]] = {
     # A machine whose agent has crashed answers no probes either, so it looks the same as one without power.
     LivenessState.DOWN: (
-        "Check the power and network of {place}. If {any_node} is up, run `systemctl status vagus-agent` there."
+        "Check the power and {network} of {place}. If {any_node} is up, run `systemctl status vagus-agent` there."
     ),
     LivenessState.OFFLINE: "On {node}, run `sudo systemctl start vagus-agent`, unless you stopped it on purpose.",
     LivenessState.CUT_OFF: _AGENT_LOG,
-    LivenessState.UNKNOWN: f"Check the power and network of {{place}}. {_AGENT_LOG}",
+    LivenessState.UNKNOWN: f"Check the power and {{network}} of {{place}}. {_AGENT_LOG}",
     LivenessState.REBOOTED: "Check the power supply of {node}. `sudo journalctl -b -1 -e` there shows its last log.",
 }
 
@@ -35,7 +35,8 @@ def liveness(state: str, place: str, node: str) -> str:
     """Return advice about absent nodes, or "" if there is none. `place` names them all, and `node` is one of them."""
     node = node_label(node)
     any_node = node if place == node else "one of the nodes"
-    return _LIVENESS.get(state, "").format(place=place, node=node, any_node=any_node)
+    network = "network" if place == node else "internet connection"
+    return _LIVENESS.get(state, "").format(place=place, node=node, any_node=any_node, network=network)
 
 
 def link(pairs: Iterable[Pair], *, tailscale: bool, public_ports: Mapping[str, int] = {}) -> str:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from vagus_controller.core.detect.liveness.facts import LivenessState
+from vagus_controller.models.labels import site_label
 from vagus_controller.models.phrases import count
 
 _NOT_REPORTING: Final = ("is not reporting", "are not reporting")
@@ -26,6 +27,6 @@ def absence(state: str, number: int) -> str:
 def absent_site(site: str, state: str, absent: int, size: int) -> str:
     """Describe a site at which `absent` of the `size` nodes are in `state`."""
     if absent < size:
-        return f"{absent} of {size} nodes at site {site} {absence(state, absent)}"
+        return f"{absent} of {size} nodes at {site_label(site)} {absence(state, absent)}"
     phrase = "has stopped agents" if state == LivenessState.OFFLINE else absence(state, 1)
-    return f"site {site} {phrase} ({count(absent, 'node')})"
+    return f"{site_label(site)} {phrase} ({count(absent, 'node')})"

@@ -26,7 +26,7 @@ from vagus_controller.core.assessment.problem import (
 )
 from vagus_controller.core.assessment.traffic import PairImpact, PairImpacts
 from vagus_controller.core.detect.link.status import DEAD, UNUSABLE, Condition
-from vagus_controller.core.detect.liveness.detector import is_restarting, unwitnessed_since
+from vagus_controller.core.detect.liveness.evidence import is_restarting, unwitnessed_since
 from vagus_controller.core.detect.liveness.facts import LivenessState
 from vagus_controller.core.detect.verdict import LinkFacts, Verdict
 from vagus_controller.core.failover.policy import FailoverPolicy

@@ -11,7 +11,7 @@ from typing import Final, NamedTuple
 
 from vagus_controller.core.assessment.problem import Key, PairTraffic
 from vagus_controller.core.detect.link.status import ANSWERING, DEAD, UNUSABLE, Condition
-from vagus_controller.core.detect.liveness.detector import expects_ping_replies
+from vagus_controller.core.detect.liveness.evidence import expects_ping_replies
 from vagus_controller.core.detect.liveness.facts import LivenessState
 from vagus_controller.core.detect.verdict import Verdict
 from vagus_controller.core.failover.policy import FailoverPolicy

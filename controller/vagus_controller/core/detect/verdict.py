@@ -51,9 +51,9 @@ class Facts(msgspec.Struct, frozen=True, gc=False, kw_only=True):
 
 
 class ControllerFacts(Facts, frozen=True, gc=False, kw_only=True):
-    """Facts about a controller that receives no reports. `has_session` is true if it is connected to its broker."""
+    """Facts about a controller that receives no reports. `lost` is the text that follows "the controller lost"."""
 
-    has_session: bool = True
+    lost: str = ""
 
 
 class LivenessFacts(Facts, frozen=True, gc=False, kw_only=True):
@@ -204,11 +204,14 @@ class QuorumFacts(Facts, frozen=True, gc=False, kw_only=True):
     write_alarms: tuple[str, ...] = ()
     # The etcd members that the kernel has probably killed for lack of memory.
     oom_killed: tuple[str, ...] = ()
+    # True if a majority of the members is unreachable, but may still be connected to each other.
+    is_out_of_sight: bool = False
     # How long an ordinary election can take with the cluster's timers.
     election_limit_s: float = 0.0
 
 
 _NO_FACTS: Final = Facts()
+_PROBLEMS: Final = (Severity.WARNING, Severity.CRITICAL)
 
 
 class Verdict(msgspec.Struct, frozen=True, gc=False):
@@ -247,10 +250,10 @@ def next_verdict(
 ) -> Verdict:
     """Return the verdict that replaces `previous`.
 
-    If the state is unchanged, the new verdict keeps the `since` time of `previous`. If nothing at all has changed,
-    return the `previous` object itself.
+    The new verdict keeps the `since` time of `previous`, unless the state has changed or a problem has begun. If
+    nothing at all has changed, return the `previous` object itself.
     """
-    if previous is None or previous.state != state:
+    if previous is None or previous.state != state or (previous.severity is Severity.OK and severity in _PROBLEMS):
         return Verdict(kind, subject, state, severity, reason, evidence, now, facts)
     verdict = Verdict(kind, subject, state, severity, reason, evidence, previous.since, facts)
     return previous if verdict == previous else verdict

@@ -41,7 +41,16 @@ from vagus_controller.core.fleet.facts import (
     SessionChange,
     TwoAgents,
 )
-from vagus_controller.core.fleet.node import ANSWER_S, DEFAULT_INTERVAL_S, NO_SEQ, LinkSeen, NodeState, RepairNote
+from vagus_controller.core.fleet.homes import Homes
+from vagus_controller.core.fleet.node import (
+    ANSWER_S,
+    DEFAULT_INTERVAL_S,
+    NO_SEQ,
+    KnownNode,
+    LinkSeen,
+    NodeState,
+    RepairNote,
+)
 from vagus_controller.core.fleet.rtt_baseline import RttBaseline
 from vagus_controller.models.profiles import NO_PROFILE, NodeProfile
 from vagus_controller.models.records import Severity
@@ -92,12 +101,18 @@ class Fleet:
         # When the controller last connected to or disconnected from the broker; None before the first time.
         self.session_at: float | None = None
         self.session_reason = ""
+        # When a check of the controller's own internet connection last passed, and when one last failed.
+        self.online_at = self.offline_at = -math.inf
+        # The Unix time minus the monotonic time, or None if the Unix time is unknown.
+        self.wall_offset: float | None = None
+        self._known: Mapping[str, KnownNode] = {}
         self._expected = frozenset(config.nodes)
         self._nodes = {name: NodeState(name) for name in sorted(config.nodes)}
         self._sorted = True
         self._profiles: Mapping[str, NodeProfile] = {}
-        # Incremented whenever the set of pairs or paths changes, or the owner moves a node to another site.
+        # Incremented whenever the set of pairs or paths changes, or a node moves to another site or LAN.
         self.topology = 0
+        self.homes = Homes(self)
         self._pairs: set[Pair] = set()
         self._sorted_pairs: list[Pair] | None = []
         self._movable_pairs: int | None = 0
@@ -155,11 +170,18 @@ class Fleet:
         self._removed -= {name}
         if self._expected and name not in self._expected:
             self._expected |= {name}
-            self._nodes.setdefault(name, NodeState(name, self.profile_of(name)))
-            self._sorted = False
+            if name not in self._nodes:
+                self._add(name)
             for state in self._nodes.values():
                 self._update_topology(state)
             self._mark_dirty(name)
+
+    def remember(self, known: Mapping[str, KnownNode]) -> None:
+        """Use what an earlier run knew about the nodes, until they send something newer."""
+        self._known = known
+        for name, state in self._nodes.items():
+            state.remember(known.get(name))
+        self.topology += 1
 
     def set_profiles(self, profiles: Mapping[str, NodeProfile]) -> None:
         self._profiles = profiles
@@ -226,6 +248,7 @@ class Fleet:
         state.dropped_events = report.dropped_events
         self._store_report(state, report, payload, now)
         state.set_reference(report)
+        self.topology += state.learn_neighbours(report) and not state.site
         self._min_interval_s = min(self._min_interval_s, state.base_interval_s)
         self.max_interval_s = max(self.max_interval_s, state.interval_s)
         peers: dict[str, tuple[str, ...]] = {}
@@ -392,6 +415,14 @@ class Fleet:
         state = self._nodes.get(node)
         return DEFAULT_INTERVAL_S if state is None else state.interval_s
 
+    def report_age(self, state: NodeState, now: float) -> float | None:
+        """Return the seconds since the node's last report, even if an earlier run of the controller received it."""
+        if state.report_at is not None:
+            return now - state.report_at
+        if state.known is None or state.known.reported_at is None or self.wall_offset is None:
+            return None
+        return max(now + self.wall_offset - state.known.reported_at, 0.0)
+
     def late_after(self, state: NodeState) -> float:
         usual_s = self.config.liveness.late_intervals * state.base_interval_s + state.hold_s
         return usual_s if state.silent_at == math.inf else min(usual_s, state.silent_at - (state.report_at or 0.0))
@@ -550,6 +581,13 @@ class Fleet:
 
     # --- internals ---------------------------------------------------------------------------------------------------
 
+    def _add(self, name: str) -> NodeState:
+        state = self._nodes[name] = NodeState(name, self.profile_of(name))
+        state.remember(self._known.get(name))
+        self.topology += bool(state.on_lan)
+        self._sorted = False
+        return state
+
     def _admit(self, name: str, now: float, notices: list[Notice]) -> NodeState | None:
         """Return the node's state, creating it when the node is first seen.
 
@@ -561,8 +599,7 @@ class Fleet:
                 if self._allow_notice("refused", name, now):
                     notices.append(Notice("refused", name, Arrival.REFUSED, Severity.WARNING))
                 return None
-            state = self._nodes[name] = NodeState(name, self.profile_of(name))
-            self._sorted = False
+            state = self._add(name)
         state.revision += 1
         if state.first_seen is None:
             state.first_seen = now

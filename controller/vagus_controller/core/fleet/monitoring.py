@@ -6,11 +6,8 @@ from vagus_controller.core.fleet.fleet import Fleet, Pair
 
 
 def covers_node(fleet: Fleet, name: str) -> bool:
-    presence = fleet.nodes[name].presence if name in fleet.nodes else None
-    if presence is None or not (presence.online or presence.paths):
-        # The node was already gone when this controller started, and its last will has no settings.
-        return fleet.was_monitored(name)
-    return presence.monitor_only
+    only_monitors = fleet.nodes[name].only_monitors if name in fleet.nodes else None
+    return fleet.was_monitored(name) if only_monitors is None else only_monitors
 
 
 def covers_pair(fleet: Fleet, pair: Pair) -> bool:

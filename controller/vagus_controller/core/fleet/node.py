@@ -5,12 +5,15 @@ from __future__ import annotations
 import math
 from typing import Final, NamedTuple
 
+from msgspec import Struct
+
 from vagus_controller.core.fleet.copies import CopyCounters
 from vagus_controller.core.fleet.duplicate_sessions import DuplicateSessions
 from vagus_controller.core.fleet.oom import OomHistory
 from vagus_controller.models.profiles import NO_PROFILE, NodeProfile
 from vagus_protocol.codec import decode
-from vagus_protocol.messages import Link, Observed, PathOffer, Presence, Report
+from vagus_protocol.messages import Link, Observed, PathOffer, Presence, Report, Transport
+from vagus_protocol.usability import ALIVE
 
 # The agent's default report interval, assumed until a node reports its own.
 DEFAULT_INTERVAL_S: Final = 2.0
@@ -44,6 +47,17 @@ class RepairNote(NamedTuple):
     is_planned: bool = False
 
 
+class KnownNode(Struct, frozen=True, omit_defaults=True):
+    """What an earlier run of the controller knew about a node. See `memory.py`."""
+
+    site: str = ""
+    runs_etcd: bool = False
+    only_monitors: bool | None = None
+    neighbours: tuple[str, ...] = ()
+    # The Unix time of the last report, if the node had fallen silent.
+    reported_at: float | None = None
+
+
 class NodeState:
     """The latest known state of one node.
 
@@ -70,10 +84,12 @@ class NodeState:
         "first_seen",
         "hold_s",
         "interval_s",
+        "known",
         "known_peers",
         "lost_reports",
         "name",
         "observed",
+        "on_lan",
         "oom",
         "payload",
         "presence",
@@ -93,6 +109,9 @@ class NodeState:
     def __init__(self, name: str, profile: NodeProfile = NO_PROFILE) -> None:
         self.name = name
         self.profile = profile
+        self.known: KnownNode | None = None
+        # Whether each peer was last reached over a LAN. A peer is missing until a link to it has worked.
+        self.on_lan: dict[str, bool] = {}
         # Grows with every message from the node, and whenever its deadlines change. See `Fleet.inputs_of`.
         self.revision = 0
         self.presence: Presence | None = None
@@ -155,9 +174,44 @@ class NodeState:
 
     @property
     def site(self) -> str:
-        if self.profile.site is not None:
-            return self.profile.site
-        return self.presence.site if self.presence is not None else ""
+        return self.announced_site if self.profile.site is None else self.profile.site
+
+    @property
+    def _announcement(self) -> Presence | None:
+        """The node's presence, unless that is only an offline message, which lacks the node's settings."""
+        presence = self.presence
+        return presence if presence is not None and (presence.online or presence.paths) else None
+
+    @property
+    def announced_site(self) -> str:
+        source = self._announcement or self.known or self.presence
+        return source.site if source is not None else ""
+
+    @property
+    def only_monitors(self) -> bool | None:
+        """Whether the agent leaves the routes alone, or None if that is unknown."""
+        if (presence := self._announcement) is not None:
+            return presence.monitor_only
+        return self.known.only_monitors if self.known is not None else None
+
+    def remember(self, known: KnownNode | None) -> None:
+        self.known = known
+        self.on_lan = dict.fromkeys(known.neighbours if known else (), True) | self.on_lan
+
+    def learn_neighbours(self, report: Report) -> bool:
+        """Update `on_lan`, and return whether a peer has become a neighbour or has stopped being one."""
+        before = {peer for peer, on_lan in self.on_lan.items() if on_lan}
+        working = [link for link in report.links if link.transport and link.state in ALIVE]
+        # Neighbours also use a relay for a while, and one path may leave the LAN while another stays on it.
+        self.on_lan = dict.fromkeys((link.peer for link in working), False) | self.on_lan
+        for transport in (Transport.DIRECT, Transport.LAN):
+            self.on_lan |= {link.peer: transport is Transport.LAN for link in working if link.transport == transport}
+        return before != {peer for peer, on_lan in self.on_lan.items() if on_lan}
+
+    @property
+    def missed_at(self) -> float | None:
+        """When the node's first missing report was due. The node may have been alive until then."""
+        return None if self.report_at is None else min(self.report_at + self.interval_s, self.silent_at - ANSWER_S)
 
     @property
     def report(self) -> Report | None:
@@ -182,6 +236,8 @@ class NodeState:
     def runs_etcd(self) -> bool:
         if self._reference is not None and self._reference.etcd is not None:
             return True
+        if self.known is not None and self._announcement is None:
+            return self.known.runs_etcd
         return self.presence is not None and self.presence.etcd_member
 
     @property

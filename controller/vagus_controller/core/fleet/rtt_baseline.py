@@ -47,16 +47,19 @@ class RttBaseline:
     - `connection` is the last known connection.
     - `lost_direct` is true if the link was direct and now uses Tailscale's relay.
     - `slowed` is true if a recent fallback to the relay has raised the round-trip time.
+    - `has_adapted` is true if `high` last ended because the baseline rose, and not because the round-trip time fell.
     """
 
     __slots__ = (
         "_at",
+        "_before_s",
         "_direct_s",
         "_established_at",
         "_fallback_at",
         "_learned_s",
         "_usual_s",
         "connection",
+        "has_adapted",
         "high",
         "lost_direct",
         "slowed",
@@ -73,7 +76,9 @@ class RttBaseline:
         self._relearn()
 
     def _relearn(self) -> None:
-        self.high = False
+        self.high = self.has_adapted = False
+        # The baseline at the time when `high` became true.
+        self._before_s: float | None = None
         self._usual_s: float | None = None
         self._learned_s = 0.0
 
@@ -129,4 +134,12 @@ class RttBaseline:
         self._usual_s += (rtt_s - self._usual_s) * (1.0 - math.exp(-step / (_RISE_S if rises else _FALL_S)))
         self._learned_s += step
         usual, factor = self.usual_s, settings.rtt_exit if self.high else settings.rtt_enter
-        self.high = usual is not None and rtt_s >= max(usual * factor, usual + MIN_EXCESS_S)
+        was_high, self.high = self.high, _exceeds(rtt_s, usual, factor)
+        if self.high and not was_high:
+            self._before_s, self.has_adapted = usual, False
+        elif was_high and not self.high:
+            self.has_adapted = _exceeds(rtt_s, self._before_s, factor)
+
+
+def _exceeds(rtt_s: float, usual_s: float | None, factor: float) -> bool:
+    return usual_s is not None and rtt_s >= max(usual_s * factor, usual_s + MIN_EXCESS_S)

@@ -20,7 +20,8 @@ from collections.abc import Iterable
 from typing import Final
 
 from vagus_controller.core.assessment.problem import ALERTING, NODE_CONDITIONS, Key, parse_link
-from vagus_controller.core.detect.liveness.detector import INSTALL_S, is_restarting
+from vagus_controller.core.detect.liveness.detector import INSTALL_S
+from vagus_controller.core.detect.liveness.evidence import is_restarting
 from vagus_controller.core.detect.liveness.facts import LivenessState
 from vagus_controller.core.detect.quorum.detector import QuorumDetector
 from vagus_controller.core.detect.quorum.facts import Voter, VoterStatus

@@ -16,12 +16,12 @@ from vagus_controller.core.assessment.places_text import absence, absent_site
 from vagus_controller.core.assessment.problem import NODE_CONDITIONS, Key, parse_link
 from vagus_controller.core.detect.link.status import Condition, condition_rank
 from vagus_controller.core.detect.link.tailnet_text import what_happened
+from vagus_controller.core.detect.liveness.text import contact_title
 from vagus_controller.core.detect.machine import text as fault_text
 from vagus_controller.core.detect.machine.fault import parse_fault
-from vagus_controller.core.detect.quorum.text import OOM_KILLED, STATES, WRITES_REFUSED
+from vagus_controller.core.detect.quorum.text import OOM_KILLED, OUT_OF_SIGHT, STATES, WRITES_REFUSED
 from vagus_controller.core.detect.store import text as store_text
 from vagus_controller.core.detect.verdict import (
-    ControllerFacts,
     Facts,
     LinkFacts,
     LoadFacts,
@@ -38,7 +38,7 @@ from vagus_controller.core.incidents.scopes import (
     grade,
     own_cause,
 )
-from vagus_controller.models.labels import node_label, node_labels
+from vagus_controller.models.labels import node_label, node_labels, site_label
 from vagus_controller.models.phrases import (
     count,
     format_ms,
@@ -189,7 +189,8 @@ def quorum_name(state: str, facts: Facts) -> str:
     """Return etcd's most serious problem in a few words."""
     if state == "healthy" or (isinstance(facts, QuorumFacts) and facts.finding_leads):
         return f"etcd needs attention: {facts.brief}" if facts.brief else "etcd needs attention"
-    return STATES.get(state, "etcd had a problem")
+    is_out_of_sight = isinstance(facts, QuorumFacts) and facts.is_out_of_sight
+    return OUT_OF_SIGHT if is_out_of_sight else STATES.get(state, "etcd had a problem")
 
 
 def _describe_active(
@@ -259,7 +260,7 @@ def _describe_site(cause: IncidentCause, state: str, shown: list[Trouble], size:
 
 def recovered(cause: IncidentCause) -> str:
     """Return a clause that says that the cause has ended."""
-    place = {"node": node_label(cause.target), "site": f"site {cause.target}"}.get(cause.scope, "the fleet")
+    place = {"node": node_label(cause.target), "site": site_label(cause.target)}.get(cause.scope, "the fleet")
     match cause.kind:
         case "link":
             return f"{location(cause)} has recovered"
@@ -324,7 +325,7 @@ def location(cause: IncidentCause) -> str:
         return f"{path} {between(cause)}"
     if cause.scope == "fleet":
         return path
-    place = f"site {cause.target}" if cause.scope == "site" else node_label(cause.target)
+    place = site_label(cause.target) if cause.scope == "site" else node_label(cause.target)
     return path_of(cause.path, place, cause.scope) if cause.path else f"every path of {place}"
 
 
@@ -362,7 +363,7 @@ def describe_cause(cause: IncidentCause, state: str, total: int, first: Trouble 
     if (cause.kind, cause.scope) == ("machine", "fleet") and cause.target:
         return f"{cause.target}: {state.replace('-', ' ')}"
     if cause.kind == "liveness":
-        place = node_label(cause.target) if cause.scope == "node" else f"site {cause.target}"
+        place = node_label(cause.target) if cause.scope == "node" else site_label(cause.target)
         return f"{place} {absence(state, 1)}"
     if cause.kind == "load":
         if cause.scope == "node":
@@ -381,8 +382,7 @@ def describe_cause(cause: IncidentCause, state: str, total: int, first: Trouble 
             " and ".join(node_labels(cause.target.split("--")))
         )
     if cause.kind == "controller":
-        alone = first is not None and isinstance(first.facts, ControllerFacts) and not first.facts.has_session
-        return f"the controller lost {'its MQTT broker' if alone else 'contact with the fleet'}"
+        return contact_title(first.facts if first is not None else Facts())
     return quorum_name(state, first.facts if first is not None else Facts())
 
 
@@ -611,7 +611,7 @@ def doubts(
             f"whether {subject} no power, no network, or a frozen system. To find out, check the hardware, or "
             "the provider's console for a VPS. Once a machine is back, `uptime` shows whether it restarted"
         )
-    elif cause.kind == "controller":
+    elif cause.kind == "controller" and not first.facts.remedy:
         questions.append(
             "whether the fault is at the MQTT broker, the nodes or this controller. To find out, check the broker's log"
         )

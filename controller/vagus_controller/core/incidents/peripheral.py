@@ -26,7 +26,7 @@ def is_peripheral(report: IncidentReport, fleet: Fleet) -> bool:
         case "node":
             return is_monitored(report.cause.target)
         case "site":
-            return all(is_monitored(node) for node in involved if fleet.site_of(node) == report.cause.target)
+            return all(is_monitored(node) for node in involved if fleet.homes.of(node) == report.cause.target)
         case "sites":
             return all(map(is_monitored, involved))
     return False

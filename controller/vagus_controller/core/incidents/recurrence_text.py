@@ -13,7 +13,7 @@ from vagus_controller.core.incidents.incident_text import location, time_of_day
 from vagus_controller.core.incidents.occurrences import OccurrenceSeries
 from vagus_controller.core.incidents.scopes import IncidentCause, Trouble
 from vagus_controller.models.durations import seconds
-from vagus_controller.models.labels import node_label, node_labels, place_label
+from vagus_controller.models.labels import node_label, node_labels, place_label, site_label
 from vagus_controller.models.phrases import count, join_limited, sentence
 from vagus_protocol.workloads import log_remedy
 
@@ -33,7 +33,7 @@ def with_count(title: str, series: OccurrenceSeries, first_at: float, span_s: fl
 
 def dropouts(cause: IncidentCause, series: OccurrenceSeries, state: str) -> str:
     verb = "keeps" if state == "open" else "kept"
-    place = f"site {cause.target}" if cause.scope == "site" else node_label(cause.target) or "the fleet"
+    place = site_label(cause.target) if cause.scope == "site" else node_label(cause.target) or "the fleet"
     if cause.kind == "link" and (cause.path or cause.scope not in ("node", "site")):
         place = location(cause)
     elif cause.kind == "controller":

@@ -13,7 +13,7 @@ scope with the most problems is chosen. In a tie, the smallest scope is chosen.
 A link's problem belongs to its pair, to its relay, and to the places that `assessment/places.py` defines. Each of these
 places has one scope for the link's path, and one for all paths.
 
-A node that stops reporting belongs to the scope of its site. A load spike belongs to two scopes: the node's site, and
+A node that stops reporting belongs to the scope of its home. A load spike belongs to two scopes: the node's site, and
 the whole fleet.
 
 Two kinds of problem count neither for nor against a common cause: old problems, and problems that already have an
@@ -361,7 +361,7 @@ class Scopes:
 
     def contains(self, scope: IncidentCause, node: str) -> bool:
         """Return whether the scope is the node itself, or its site."""
-        return scope[1:3] in (("node", node), ("site", self._fleet.site_of(node)))
+        return scope[1:3] in (("node", node), ("site", self._fleet.homes.of(node)))
 
     def admits(self, scope: IncidentCause, trouble: Trouble) -> bool:
         """Return false if monitored nodes would put the blame for the problem in the wrong place.
@@ -491,8 +491,8 @@ class Scopes:
             return (*all_scopes, *relayed), all_scopes if self._layout.is_evidence(x, y) else tuple(near)
         site = nodes[subject].site if subject in nodes else ""
         scopes: tuple[IncidentCause, ...] = ()
-        if kind == "liveness" and site:
-            scopes = (IncidentCause("liveness", "site", site),)
+        if kind == "liveness" and (home := self._fleet.homes.of(subject)):
+            scopes = (IncidentCause("liveness", "site", home),)
         elif kind == "load":
             scopes = (
                 *((IncidentCause("load", "site", site),) if site and self._layout.has_several_sites else ()),
@@ -551,9 +551,9 @@ class Scopes:
             a, b = (site_of.get(node, "") for node in pair)
             between[(min(a, b), max(a, b), tuple(self._fleet.paths_of(pair)))] += 1
         sizes: Counter[IncidentCause] = Counter()
-        for site in site_of.values():
+        for node, site in site_of.items():
             sizes[IncidentCause("load", "fleet")] += 1
-            sizes[IncidentCause("liveness", "site", site)] += 1
+            sizes[IncidentCause("liveness", "site", self._fleet.homes.of(node))] += 1
             sizes[IncidentCause("load", "site", site)] += 1
         for (a, b, paths), count in between.items():
             for place in self._layout.wide_places(a, b) if self._layout.is_evidence(a, b) else ():

@@ -29,7 +29,6 @@ from typing import Final
 
 from vagus_controller.config import Channel
 from vagus_controller.core.assessment.problem import PairTraffic
-from vagus_controller.core.detect.liveness.detector import OFFLINE_S
 from vagus_controller.core.incidents.report import IncidentChanges, IncidentFault, IncidentReport, NotificationKind
 from vagus_controller.core.incidents.scopes import SIMULTANEOUS_S, grade
 from vagus_controller.core.notifications import repeats, wait
@@ -245,10 +244,7 @@ class ChannelNews:
             self._worse_since.pop((channel, view.id), None)
             return None
         since = self._worse_since.setdefault((channel, view.id), now)
-        is_overdue = any(
-            _is_long_gone(each, now) for each in view.faults.values() if more_severe or each.subject in lost
-        )
-        is_spreading = now - since < _WORSE_DELAY_S and not is_overdue
+        is_spreading = now - since < _WORSE_DELAY_S
         if QUORUM not in lost and (is_spreading or (not more_severe and now - sent.at < _COLLECT_S)):
             return None
         again = (
@@ -257,16 +253,6 @@ class ChannelNews:
             and any("lost" in each.split("+") for each in (sent.faults or {}).values())
         )
         return "back" if again else "worse"
-
-
-def _is_long_gone(fault: IncidentFault, now: float) -> bool:
-    """Return whether the fault is about an unreachable node that has been silent for nearly two minutes.
-
-    The critical alert for such a node skips `_WORSE_DELAY_S`. A node that was shut down gets `OFFLINE_S` seconds to
-    return, so the extra delay would make the alert arrive more than two minutes after the shutdown.
-    """
-    is_unreachable = fault.kind == "liveness" and fault.severity is Severity.CRITICAL
-    return is_unreachable and now + _WORSE_DELAY_S - fault.began >= OFFLINE_S
 
 
 def _is_covered(fault: IncidentFault, view: IncidentReport, sent: SentRecord, now: float) -> bool:

@@ -78,6 +78,9 @@ def _in_maintenance(due: DueNotification) -> bool:
         return False
     ends = [(node, due.site_of(node)) for node in affected_nodes(incident)]
     site = incident.cause.target if incident.cause.scope == "site" else ""
+    silent = [each.subject for each in incident.troubles if site and each.is_cause and each.kind == "liveness"]
+    if silent and all(due.maintenance.covering(node, due.site_of(node), due.wall) for node in silent):
+        return True
     return any(due.maintenance.covering(*end, due.wall) for end in ends or [("", site)])
 
 

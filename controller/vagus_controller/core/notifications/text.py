@@ -38,7 +38,7 @@ from vagus_controller.core.notifications import machine_text, repeats_text
 from vagus_controller.core.notifications.impact_text import effects, etcd_facts, link_facts, subjects, unproven_ends
 from vagus_controller.core.notifications.sent import UNSTABLE
 from vagus_controller.models.durations import seconds
-from vagus_controller.models.labels import node_label, node_labels, split_sentences
+from vagus_controller.models.labels import node_label, node_labels, site_label, split_sentences
 from vagus_controller.models.phrases import (
     count,
     join_limited,
@@ -398,7 +398,7 @@ def _check(view: IncidentReport, faults: list[IncidentFault]) -> str:
         case "liveness" if view.keeps_rebooting and first.state == "rebooted":
             return view.advice
         case "liveness":
-            place = f"site {view.cause.target}" if view.cause.scope == "site" else join_limited(node_labels(same))
+            place = site_label(view.cause.target) if view.cause.scope == "site" else join_limited(node_labels(same))
             return advice.liveness(first.state, place, first.subject) or f"check {node_label(first.subject)}: {reason}"
         case "stuck" if first.state in ("needs-approval", "forwarding-cut"):
             return ""

@@ -11,7 +11,7 @@ from typing import Final
 from msgspec import UNSET
 
 from vagus_controller.config import Channel
-from vagus_controller.core.detect.liveness.detector import OFFLINE_S
+from vagus_controller.core.detect.liveness.evidence import OFFLINE_S
 from vagus_controller.core.incidents.report import IncidentFault, IncidentReport
 from vagus_controller.models.records import Severity, rank
 

@@ -25,6 +25,7 @@ class Contact(Enum):
     NEVER_CONNECTED = auto()
     DISCONNECTED = auto()
     SETTLING = auto()
+    OFFLINE = auto()
     MASS_SILENCE = auto()
     CONNECTED = auto()
 
@@ -33,7 +34,7 @@ class ControllerContact(NamedTuple):
     """Describes whether the controller can receive the nodes' reports.
 
     `session` is the last status text from the MQTT client. `silent` lists the nodes that stopped reporting at the same
-    time. `total` is the number of nodes that were reporting before then.
+    time. `total` is the number of nodes that were reporting before then. `home` is their shared home, if any.
     """
 
     contact: Contact
@@ -41,6 +42,10 @@ class ControllerContact(NamedTuple):
     session: str = ""
     silent: tuple[str, ...] = ()
     total: int = 0
+    home: str = ""
+    # Whether the controller's machine is known to reach the internet, and whether peers still reach all silent nodes.
+    is_online: bool = False
+    are_reached: bool = False
     expired: ExpiringCertificate | None = None
 
 
@@ -76,7 +81,7 @@ class Cloned(NamedTuple):
 class Overdue(NamedTuple):
     """A node whose report is overdue.
 
-    `silent_s` is the time since the last report, or None if the node has never reported. `waiting` is the reason why
+    `silent_s` is the time since the last report, or None if no report is known. `waiting` is the reason why
     the node cannot be judged yet:
 
     - "agent": the node's agent has only just started.
@@ -92,6 +97,8 @@ class Overdue(NamedTuple):
     # True if the node knows none of its witnesses. Even a running agent then ignores their probes.
     has_only_new_witnesses: bool = False
     is_frugal: bool = False
+    # True if an earlier run of the controller knew the node.
+    is_known: bool = False
 
     @property
     def answers_pings(self) -> bool:

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from typing import Final
+
 from vagus_controller.core.detect.certificates import text as certificates
 from vagus_controller.core.detect.liveness.facts import (
     Cloned,
@@ -14,10 +16,13 @@ from vagus_controller.core.detect.liveness.facts import (
     PathObservation,
     Rebooted,
 )
+from vagus_controller.core.detect.verdict import ControllerFacts, Facts
 from vagus_controller.core.fleet.text import duplicates
 from vagus_controller.models.durations import seconds
-from vagus_controller.models.labels import node_label, node_labels
-from vagus_controller.models.phrases import limit_lines, path_label
+from vagus_controller.models.labels import node_label, node_labels, site_label
+from vagus_controller.models.phrases import join_limited, limit_lines, path_label
+
+OWN_LINE: Final = "no other home reports, so vagus cannot rule out a fault of the controller's own internet connection"
 
 
 def describe(state: LivenessState, detail: LivenessDetail) -> tuple[str, tuple[str, ...]]:
@@ -46,7 +51,7 @@ def describe(state: LivenessState, detail: LivenessDetail) -> tuple[str, tuple[s
 
 
 def _overdue(state: LivenessState, overdue: Overdue) -> str:
-    last = "it has not reported yet"
+    last = "it has not reported since the controller started" if overdue.is_known else "it has not reported yet"
     if overdue.silent_s is not None:
         last = f"its last report came {seconds(overdue.silent_s)} ago"
     lost = ". Its agent is disconnected from the MQTT broker" * overdue.lost_connection
@@ -98,18 +103,63 @@ def describe_observer(observer: ControllerContact) -> tuple[str, tuple[str, ...]
             reason = f"waiting for the nodes' reports for {seconds(observer.lasted_s)}" + (
                 f": {cause}" if cause else ""
             )
+        case Contact.OFFLINE:
+            reason = observer_brief(observer)
         case Contact.MASS_SILENCE:
-            cause = cause or "this controller's uplink is the likely cause"
+            cause = cause or _likely_cause(observer)
             reason = f"{len(observer.silent)} of {observer.total} nodes stopped reporting at once: {cause}"
         case Contact.CONNECTED:
             reason = "connected to the broker and receiving reports"
     return reason, limit_lines([f"{node_label(name)} is not reporting" for name in observer.silent])
 
 
+def _likely_cause(observer: ControllerContact) -> str:
+    if observer.are_reached:
+        return "their peers still reach them, so they probably cannot connect to the MQTT broker"
+    if observer.is_online:
+        return "the controller's machine is online, so either they are down or they cannot connect to the MQTT broker"
+    return "vagus cannot tell whether they have failed, or the network of the controller's machine"
+
+
+def lost(observer: ControllerContact) -> str:
+    """Return the words that follow "the controller lost"."""
+    if observer.contact is Contact.MASS_SILENCE and observer.home:
+        return f"contact with {join_limited(node_labels(observer.silent))}"
+    phrases = {Contact.DISCONNECTED: "its MQTT broker", Contact.OFFLINE: "its internet connection"}
+    return phrases.get(observer.contact, "contact with the fleet")
+
+
+def contact_title(facts: Facts) -> str:
+    return f"the controller lost {facts.lost if isinstance(facts, ControllerFacts) else 'contact with the fleet'}"
+
+
 def observer_brief(observer: ControllerContact) -> str:
     if observer.expired is not None:
         return certificates.brief(observer.expired)
+    silent = join_limited(node_labels(observer.silent))
+    match observer.contact:
+        case Contact.OFFLINE:
+            return f"it cannot reach the servers of its notification channels, and the state of {silent} is unknown"
+        case Contact.MASS_SILENCE:
+            return f"{silent} stopped reporting at once: {_likely_cause(observer)}"
     return f"the last error was: {observer.session}" if observer.contact is Contact.DISCONNECTED else ""
+
+
+def observer_remedy(observer: ControllerContact) -> str:
+    """Return what to check, the likelier cause first, or "" if the controller is not connected to its broker."""
+    if observer.expired is not None:
+        return certificates.remedy(observer.expired)
+    if observer.contact is Contact.OFFLINE:
+        return "check the router and the internet connection of the controller's machine"
+    if observer.contact is not Contact.MASS_SILENCE:
+        return ""
+    place = site_label(observer.home) if observer.home else join_limited(node_labels(observer.silent))
+    nodes = f"the power and internet connection of {place}"
+    if observer.are_reached:
+        return "check that the nodes can connect to the MQTT broker's port. The broker's log may show why they cannot"
+    if observer.is_online:
+        return f"check {nodes}, and then that the nodes can connect to the MQTT broker's port"
+    return f"check the network of the controller's machine, and then {nodes}"
 
 
 def same_board(node: str, successor: str) -> tuple[str, str]:

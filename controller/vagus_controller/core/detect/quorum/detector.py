@@ -14,7 +14,8 @@ verdict has one of these states:
   minute. It becomes critical instead if no member serves reads and at least one member is known to fail or hang.
 
 One successful read proves that there is a quorum. Failed reads prove less. If the silent voters could form a majority
-among themselves, the quorum may still exist. These rules decide whether a member counts as failing:
+among themselves, the quorum may still exist (see `sight.py`). These rules decide whether a member counts as
+failing:
 
 - Reads also fail during a normal election. So a member that answers counts as failing only after its reads have failed
   for longer than an election takes. The cluster's timers determine this duration.
@@ -42,8 +43,8 @@ import msgspec
 
 from vagus_controller.config import Config
 from vagus_controller.core.detect.certificates.facts import ExpiringCertificate, ExpiryStage
-from vagus_controller.core.detect.liveness.detector import check_peers, is_gone_after_shutdown
-from vagus_controller.core.detect.quorum import members, ranking, text
+from vagus_controller.core.detect.liveness.evidence import check_peers, is_gone_after_shutdown
+from vagus_controller.core.detect.quorum import members, ranking, sight, text
 from vagus_controller.core.detect.quorum.elections import ElectionWatch
 from vagus_controller.core.detect.quorum.facts import (
     NOSPACE,
@@ -99,6 +100,7 @@ _STATE: Final = {
     QuorumOutcome.LEADERLESS: "at-risk",
     QuorumOutcome.CHURNING: "churning",
     QuorumOutcome.LOST: "lost",
+    QuorumOutcome.OUT_OF_SIGHT: "unknown",
     QuorumOutcome.NONE_HEARD: "unknown",
     QuorumOutcome.FEW_HEARD: "unknown",
     QuorumOutcome.FEW_READ: "unknown",
@@ -190,6 +192,7 @@ class QuorumDetector:
         # never reported that it runs etcd.
         self._update_membership(list(fleet.nodes.values()), reports, now)
         voters = self._allow_for_election(self._collect_voters(fleet, hosts, now), now)
+        voters = sight.with_hidden_majority(fleet, voters)
         self._member_nodes = frozenset(voter.node for voter in voters if voter.node is not None)
         self._track_leadership(voters, now)
         self.elections.observe(fleet, voters, self.timers, now)
@@ -233,6 +236,9 @@ class QuorumDetector:
         if self._is_election(voters, now) and state in ("healthy", "at-risk"):
             return Severity.INFO
         if state == "healthy" and conditions != {"reads"}:
+            return Severity.WARNING
+        if state == "unknown" and any(voter.status is VoterStatus.OUT_OF_SIGHT for voter in voters):
+            # The unreachable nodes are critical themselves, once the usual wait has shown that this is no blip.
             return Severity.WARNING
         if state == "unknown" and self._unknown_s(fleet, now) >= UNKNOWN_S:
             broken = "failing" in conditions or any(voter.absence == "stuck" for voter in voters)
@@ -491,6 +497,8 @@ class QuorumDetector:
         majority = count // 2 + 1
         leaderless_since, self._leaderless_since = self._leaderless_since, None
         if not counts["reads"]:
+            if any(voter.status is VoterStatus.OUT_OF_SIGHT for voter in voters):
+                return Tally(QuorumOutcome.OUT_OF_SIGHT)
             if not any(voter.etcd is not None or voter.status is VoterStatus.GONE for voter in voters):
                 # No member is reporting, so the state is unknown. A peer may report that the members' machines are
                 # dead, but that proves nothing: the peer itself may be cut off.
@@ -550,6 +558,8 @@ def _build_facts(
         others.insert(0, text.state_summary(tally, voters))
     known = text.election_cause(causes) if tally.churn and cause is None else None
     brief, remedy = known or (text.brief(tally, voters, cause), text.remedy(cause))
+    is_out_of_sight = tally.outcome is QuorumOutcome.OUT_OF_SIGHT
+    impact = text.impact(leading or next((each for each in findings if isinstance(each, Stranger)), None))
     return QuorumFacts(
         brief=brief,
         remedy=remedy,
@@ -563,7 +573,8 @@ def _build_facts(
         alone=isinstance(leading, Alarm | NearQuota | Unmoved | Unnamed | ExpiringCertificate),
         finding_leads=leading is not None,
         others=tuple(others),
-        impact=text.impact(leading or next((each for each in findings if isinstance(each, Stranger)), None)),
+        impact=text.out_of_sight(voters) if is_out_of_sight else impact,
+        is_out_of_sight=is_out_of_sight,
         write_alarms=tuple(sorted({each.kind for each in findings if isinstance(each, Alarm) and each.refuses_writes})),
         oom_killed=tuple(each.name for each in voters if each.oom_killed),
         election_limit_s=timers.election_limit_s,

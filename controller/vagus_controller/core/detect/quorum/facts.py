@@ -103,6 +103,8 @@ class VoterStatus(Enum):
     STALE = auto()
     OTHER_MEMBER = auto()
     NODE_DOWN = auto()
+    # The member's node is unreachable, but may still be connected to a majority of the members.
+    OUT_OF_SIGHT = auto()
     NO_AGENT = auto()
     AGENT_STOPPED = auto()
     AGENT_STARTING = auto()
@@ -164,6 +166,7 @@ class QuorumOutcome(Enum):
     LEADERLESS = auto()
     CHURNING = auto()
     LOST = auto()
+    OUT_OF_SIGHT = auto()
     NONE_HEARD = auto()
     FEW_HEARD = auto()
     FEW_READ = auto()

@@ -22,7 +22,7 @@ from typing import Final
 from vagus_controller.config import QualityConfig
 from vagus_controller.core.detect.certificates.detector import find_expiring
 from vagus_controller.core.detect.certificates.facts import ExpiringCertificate, ExpiryStage
-from vagus_controller.core.detect.liveness.detector import UNANSWERED, reply_age
+from vagus_controller.core.detect.liveness.evidence import UNANSWERED, reply_age
 from vagus_controller.core.detect.quorum.facts import (
     MAX_LOSS,
     Absence,

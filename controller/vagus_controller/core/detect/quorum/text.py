@@ -61,6 +61,7 @@ _STATUS: Final = {
     VoterStatus.STALE: "its last response is {age} old",
     VoterStatus.OTHER_MEMBER: "its node runs another member",
     VoterStatus.NODE_DOWN: "its node is unreachable",
+    VoterStatus.OUT_OF_SIGHT: "its node is unreachable, but may still reach a majority",
     VoterStatus.NO_AGENT: "no agent of this fleet reports it",
     VoterStatus.AGENT_STOPPED: "its agent was stopped",
     VoterStatus.AGENT_STARTING: "its agent does not report etcd yet",
@@ -82,6 +83,7 @@ _MEMBER_PROBLEMS: Final[dict[VoterStatus | Absence, str]] = {
     VoterStatus.STALE: "etcd or the agent on {} is frozen",
     VoterStatus.OTHER_MEMBER: "a different etcd member runs on {}",
     VoterStatus.NODE_DOWN: "etcd on {} is unreachable",
+    VoterStatus.OUT_OF_SIGHT: "etcd on {} is unreachable",
     VoterStatus.NO_AGENT: "no agent monitors the etcd member {}",
     VoterStatus.AGENT_STOPPED: "the agent on {} is stopped",
     VoterStatus.AGENT_STARTING: "the agent on {} does not report etcd yet",
@@ -103,6 +105,7 @@ STATES: Final = {
     "churning": "etcd keeps changing its leader",
     "unknown": "etcd's state is unknown",
 }
+OUT_OF_SIGHT: Final = "etcd's majority is out of sight"
 OOM_KILLED: Final = "probably killed for lack of memory"
 WRITES_REFUSED: Final = "writes are refused"
 _SHRINK: Final = "compact etcd's history and run `etcdctl defrag` on one member at a time, or raise quota-backend-bytes"
@@ -200,6 +203,12 @@ def impact(finding: EtcdFinding | None) -> str:
                 f"etcd runs as two separate clusters, so its clients on {node_label(node)} see other data than the rest"
             )
     return ""
+
+
+def out_of_sight(voters: Sequence[Voter]) -> str:
+    """Return what a majority that nobody can reach means for etcd's clients."""
+    hidden = join_and(node_labels(voter.name for voter in voters if voter.unreported))
+    return f"etcd may still have its quorum on {hidden}, but the nodes that cannot reach them cannot use it"
 
 
 def brief(tally: Tally, voters: Sequence[Voter], cause: EtcdFinding | None) -> str:
@@ -343,6 +352,8 @@ def _headline(tally: Tally, voters: Sequence[Voter]) -> str:
             state = [f"etcd had {len(churn)} leader changes in 5 min (one every {every})", *leader]
         case QuorumOutcome.LOST:
             state = [f"{STATES['lost']}. It needs {total // 2 + 1} of its {count(total, 'member')}"]
+        case QuorumOutcome.OUT_OF_SIGHT:
+            state = [OUT_OF_SIGHT]
         case QuorumOutcome.NONE_HEARD | QuorumOutcome.FEW_HEARD:
             state = [f"{STATES['unknown']}, because {problems.pop(0) if problems else 'too few members report'}"]
         case QuorumOutcome.FEW_READ:

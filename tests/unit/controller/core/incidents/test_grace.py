@@ -10,7 +10,8 @@ from msgspec.structs import replace
 
 from unit.controller.core.engine_harness import KEY, NODES, MemoryOutbox
 from unit.controller.core.incidents.paging_harness import PagingHarness
-from vagus_controller.core.detect.liveness.detector import INSTALL_S, OFFLINE_S
+from vagus_controller.core.detect.liveness.detector import INSTALL_S
+from vagus_controller.core.detect.liveness.evidence import OFFLINE_S
 from vagus_controller.core.detect.verdict import Verdict
 from vagus_controller.core.engine import Engine
 from vagus_controller.core.incidents.grace import ARRIVAL_S, CONNECT_S

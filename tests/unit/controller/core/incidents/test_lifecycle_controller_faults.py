@@ -79,7 +79,7 @@ def test_controller_hearing_no_node_reports_only_its_own_problem() -> None:
     harness.mute = set(harness.names)
     harness.run(120.0)
     assert harness.open_codes == ["controller * blind"]
-    assert any("MQTT broker" in doubt for doubt in harness.only_incident().doubts)
+    assert "either they are down or they cannot connect to the MQTT broker" in harness.only_incident().why
     harness.mute = set()
     harness.run(120.0)
     assert {incident.cause.kind for incident in harness.published} == {"controller"}

@@ -15,6 +15,7 @@ from vagus_controller.core.detect.verdict import Hysteresis, Verdict, next_verdi
 from vagus_controller.core.fleet.local_health import LocalHealth
 from vagus_controller.models.durations import seconds
 from vagus_controller.models.phrases import limit_lines
+from vagus_controller.models.profiles import NodeProfile
 from vagus_controller.models.records import Severity
 from vagus_lab.offline.messages import FleetHarness, event, goodbye, last_will, link, links, member, presence, report
 from vagus_protocol.messages import PathOffer
@@ -204,7 +205,7 @@ def test_node_states_are_unknown_while_the_broker_is_disconnected() -> None:
     harness.fleet.on_session(False, harness.now, "timed out")
     harness.advance(60.0)
     assert harness.observer() == "blind"
-    assert not harness.liveness.controller(harness.fleet, harness.now).facts.has_session
+    assert harness.liveness.controller(harness.fleet, harness.now).facts.lost == "its MQTT broker"
     assert "timed out" in harness.liveness.controller(harness.fleet, harness.now).reason
     assert {harness.state(name) for name in NODES} == {"unknown"}
 
@@ -224,12 +225,21 @@ def test_controller_waits_one_report_interval_after_connecting_before_it_judges_
     assert harness.observer() == "connected"
 
 
-def test_controller_suspects_its_own_connection_when_most_nodes_go_silent_at_once() -> None:
+def test_controller_trusts_its_connection_while_two_sites_report() -> None:
     harness = LivenessHarness(*NODES)
     harness.run(6.0)
     harness.run(11.0, "a", "b", links=links("c", "d", "e", state="down"))
+    assert harness.observer() == "connected"
+    assert [harness.state(name) for name in "cde"] == ["node down"] * 3
+
+
+def test_controller_suspects_its_own_connection_when_all_other_sites_go_silent_at_once() -> None:
+    harness = LivenessHarness(*NODES)
+    harness.fleet.set_profiles({"b": NodeProfile(site="a")})
+    harness.run(6.0)
+    harness.run(11.0, "a", "b", links=links("c", "d", "e", state="down"))
     assert harness.observer() == "blind"
-    assert harness.liveness.controller(harness.fleet, harness.now).facts.has_session
+    assert harness.liveness.controller(harness.fleet, harness.now).facts.lost != "its MQTT broker"
     assert "3 of 5" in harness.liveness.controller(harness.fleet, harness.now).reason
     assert [harness.state(name) for name in "cde"] == ["unknown"] * 3
     harness.run(2.0, "a", "b", "c", "d")

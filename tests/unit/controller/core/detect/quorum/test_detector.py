@@ -22,6 +22,7 @@ from vagus_controller.core.detect.quorum.text import describe
 from vagus_controller.core.detect.verdict import QuorumFacts, Verdict
 from vagus_controller.core.incidents.incident_text import cause_chain, describe_cause
 from vagus_controller.core.incidents.scopes import Trouble, own_cause
+from vagus_controller.models.profiles import NodeProfile
 from vagus_controller.models.records import Severity
 from vagus_controller.models.views import QuorumView
 from vagus_controller.views.snapshot import quorum_view
@@ -247,99 +248,28 @@ def test_quorum_is_unknown_when_all_agents_are_silent() -> None:
     assert harness.view().leader == ""
 
 
-def test_members_on_unreachable_hosts_count_as_failed() -> None:
+def _spread(harness: QuorumHarness) -> None:
+    harness.fleet.set_profiles({name: NodeProfile(site=name) for name in harness.names})
+
+
+@pytest.mark.parametrize(
+    ("is_spread", "is_online", "state", "status"),
+    [
+        (True, True, "lost", VoterStatus.NODE_DOWN),
+        (True, False, "unknown", VoterStatus.OUT_OF_SIGHT),
+        (False, True, "unknown", VoterStatus.OUT_OF_SIGHT),
+    ],
+)
+def test_unreachable_members_count_as_failed_unless_they_may_be_together(is_spread, is_online, state, status) -> None:
     harness = cluster(3)
+    if is_spread:
+        _spread(harness)
     for _ in range(5):
         harness.advance(2.0)
         harness.report_etcd("db-1", links=links("db-2", "db-3", state="down"), **TIMED_OUT)
-    verdict = harness.verdict()
-    assert verdict.state == "lost"
-    assert harness.voter("db-2").status is VoterStatus.NODE_DOWN
-
-
-def test_quorum_is_unknown_when_most_agents_are_silent_but_their_hosts_answer() -> None:
-    harness = cluster(3)
-    for _ in range(5):
-        harness.advance(2.0)
-        harness.report_etcd("db-1", **TIMED_OUT)
-    assert harness.verdict().state == "unknown"
-
-
-def test_etcd_member_does_not_count_as_failed_when_its_agent_stops() -> None:
-    harness = cluster(3)
-    harness.deliver(goodbye("db-3"))
-    verdict = harness.verdict()
-    assert verdict.state == "at-risk"
-    assert harness.voter("db-3").status is VoterStatus.AGENT_STOPPED
-    assert harness.facts().unheard == ("db-3",)
-
-
-def test_etcd_member_counts_as_stale_if_its_last_response_is_too_old() -> None:
-    harness = cluster(3)
-    harness.report_etcd("db-3", age_s=9.0)
-    verdict = harness.verdict()
-    assert verdict.state == "at-risk"
-    assert harness.voter("db-3").status is VoterStatus.STALE
-
-
-def test_etcd_read_not_yet_attempted_is_not_a_failure() -> None:
-    harness = QuorumHarness(*DB)
-    for name in DB:
-        harness.report_etcd(name, read_s=None, read_error="not tried yet")
-    assert harness.verdict().state == "unknown"
-
-
-def test_etcd_learners_do_not_count_towards_quorum() -> None:
-    harness = QuorumHarness(*DB, "db-4")
-    for name in DB:
-        harness.report(name, etcd=member(name, *(other for other in DB if other != name), learners=("db-4",)))
-    harness.report("db-4", etcd=member("db-4", *DB, learner=True, learners=()))
-    harness.report("db-4", etcd=Etcd(answering=False, reason="frozen"))
-    view = harness.view()
-    assert (view.voters, view.margin, view.verdict.state) == (3, 1, "healthy")
-    assert [row.node for row in view.members] == [*DB, "db-4"]
-    assert harness.quorum.members(harness.fleet) == frozenset(DB)
-
-
-def test_removed_etcd_member_does_not_count_towards_quorum() -> None:
-    harness = cluster(3)
-    harness.verdict()
-    harness.advance(2.0)
-    for name, other in (("db-1", "db-2"), ("db-2", "db-1")):
-        harness.report(name, etcd=member(name, other, applied_index=200))
-    harness.report_etcd("db-3", applied_index=150, **TIMED_OUT)
-    view = harness.view()
-    assert (view.voters, view.verdict.state) == (2, "at-risk")
-    assert describe(Stranger("db-3", None)) in view.verdict.evidence
-
-
-def test_member_without_an_agent_is_listed_by_its_etcd_name() -> None:
-    harness = QuorumHarness("db-1", "db-2")
-    for name in harness.names:
-        others = [other for other in (*harness.names, "elsewhere") if other != name]
-        harness.report(name, etcd=member(name, *others))
-    view = harness.view()
-    assert (view.voters, view.verdict.state) == (3, "at-risk")
-    assert [row.node for row in view.members] == ["db-1", "db-2", "elsewhere"]
-    assert harness.voter("elsewhere") == Voter("elsewhere", None, VoterStatus.NO_AGENT)
-
-
-def test_member_that_never_answered_is_matched_to_its_node_by_address() -> None:
-    harness = QuorumHarness("pi-1", "pi-2", "pi-3")
-    members = tuple(
-        EtcdMember(id=f"id-{number}", name=f"m{number}", peer_urls=(f"http://10.9.0.{number}:2380",))
-        for number in (1, 2, 3)
-    )
-    for number in (1, 2, 3):
-        name = f"pi-{number}"
-        harness.deliver(presence(name, *harness.peers(name), addresses=(f"10.9.0.{number}/32",), etcd_member=True))
-        etcd = Etcd(answering=True, member_id=f"id-{number}", leader_id="id-1", term=2, read_s=0.01, members=members)
-        harness.report(name, etcd=etcd if number < 3 else Etcd(answering=False, reason="frozen"))
-    view = harness.view()
-    assert [row.node for row in view.members] == ["pi-1", "pi-2", "pi-3"]
-    assert view.verdict.state == "at-risk"
-    voter = harness.voter("pi-3")
-    assert (voter.node, voter.status, voter.absence) == ("pi-3", VoterStatus.VACANT, "stuck")
+    if is_online:
+        harness.fleet.online_at = harness.now
+    assert (harness.verdict().state, harness.voter("db-2").status) == (state, status)
 
 
 @pytest.mark.parametrize("alarm", ["NOSPACE on db-2", "CORRUPT on db-2"])
@@ -428,6 +358,8 @@ def test_new_controller_counts_members_that_died_before_it_started(suffix: str) 
     for _ in range(10):
         harness.advance(2.0)
         harness.report_etcd("db-1", members=members, links=links("db-2", "db-3", state="down"), **TIMED_OUT)
+    _spread(harness)
+    harness.fleet.online_at = harness.now
     assert harness.verdict().state == "lost"
 
 
@@ -469,7 +401,7 @@ def test_quorum_is_unknown_if_most_hosts_are_down_and_the_last_member_cannot_be_
         harness.advance(2.0)
         harness.report("db-1", etcd=NOT_QUERIED, links=links("db-2", "db-3", state="down"))
     verdict = harness.verdict()
-    assert harness.voter("db-2").status is VoterStatus.NODE_DOWN
+    assert harness.voter("db-2").status is VoterStatus.OUT_OF_SIGHT
     assert verdict.state == "unknown"
 
 

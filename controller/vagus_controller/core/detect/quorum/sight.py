@@ -1,0 +1,41 @@
+"""Finds a majority of etcd's members that no agent can reach, but that may still be connected to each other.
+
+When a home's line fails, its members keep their quorum on the LAN. The same is true of all remote members when the
+controller's own line fails. From outside, that looks exactly like a power cut.
+"""
+
+from __future__ import annotations
+
+from itertools import combinations
+
+from vagus_controller.core.detect.liveness.contact import missing_since
+from vagus_controller.core.detect.quorum.facts import Voter, VoterStatus
+from vagus_controller.core.fleet.fleet import Fleet
+from vagus_controller.core.fleet.node import NodeState
+from vagus_protocol.messages import LinkState
+
+
+def with_hidden_majority(fleet: Fleet, voters: list[Voter]) -> list[Voter]:
+    """Return the voters, with the status `OUT_OF_SIGHT` for the unreachable members of such a majority."""
+    down = {voter.name for voter in voters if voter.status is VoterStatus.NODE_DOWN}
+    # A machine that announced its shutdown and answers no pings is off.
+    down -= {name for name in down if fleet.nodes[name].stopped_cleanly}
+    if not down:
+        return voters
+    unseen = [voter for voter in voters if voter.name in down or voter.unreported]
+    states = [fleet.nodes[voter.node] for voter in unseen if voter.node is not None]
+    separate = [{a.name, b.name} for a, b in combinations(states, 2) if _are_separate(fleet, a, b)]
+    groups = map(set, combinations((voter.name for voter in unseen), len(voters) // 2 + 1))
+    hidden = {name for group in groups if not any(pair <= group for pair in separate) for name in group & down}
+    return [voter._replace(status=VoterStatus.OUT_OF_SIGHT) if voter.name in hidden else voter for voter in voters]
+
+
+def _are_separate(fleet: Fleet, a: NodeState, b: NodeState) -> bool:
+    """Return whether there is evidence that two silent members cannot reach each other."""
+    last, other = sorted((a, b), key=lambda state: state.report_at or 0.0, reverse=True)
+    links = [seen.link for seen in last.links_to(other.name)]
+    if links and all(link.state is LinkState.DOWN and link.pinged_s is None for link in links):
+        return True
+    # Members in different homes need their lines to reach each other.
+    since = max(missing_since(fleet, a), missing_since(fleet, b))
+    return fleet.homes.are_apart(a.name, b.name) and fleet.homes.had_uplink(since)

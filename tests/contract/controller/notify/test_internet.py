@@ -1,0 +1,59 @@
+"""Tests the check of the controller's internet connection, against a server on loopback."""
+
+from __future__ import annotations
+
+import asyncio
+import socket
+
+from vagus_controller.notify.internet import InternetCheck, on_the_internet
+
+# A connection to this address has another source address, so its server does not count as this machine.
+REMOTE = "127.0.0.2"
+
+
+def _check(server, address=REMOTE):
+    results, port = [], server.getsockname()[1]
+    check = InternetCheck(lambda: {"ntfy.example": [address]}, lambda is_online, _: results.append(is_online), [port])
+    return check, results
+
+
+def test_server_that_stops_answering_shows_that_the_machine_is_offline():
+    with socket.create_server((REMOTE, 0)) as server:
+        check, results = _check(server)
+        asyncio.run(check.check())
+    asyncio.run(check.check())
+    assert results == [True, False]
+
+
+def test_server_that_has_never_answered_proves_nothing():
+    with socket.create_server((REMOTE, 0)) as server:
+        check, results = _check(server)
+    asyncio.run(check.check())
+    assert results == []
+
+
+def test_server_on_the_same_machine_proves_nothing():
+    with socket.create_server(("127.0.0.1", 0)) as server:
+        check, results = _check(server, "127.0.0.1")
+        asyncio.run(check.check())
+    assert results == []
+
+
+def test_healthy_fleet_causes_only_the_first_connection():
+    async def tick(times, *, is_wanted):
+        for now in times:
+            check.tick(now, is_wanted=is_wanted)
+            await asyncio.gather(*asyncio.all_tasks() - {asyncio.current_task()})
+
+    with socket.create_server((REMOTE, 0)) as server:
+        check, results = _check(server)
+        asyncio.run(tick(range(0, 4000, 10), is_wanted=False))
+        assert results == [True]
+        asyncio.run(tick(range(4000, 4010), is_wanted=True))
+    assert results == [True] * 3
+
+
+def test_servers_on_a_lan_or_the_tailnet_are_not_used():
+    local = ("127.0.0.1", "::1", "192.168.1.5", "100.101.0.3", "fd7a:115c:a1e0::3", "169.254.0.1", "damaged")
+    hosts = {address: [address] for address in (*local, "203.0.113.9")} | {"mixed": ["203.0.113.9", "10.0.0.1"]}
+    assert list(on_the_internet(hosts)) == ["203.0.113.9"]
