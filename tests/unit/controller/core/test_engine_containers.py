@@ -275,10 +275,15 @@ def test_stack_that_crashes_is_one_message_with_the_time_of_the_first_crash(kios
         late = details("restarting", restarts=kiosk.polls - 3) if kiosk.polls > 3 else RUNNING
         kiosk.machine.set_containers(db=details("restarting", restarts=kiosk.polls), server=late, worker=late)
 
+    kiosk.fields = {"uptime_s": 600.0}
     [title] = kiosk.live(7, crash).splitlines()
     assert title.endswith("container db keeps restarting on a, and 2 more faults (server, worker)")
     assert began_min(kiosk.texts) >= 2
     assert all(f"docker logs --tail 50 {name}`" in kiosk.texts for name in ("db", "server", "worker"))
+    # The loops began after the boot, so their end needs no extra wait.
+    kiosk.machine.set_containers(db=RUNNING, server=RUNNING, worker=RUNNING)
+    [title] = kiosk.live(6).splitlines()
+    assert "container db on a has ended, and 2 more faults" in title
 
 
 def test_crashing_swarm_service_is_reported_under_its_name_and_an_update_is_silent(kiosk):

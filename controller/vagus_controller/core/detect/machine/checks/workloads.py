@@ -114,7 +114,8 @@ def _may_still_loop(seen: Observation, name: str) -> bool:
     if workload is not None and workload.state == WorkloadState.STOPPED:
         return False
     has_just_booted = seen.system is not None and 0 < seen.system.uptime_s < LOOP_AFTER_BOOT_S
-    is_undecided = workload is not None and (workload.undecided or has_just_booted)
+    may_resume = has_just_booted and name not in seen.trends.workloads.looped
+    is_undecided = workload is not None and (workload.undecided or may_resume)
     return is_undecided or seen.trends.watched_s < WARM_UP_S or _may_be_broken(seen, name)
 
 
