@@ -10,7 +10,7 @@ from vagus_controller.core.detect.machine.fault import MachineFault, parse_fault
 from vagus_controller.core.detect.machine.schedule_text import suggest_window
 from vagus_controller.core.detect.verdict import awaiting_restart
 from vagus_controller.core.incidents.report import IncidentChanges, IncidentReport
-from vagus_controller.core.notifications.repeats_text import ONLY_IF_WORSE
+from vagus_controller.core.notifications.repeats_text import ONLY_IF_WORSE, last_time
 from vagus_controller.models.durations import seconds
 from vagus_controller.models.phrases import count, join_limited, printable
 from vagus_controller.models.records import TroubleView
@@ -47,7 +47,7 @@ def summarise(views: Sequence[IncidentReport], url: str, *, is_over: bool) -> tu
     lines = ["These faults are gone for now, but keep coming back."] * views[0].is_between_occurrences
     for view in views[:_MAX_DETAILED]:
         if is_over or not (ongoing := _ongoing(view)):
-            lines.append(f"- {view.ending or view.title}.")
+            lines.append(f"- {view.ending if is_over and view.ending else view.title + last_time(view)}.")
         else:
             effects = _labelled(" Probably as a result", _effects(ongoing[1:]))
             lines.append(_line(ongoing[0]) + effects)

@@ -37,6 +37,15 @@ def test_a_few_restarts_are_no_loop(restarts: Callable[[int], int]) -> None:
     assert looping_at(ScriptedBus(), restarts) == []
 
 
+def test_loop_is_dated_by_its_first_restart_and_not_by_an_earlier_single_one() -> None:
+    bus = ScriptedBus()
+    probe = UnitProbe(bus)
+    for now in range(0, 2401, 30):
+        bus.properties["NRestarts"] = (now >= 300) + max(now - 1800, 0) // 10
+        probe.poll(now)
+    assert probe.latest.restarting_s == {"k3s.service": 570}
+
+
 def test_service_that_succeeds_and_starts_again_is_no_loop() -> None:
     bus = ScriptedBus()
     bus.units["k3s.service"], bus.properties["Result"] = ("activating", "auto-restart"), "success"
