@@ -9,11 +9,12 @@ from vagus_controller.core.incidents.report import IncidentChanges, IncidentRepo
 from vagus_controller.models.durations import seconds
 
 ONLY_IF_WORSE: Final = "Repeats are reported only if they are worse or last much longer."
+MORE_FREQUENT: Final = ", now far more than usual"
 
 
 def worsening(changes: IncidentChanges) -> str:
     """Return the end of a title that says how a recurring fault has become worse, or ""."""
-    return ", this time for longer" if changes.is_longer else ", now far more than usual" * changes.is_more_frequent
+    return ", this time for longer" if changes.is_longer else MORE_FREQUENT * changes.is_more_frequent
 
 
 def last_time(view: IncidentReport) -> str:

@@ -23,7 +23,9 @@ from vagus_controller.core.incidents.scopes import own_cause
 from vagus_controller.core.notifications.current import CurrentIncidents
 from vagus_controller.core.notifications.losses import QUORUM, loss_key, losses_of
 from vagus_controller.core.notifications.notification import Notification
+from vagus_controller.core.notifications.routing import affected_nodes
 from vagus_controller.core.notifications.waves import SharedMessage, WaveMember
+from vagus_controller.models.labels import node_label
 from vagus_controller.models.records import SEVERITY_ORDER, Severity
 
 # A loss that a release before 0.8 had seen within this many seconds of saving was still known to its channel.
@@ -46,8 +48,9 @@ class SentRecord(Struct, kw_only=True):
     # records that release 0.2 saved.
     faults: dict[str, str] | None = None
     title: str = ""
-    # The title of the last notification that announced the incident or a higher severity.
+    # The title of the last notification that announced the incident or a higher severity, and its nodes' labels.
     alert_title: str = ""
+    labels: dict[str, str] = {}
     # The kind of the incident's cause at that time.
     cause: str = ""
     # The incident's age in seconds when the notification was sent. None in records saved before release 0.8.
@@ -160,6 +163,9 @@ class SentLog:
         for (channel, incident), sent in self._sent.items():
             if sent.over or incident not in views:
                 continue
+            if views[incident].faults and any(node_label(node) != label for node, label in sent.labels.items()):
+                # The recovery must not call a node by a label that it has lost.
+                _record_alert(sent, views[incident])
             sent.losses |= current[incident] & before.get(channel, set())
             sent.losses -= ({QUORUM} if sent.severity is Severity.CRITICAL else sent.losses) - ongoing
             self._losses.setdefault(channel, set()).update(sent.losses)
@@ -176,7 +182,7 @@ class SentLog:
         """Remember what the channel knows after this notification."""
         sent = self._sent[channel, view.id]
         if sent.over or (kind == "worse" and is_more_severe(view, sent)):
-            sent.alert_title = view.title
+            _record_alert(sent, view)
         sent.severity, sent.at, sent.title, sent.cause = view.severity, now, view.title, view.cause.kind
         sent.over, sent.missed = kind == "over", False
         sent.lasted_s, sent.inherited = view.aged(now).lasted_s, set()
@@ -301,6 +307,10 @@ class SentLog:
         for (_, incident), sent in self._sent.items():
             if sent.faults and incident in self._incidents.by_id:
                 sent.faults = _with_machine_faults(sent.faults, self._incidents.by_id[incident])
+
+
+def _record_alert(sent: SentRecord, view: IncidentReport) -> None:
+    sent.alert_title, sent.labels = view.title, {node: node_label(node) for node in affected_nodes(view)}
 
 
 def _with_machine_faults(reported: dict[str, str], view: IncidentReport) -> dict[str, str]:

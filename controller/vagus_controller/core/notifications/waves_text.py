@@ -38,6 +38,7 @@ def describe(
         kinds = {each.kind for each in message.due}
         label = text.LABEL.get(first.kind if len(kinds) == 1 and not others else "update", "")
         title = f"{label}{fault.severity.value}: {_headline(fault, nodes)}"
+        title += repeats_text.MORE_FREQUENT * (fault.recurring and "worse" in kinds)
         new = _nodes(each.member for each in message.due if each.kind != "update")
         parts = {
             "New": f"{count(len(new), 'node')}: {_names(new)}" if new and new != nodes else "",
@@ -54,11 +55,14 @@ def describe(
         outcome = {"recovered": "resolved", "resolved": f"resolved by {join_limited({v.resolved_by for v in views})}"}
         is_back = (fault.kind, message.phase) == ("liveness", "recovered")
         what = f"{len(due)} nodes are back" if is_back else _headline(fault, due)
-        lasted_s = max(view.lasted_s or view.duration_s for view in views)
-        title = f"{outcome.get(message.phase, 'closed')} after {seconds(lasted_s)}: {what}"
+        lasted = seconds(max(view.lasted_s or view.duration_s for view in views))
+        if all(view.recurring and view.state == "over" for view in views):
+            lasted = f"{seconds(min(view.idle_s for view in views))} of quiet"
+        title = f"{outcome.get(message.phase, 'closed')} after {lasted}: {what}"
         parts = {
             "Problem": _headline(fault, due) * is_back,
             "Recovered" if message.phase == "recovered" else "Nodes": _names(due),
+            "Rebooted unexpectedly": _names(sorted({node for view in views for node in view.crashed})),
             "Note": text.not_recovered(min(views, key=lambda each: each.idle_s)) * (message.phase == "closed"),
             "Still open": text.list_open(still_open),
         }
