@@ -32,7 +32,7 @@ def main(file: Path, events: str) -> None:
         fleet._stop_controller(is_clean=True)
     file.write_bytes(pickle.dumps({key: fleet._store._disk[key] for key in ("incidents", "faults")}))
     incidents = {each.cause.target: [each.id, each.acknowledged_by] for each in briefs}
-    messages = [each.title for each in fleet.messages if each.at > 0 and each.what != "summary"]
+    messages = [each.title for each in fleet.inbox.messages if each.at > 0 and each.what != "summary"]
     json.dump([incidents, messages], sys.stdout)
 
 
