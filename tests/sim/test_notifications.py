@@ -13,10 +13,10 @@ import pytest
 
 from seed_share import sixth
 from sim import storms
-from sim.layouts import FOUR_NODES
+from sim.layouts import ANY, FOUR_NODES
 from vagus_lab.soak.judge import CHECKS, OUTAGE_S, RunRecord, SentNotification, judge
 
-SEEDS = range(24)
+SEEDS = range(12)
 UNSEEN_REPAIR = "Tailscale recovers between two nodes that do not report"
 OVER = "This problem is over."
 # Each case is a seed, which is odd for a fleet with etcd, and its faults.
@@ -98,9 +98,8 @@ CASES |= {
         "reference:named:pi1,pi3,pi4",
     ),
 }
-# The product does not pass these checks and cases yet.
-PENDING = ("understated-outage", "false-self-doubt", "unsent-quote", "unseen-quorum-loss", "false-quorum-loss")
-PENDING_CASES = ("home with etcd", "controller's home", "other home")
+# The product does not pass this check yet.
+PENDING = ("understated-outage",)
 
 Mutation = Callable[[SentNotification], SentNotification]
 
@@ -195,7 +194,12 @@ def test_notifications_are_true_under_random_faults(seed: int) -> None:
     assert_truthful(seed, "")
 
 
-@pytest.mark.parametrize("case", [case for case in CASES if not case.startswith(PENDING_CASES)])
+@pytest.mark.parametrize("seed", sixth(range(24)))
+def test_notifications_are_true_in_random_layouts(seed: int) -> None:
+    assert_truthful(seed, "", ANY)
+
+
+@pytest.mark.parametrize("case", CASES)
 def test_notifications_are_true(case: str) -> None:
     assert_truthful(*CASES[case])
 
@@ -206,6 +210,29 @@ def test_successful_failover_reassures_and_is_resolved() -> None:
     assert "No traffic is lost" in first.text
     assert "not urgent" in first.text
     assert last.resolves
+
+
+@pytest.mark.parametrize(
+    ("case", "place"),
+    [
+        ("home beside a VPS loses its power", "tokyo"),
+        ("home without a name loses its power", "pi1"),
+        ("home with etcd's majority loses its line", "tokyo"),
+        ("other home loses its line", "pi3"),
+    ],
+)
+def test_dark_home_is_one_alert_and_one_recovery(case: str, place: str) -> None:
+    alert, recovery = play(*CASES[case]).notifications
+    assert alert.critical
+    assert place in alert.title
+    assert "power and internet connection" in alert.text
+    assert recovery.resolves
+
+
+def test_alert_waits_for_the_controllers_line_and_names_it() -> None:
+    alert = play(*CASES["controller's home loses its line"]).notifications[0]
+    assert alert.is_delivered
+    assert "controller lost its internet connection" in alert.title
 
 
 @pytest.mark.parametrize(("check", "case", "mutate"), MUTANTS, ids=[f"{check}: {case}" for check, case, _ in MUTANTS])

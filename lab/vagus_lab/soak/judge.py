@@ -107,11 +107,15 @@ class SentNotification(NamedTuple):
     @property
     def closes(self) -> bool:
         """Whether it ends its incident, for any reason."""
-        return bool(re.match(r"(\[\S+\] )?(resolved|closed)\b", self.title)) or self._says_over
+        return self._outcome == "closed" or self._says_over
+
+    @property
+    def _outcome(self) -> str:
+        return re.split("[ :]", re.sub(r"^\[\S+\] ", "", self.title))[0]
 
     @property
     def _says_over(self) -> bool:
-        return "This problem is over" in self.text or "The fault has not returned" in self.text
+        return self._outcome == "resolved" or bool(re.search("problem is over|fault has not returned", self.text))
 
     @property
     def resolves(self) -> bool:

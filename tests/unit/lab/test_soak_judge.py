@@ -55,6 +55,7 @@ NO_LOSS, INTERRUPTED = "Impact: No traffic is lost.", "Impact: Traffic that uses
         ("recovery", resolved("Tailscale on pi-a has recovered"), state(overlay=[BC]), state(overlay=[AB])),
         ("recovery", resolved("the backup path of pi-a has recovered"), A_ON_BACKUP, A_DOWN),
         ("failure", warning("the backup path of pi-a is down"), state(cut=[AB]), A_ON_BACKUP),
+        ("recovery", warning("[home] resolved after 9 s: pi-a is back"), A_ON_BACKUP, A_DOWN),
         ("recovery", resolved("etcd has recovered"), A_DOWN, state(quorum_lost=True)),
         ("recovery", warning("update", "Recovered: Tailscale between pi-a and pi-b, pi-c"), state(), A_ON_BACKUP),
         ("critical", critical("pi-a is unreachable"), A_DOWN, state(silent=["pi-a"], cut=[BC])),
