@@ -821,9 +821,10 @@ class Engine:
         verdicts = (
             *(self.observer, self.quorum_verdict, *self.liveness.updates, *self.links.updates),
             *(*self.load.pop_updates(), *self.machines.pop_updates(), self.certificates.verdict),
-            *self._conditions.evaluate(self.drills.unfit(), restored, now),
+            *self._conditions.evaluate(self.drills.unfit(), restored, now, self.assessment.unconfirmed),
         )
         self._assessor.update(verdicts, now)
+        self.incidents.policy.on_assessment(self.assessment)
         self.outbox.verdicts(self._grace.filter(verdicts, now))
         self.incidents.uncounted = count_elections(
             self.config.fleet, self.quorum, self.assessment, self.incidents.tracker, now

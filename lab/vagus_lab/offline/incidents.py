@@ -235,7 +235,7 @@ class IncidentHarness:
         self.decide()
         restored = self.incidents.pop_restored()
         self.machines.adopt(restored)
-        conditions = self.conditions.evaluate(self.unfit, restored, self.now)
+        conditions = self.conditions.evaluate(self.unfit, restored, self.now, self.assessor.current.unconfirmed)
         self.feed(*map(self.transform_verdict, verdicts), *conditions)
         changed = self.incidents.tick(self.now, WALL + self.now)
         self.published += changed

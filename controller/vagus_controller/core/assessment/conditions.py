@@ -10,7 +10,7 @@ from collections.abc import Collection, Iterator, Mapping
 from typing import Final
 
 from vagus_controller.core.assessment import conditions_text as text
-from vagus_controller.core.assessment.problem import ALERTING, NODE_CONDITIONS, Key
+from vagus_controller.core.assessment.problem import ALERTING, NODE_CONDITIONS, Key, parse_link
 from vagus_controller.core.assessment.traffic import cut_by_move
 from vagus_controller.core.detect.kubernetes.detector import KubernetesDetector
 from vagus_controller.core.detect.kubernetes.facts import DifferenceKind
@@ -45,10 +45,13 @@ class Conditions:
         # The peers that each node's pods could not reach.
         self._pod_peers: dict[str, tuple[str, ...]] = {}
 
-    def evaluate(self, unfit: Mapping[Pair, str], restored: Collection[Verdict], now: float) -> list[Verdict]:
+    def evaluate(
+        self, unfit: Mapping[Pair, str], restored: Collection[Verdict], now: float, unconfirmed: Collection[Pair] = ()
+    ) -> list[Verdict]:
         """Return the verdicts that have changed.
 
         `unfit` says why pairs failed their last drill. `restored` holds the problems that a previous run left open.
+        `unconfirmed` holds the pairs whose traffic is not known to arrive.
         """
         for verdict in restored:
             if verdict.kind in ("stuck", *NODE_CONDITIONS):
@@ -59,7 +62,7 @@ class Conditions:
             found.setdefault((verdict.kind, verdict.subject), verdict)
         for key, previous in self._verdicts.items():
             if key not in found:
-                found[key] = self._when_not_found(previous, now)
+                found[key] = self._when_not_found(previous, unconfirmed, now)
         changed = [verdict for key, verdict in found.items() if verdict is not self._verdicts.get(key)]
         self._verdicts = {key: verdict for key, verdict in found.items() if verdict.severity is not Severity.OK}
         self._unobserved_at = {key: at for key, at in self._unobserved_at.items() if key in self._verdicts}
@@ -78,10 +81,17 @@ class Conditions:
         previous = self._verdicts.get((kind, subject))
         return next_verdict(previous, kind, subject, state, severity, reason or facts.brief, (), now, facts)
 
-    def _when_not_found(self, previous: Verdict, now: float) -> Verdict:
+    def _when_not_found(self, previous: Verdict, unconfirmed: Collection[Pair], now: float) -> Verdict:
         """End a condition if it would have been found, and otherwise call it unknown."""
         kind, subject = key = previous.kind, previous.subject
-        if kind != "stuck":
+        if kind == "stuck":
+            # A pair also stops waiting for a move when its nodes fall silent, which is no recovery.
+            pair = parse_link(subject)[0]
+            links = (self._failover.links.verdicts.get((pair, path)) for path in self._fleet.paths_of(pair))
+            is_failing = pair in unconfirmed and any(link and link.severity is not Severity.OK for link in links)
+            if previous.state in ("stuck", "unknown") and is_failing:
+                return self._verdict(kind, subject, "unknown", Severity.UNKNOWN, Facts(), now, text.UNKNOWN)
+        else:
             if not self._is_observed(kind, subject, now):
                 self._unobserved_at[key] = now
             if key in self._unobserved_at and now - self._unobserved_at[key] < _REDISCOVERY_S:
@@ -106,7 +116,8 @@ class Conditions:
             return self._verdict("stuck", "--".join(pair), state, severity, facts, now, reason)
 
         for pair in failover.stuck():
-            if (waiting := failover.waiting(pair)) is not None:
+            is_unseen = (pair, failover.intent(self._fleet, pair).path) in failover.links.unseen
+            if not is_unseen and (waiting := failover.waiting(pair)) is not None:
                 yield verdict(pair, "stuck", Severity.CRITICAL, text.stuck(waiting), waiting.reason)
         for pair, intent in failover.intents.items():
             cut = () if intent.drill else cut_by_move(self._fleet, pair, frozenset([intent.path]))

@@ -47,7 +47,7 @@ class FleetProblem(Struct, frozen=True, gc=False, kw_only=True):
     is_outage: bool
     # The problem that directly causes this one, such as the dead node at the end of a link.
     cause: Key | None = None
-    # True if the problem follows from its cause and needs no mention, such as a dead link to an unreachable node.
+    # True if the problem needs no mention: it is a dead link to an unreachable node, or a link that nobody can probe.
     implied: bool = False
     # For a link or a pair: the state of the pair's traffic, whether the traffic uses this link, and the forwarded
     # traffic that is lost because the pair has left its primary path.
@@ -81,12 +81,18 @@ class Assessment(Struct, frozen=True):
     """The problems that are measured now. A problem that cannot be measured now is left out, but may continue.
 
     `traffic_flows` is true only if every node is accounted for, and the traffic of every pair is known to arrive.
-    `cut_off` holds the pairs whose traffic is on a path that does not carry it.
+    `cut_off` holds the pairs whose traffic is on a path that does not carry it, and `unconfirmed` all pairs whose
+    traffic is not known to arrive.
     """
 
     problems: Mapping[Key, FleetProblem] = {}
     traffic_flows: bool = False
     cut_off: frozenset[Pair] = frozenset()
+    unconfirmed: frozenset[Pair] = frozenset()
+
+    def doubts(self, key: Key) -> bool:
+        """Return whether the subject has a problem now, or cannot be seen."""
+        return key in self.problems or (key[0] == "stuck" and parse_link(key[1])[0] in self.unconfirmed)
 
     def of_kind(self, *kinds: str) -> Iterator[FleetProblem]:
         return (problem for key, problem in self.problems.items() if key[0] in kinds)

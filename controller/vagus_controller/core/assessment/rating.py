@@ -1,7 +1,7 @@
 """Rates the verdicts by their effect on the fleet.
 
 Most problems keep their detector's severity. A link or a pair is critical exactly if traffic is lost, whatever the
-cause. The exception is a link to a node that is unreachable or still restarting, for which the node's problem speaks.
+cause. The exception is a link to a node that is unreachable, for which the node's problem speaks.
 A monitored pair that carries only probes loses no traffic, and is critical only as evidence that a node is isolated.
 """
 
@@ -24,14 +24,15 @@ from vagus_controller.core.assessment.problem import (
     nodes_of,
     parse_link,
 )
-from vagus_controller.core.assessment.traffic import PairImpact, PairImpacts
+from vagus_controller.core.assessment.traffic import ARRIVING, LOSING, PairImpact, PairImpacts
 from vagus_controller.core.detect.link.status import DEAD, UNUSABLE, Condition
-from vagus_controller.core.detect.liveness.evidence import is_restarting, unwitnessed_since
+from vagus_controller.core.detect.liveness.evidence import unwitnessed_since
 from vagus_controller.core.detect.liveness.facts import LivenessState
 from vagus_controller.core.detect.verdict import LinkFacts, Verdict
 from vagus_controller.core.failover.policy import FailoverPolicy
 from vagus_controller.core.fleet import monitoring
 from vagus_controller.core.fleet.fleet import Fleet, Pair
+from vagus_controller.core.fleet.node import AgentGap
 from vagus_controller.models.records import Severity, rank
 
 NOT_REPORTING: Final = (LivenessState.DOWN, LivenessState.OFFLINE, LivenessState.UNKNOWN, LivenessState.CUT_OFF)
@@ -39,7 +40,6 @@ NOT_REPORTING: Final = (LivenessState.DOWN, LivenessState.OFFLINE, LivenessState
 _FAILS_PROBES: Final = (LivenessState.DOWN, LivenessState.DUPLICATE, LivenessState.OFFLINE, LivenessState.UNKNOWN)
 # All peers notice within this many seconds of each other that a node has become unreachable.
 _NOTICED_WITHIN_S: Final = 30.0
-_LOSING: Final = (PairTraffic.LOST, PairTraffic.PARTLY_LOST)
 
 
 class Assessor:
@@ -91,18 +91,18 @@ def assess(
     if ("controller", fleet.config.name) in verdicts:
         # Without contact, only the controller's own problems and a reported loss of quorum are certain.
         certain = (each for each in bad if each.kind in ("controller", "store", "certificate") or each.state == "lost")
-        return Assessment(_dated(map(FleetProblem.of, certain), previous, now))
+        traffic.lost_since.clear()
+        return Assessment(_dated(map(FleetProblem.of, certain), previous, now), unconfirmed=previous.unconfirmed)
     liveness = {each.subject: each for each in bad if each.kind == "liveness"}
     absent = {node for node, verdict in liveness.items() if verdict.state in NOT_REPORTING}
     pairs = {parse_link(subject)[0] for kind, subject in verdicts if kind in ("link", "stuck")}
-    impacts = {
-        pair: traffic.measure(verdicts, pair, now) for pair in pairs if not failover.links.is_hidden(fleet, pair)
-    }
-    # Nobody probes a link between two absent nodes. Listing it withdraws any earlier claim about its traffic.
+    impacts = traffic.measure_all(verdicts, (pair for pair in pairs if not failover.links.is_hidden(fleet, pair)), now)
+    # Listing what nobody can probe withdraws any earlier claim about its traffic.
     unprobed = [
         verdict
         for key, verdict in verdicts.items()
-        if (key[0], verdict.state) == ("link", Condition.UNKNOWN) and absent.issuperset(nodes_of(key))
+        if key[0] in ("link", "stuck") and verdict.state == Condition.UNKNOWN
+        if key[0] == "stuck" or _lacks_agent(verdict) or absent.issuperset(nodes_of(key))
     ]
     # A link that is still coming up opens no incident, but it keeps the headline from saying "All is well".
     starting = [each for each in verdicts.values() if isinstance(each.facts, LinkFacts) and each.facts.starting]
@@ -111,28 +111,35 @@ def assess(
     _link_causes(problems, fleet)
     for key, problem in problems.items():
         if liveness and problem.traffic is not None and not problem.isolated:
-            problems[key] = _with_node_cause(problem, problems, fleet, now)
+            problems[key] = problem = _with_node_cause(problem, problems, fleet)
+        if problem.is_outage and problem.traffic in LOSING and not problem.implied:
+            problems[key] = replace(problem, since=min(problem.since, traffic.lost_since[parse_link(key[1])[0]]))
     doubtful = (key for key in verdicts if key[0] == "liveness" and not monitoring.is_peripheral(fleet, key[1]))
     traffic_flows = (
         all(_loses_nothing(fleet, pair, impact) for pair, impact in impacts.items())
         and not any(problem.is_outage for key, problem in problems.items() if key[0] == "pods")
         and all(key in problems and not problems[key].is_outage for key in doubtful)
     )
-    return Assessment(problems, traffic_flows, frozenset(_cut_off_pairs(problems)))
+    unconfirmed = frozenset(pair for pair, impact in impacts.items() if impact.traffic not in ARRIVING)
+    return Assessment(problems, traffic_flows, frozenset(_cut_off_pairs(problems)), unconfirmed)
+
+
+def _lacks_agent(verdict: Verdict) -> bool:
+    return isinstance(verdict.facts, LinkFacts) and verdict.facts.lacks_agent
 
 
 def _loses_nothing(fleet: Fleet, pair: Pair, impact: PairImpact) -> bool:
     if impact.traffic is PairTraffic.UNKNOWN and impact.is_witness_pair:
         return not monitoring.has_traffic(fleet, pair)
-    return impact.traffic in (PairTraffic.FLOWS, PairTraffic.IDLE) and not impact.cut_by_move
+    return impact.traffic in ARRIVING and not impact.cut_by_move
 
 
 def _cut_off_pairs(problems: Mapping[Key, FleetProblem]) -> Iterator[Pair]:
     for (_, subject), problem in problems.items():
-        if problem.in_use and problem.verdict.state in UNUSABLE:
+        if (problem.in_use or problem.traffic is PairTraffic.LOST) and problem.verdict.state in UNUSABLE:
             is_node_down = problem.cause is not None and problems[problem.cause].is_outage
             is_unmeasured = problem.traffic in (PairTraffic.UNKNOWN, PairTraffic.IDLE)
-            if problem.traffic in _LOSING or problem.isolated or (is_unmeasured and is_node_down):
+            if problem.traffic in LOSING or problem.isolated or (is_unmeasured and is_node_down):
                 yield parse_link(subject)[0]
 
 
@@ -155,25 +162,25 @@ def _rate_link(verdict: Verdict, impact: PairImpact, isolation: Isolation) -> Fl
     unreached = tuple(node for node in nodes_of(verdict.key) if node in isolation.unreached) if is_dead else ()
     isolated = tuple(node for node in unreached if node in isolation.isolated)
     is_outage = bool(cut or isolated) or (
-        impact.traffic in _LOSING and (verdict.state in UNUSABLE or verdict.state == "stuck")
+        impact.traffic in LOSING and (verdict.state in UNUSABLE or verdict.state == "stuck")
     )
+    severity = Severity.WARNING if _lacks_agent(verdict) else min(verdict.severity, Severity.WARNING, key=rank)
     return FleetProblem(
         verdict=verdict,
-        severity=Severity.CRITICAL if is_outage else min(verdict.severity, Severity.WARNING, key=rank),
+        severity=Severity.CRITICAL if is_outage else severity,
         since=verdict.since,
         is_outage=is_outage,
+        implied=verdict.state == Condition.UNKNOWN,
         traffic=impact.traffic,
         in_use=in_use,
         cut_by_move=cut,
         unreached=unreached,
         isolated=isolated,
-        is_evidence=impact.is_witness_pair and impact.traffic not in _LOSING,
+        is_evidence=impact.is_witness_pair and impact.traffic not in LOSING,
     )
 
 
-def _with_node_cause(
-    problem: FleetProblem, problems: Mapping[Key, FleetProblem], fleet: Fleet, now: float
-) -> FleetProblem:
+def _with_node_cause(problem: FleetProblem, problems: Mapping[Key, FleetProblem], fleet: Fleet) -> FleetProblem:
     """Blame a link's problem on an end that answers no probes, or else on such a relay."""
     facts, ends = problem.verdict.facts, nodes_of(problem.key)
     nodes = (*ends, *(facts.relays if isinstance(facts, LinkFacts) else ()))
@@ -184,20 +191,16 @@ def _with_node_cause(
         candidates, key=lambda each: (each.key[1] not in ends, _FAILS_PROBES.index(each.verdict.state), each.since)
     )
     cause, node = best.verdict, fleet.nodes[best.key[1]]
-    # If the traffic was lost before the node restarted or failed, the node is not the cause.
-    is_rebooting = is_restarting(node, now) and problem.since >= (node.presence_at or 0.0)
+    # If the traffic was lost before the node failed, the node is not the cause.
     is_down = cause.state == LivenessState.DOWN and (
         not problem.is_outage or (best.is_outage and problem.since >= best.since)
     )
-    is_away = is_rebooting or is_down or cause.state == LivenessState.DUPLICATE
+    is_away = is_down or cause.state == LivenessState.DUPLICATE
     if cause.subject in ends:
-        # Without the agent, a standby path cannot be probed. A later loss of traffic says nothing about that path.
-        is_standby = isinstance(facts, LinkFacts) and not (problem.in_use or problem.cut_by_move)
-        is_unprobed = is_standby and node.report_at is not None and problem.since > node.report_at
-        implied = is_away or not problem.is_outage or (is_unprobed and cause.state != LivenessState.DOWN)
+        implied = is_away or not problem.is_outage
     else:
         # A relay keeps forwarding without its agent, and its absence does not imply that other pairs lose traffic.
-        implied = is_away and not problem.is_outage
+        implied = problem.implied or ((is_away or node.agent_gap is AgentGap.RESTARTING) and not problem.is_outage)
     severity = min(problem.severity, cause.severity, Severity.WARNING, key=rank) if implied else problem.severity
     return replace(problem, severity=severity, cause=("liveness", cause.subject), implied=implied)
 
@@ -206,9 +209,13 @@ def _dated(problems: Iterable[FleetProblem], previous: Assessment, now: float) -
     dated = {}
     for problem in problems:
         before = previous.problems.get(problem.key)
-        since = before.since if before is not None and before.is_outage == problem.is_outage else now
+        since = before.since if before is not None and _stage(before) == _stage(problem) else now
         dated[problem.key] = replace(problem, since=since)
     return dated
+
+
+def _stage(problem: FleetProblem) -> tuple[bool, str]:
+    return problem.is_outage, classify_verdict(problem.verdict)
 
 
 def _link_causes(problems: dict[Key, FleetProblem], fleet: Fleet) -> None:

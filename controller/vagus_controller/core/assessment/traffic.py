@@ -6,25 +6,25 @@ although the kernel still carries its traffic.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from typing import Final, NamedTuple
 
 from vagus_controller.core.assessment.problem import Key, PairTraffic
 from vagus_controller.core.detect.link.status import ANSWERING, DEAD, UNUSABLE, Condition
-from vagus_controller.core.detect.liveness.evidence import expects_ping_replies
-from vagus_controller.core.detect.liveness.facts import LivenessState
+from vagus_controller.core.detect.liveness.evidence import expects_ping_replies, has_tried_pings
 from vagus_controller.core.detect.verdict import Verdict
 from vagus_controller.core.failover.policy import FailoverPolicy
 from vagus_controller.core.fleet import monitoring
 from vagus_controller.core.fleet.fleet import Fleet, Pair
+from vagus_controller.core.fleet.node import AgentGap
 from vagus_controller.core.fleet.unprotected import UnprotectedAt, lost_in_a_move
 from vagus_controller.core.skipping import Results
 from vagus_protocol.usability import ALIVE
 
 # A failover normally takes about a second. After this many seconds on a dead path, the traffic counts as lost.
 _FAILOVER_S: Final = 10.0
-# An agent needs this many seconds after its probes have failed to get a first reply to its pings.
-_FIRST_PING_S: Final = 4.0
+LOSING: Final = (PairTraffic.LOST, PairTraffic.PARTLY_LOST)
+ARRIVING: Final = (PairTraffic.FLOWS, PairTraffic.IDLE)
 
 
 class PairImpact(NamedTuple):
@@ -41,18 +41,29 @@ class PairImpacts:
         self._fleet = fleet
         self._failover = failover
         self._results: Results[Pair, PairImpact] = Results()
+        # When each pair began to lose traffic. Only traffic that is seen to arrive resets this clock.
+        self.lost_since: dict[Pair, float] = {}
+
+    def measure_all(self, verdicts: Mapping[Key, Verdict], pairs: Iterable[Pair], now: float) -> dict[Pair, PairImpact]:
+        """Measure the pairs that have a problem. The traffic of all other pairs arrives."""
+        impacts = {pair: self.measure(verdicts, pair, now) for pair in pairs}
+        self.lost_since = {
+            pair: self.lost_since.get(pair, now)
+            for pair, impact in impacts.items()
+            if impact.traffic in LOSING or (pair in self.lost_since and impact.traffic not in ARRIVING)
+        }
+        return impacts
 
     def measure(self, verdicts: Mapping[Key, Verdict], pair: Pair, now: float) -> PairImpact:
         """Return the state of the pair's traffic. A link that is missing from `verdicts` is up."""
         fleet, failover, (a, b) = self._fleet, self._failover, pair
         links = {path: verdicts.get(("link", f"{a}--{b}/{path}")) for path in fleet.paths_of(pair)}
-        liveness = verdicts.get(("liveness", a)), verdicts.get(("liveness", b))
         may_move = failover.waiting(pair) is None
-        inputs = fleet.inputs_of(pair), links, liveness, failover.intents.get(pair), may_move
+        inputs = fleet.inputs_of(pair), links, failover.intents.get(pair), may_move
         impact = self._results.get(pair, inputs, now)
         if impact is None:
             in_use = paths_in_use(fleet, failover, pair, now)
-            traffic = _by_pings(verdicts, fleet, pair, in_use, now) or _by_probes(links, in_use, may_move, now)
+            traffic = _by_pings(fleet, pair, in_use, now) or _by_probes(links, in_use, may_move, now)
             is_failing = traffic in (PairTraffic.LOST, PairTraffic.PARTLY_LOST)
             is_witness_pair = monitoring.is_witness_pair(fleet, pair)
             if is_failing and is_witness_pair and monitoring.has_traffic(fleet, pair) is False:
@@ -83,9 +94,7 @@ def cut_by_move(fleet: Fleet, pair: Pair, in_use: frozenset[str]) -> tuple[Unpro
     return tuple(each for each in lost_in_a_move(fleet, pair) if each.finding.path in ("", *in_use))
 
 
-def _by_pings(
-    verdicts: Mapping[Key, Verdict], fleet: Fleet, pair: Pair, in_use: frozenset[str], now: float
-) -> PairTraffic | None:
+def _by_pings(fleet: Fleet, pair: Pair, in_use: frozenset[str], now: float) -> PairTraffic | None:
     """Judge a pair that lacks an agent. Return None if the probes decide instead."""
     paths = fleet.paths_of(pair)
     views = {
@@ -100,9 +109,8 @@ def _by_pings(
     if len(views) == 2:
         return None
     [((node, peer), links)] = views.items()
-    is_stopped = (liveness := verdicts.get(("liveness", peer))) is not None and liveness.state == LivenessState.OFFLINE
-    if is_stopped and any(link.state in ALIVE or link.since_s < _FIRST_PING_S for link in links):
-        return PairTraffic.UNKNOWN
+    if peer in fleet.nodes and fleet.nodes[peer].agent_gap in (AgentGap.RESTARTING, AgentGap.MISSING):
+        return PairTraffic.LOST if has_tried_pings(fleet, node, peer, links) else PairTraffic.UNKNOWN
     if any(link.state in ALIVE for link in links) or expects_ping_replies(fleet, node, peer):
         return None
     return PairTraffic.UNKNOWN

@@ -107,7 +107,7 @@ class LinkFacts(RepairableFacts, frozen=True, gc=False, kw_only=True):
     relay: Relay | None = None
     relays: tuple[str, ...] = ()
     step: tuple[float, float] | None = None
-    # True if the link is new, and its agents are still waiting for the first reply to a probe.
+    # True if the link is new or an agent has just started, and its probes need time to get their first reply.
     starting: bool = False
     # The nodes of the pair that might lose some of their traffic if the pair moved to another path. This field is set
     # only for an unhealthy link on the primary path.
@@ -130,6 +130,10 @@ class LinkFacts(RepairableFacts, frozen=True, gc=False, kw_only=True):
     failed_relays: tuple[str, ...] = ()
     # True if the link became slow or lossy while one of its nodes was overloaded.
     has_busy_end: bool = False
+    # True if the link's state is unknown because one end has no agent. See `link/sight.py`.
+    lacks_agent: bool = False
+    # True if the link last stopped being slow only because its higher round-trip time became the usual one.
+    has_adapted: bool = False
 
     @property
     def stuck_tailscaled(self) -> tuple[str, ...]:

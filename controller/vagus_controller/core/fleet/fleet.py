@@ -46,6 +46,7 @@ from vagus_controller.core.fleet.node import (
     ANSWER_S,
     DEFAULT_INTERVAL_S,
     NO_SEQ,
+    AgentGap,
     KnownNode,
     LinkSeen,
     NodeState,
@@ -191,6 +192,12 @@ class Fleet:
                 state.profile = profile
                 state.revision += 1
                 self._mark_dirty(name)
+
+    def set_agent_gap(self, state: NodeState, gap: AgentGap | None) -> None:
+        if gap is not state.agent_gap:
+            state.agent_gap = gap
+            state.revision += 1
+            self._mark_dirty(state.name)
 
     def on_sleep(self, slept_s: float, now: float) -> None:
         """Record that the controller process was suspended.

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+from enum import Enum, auto
 from typing import Final, NamedTuple
 
 from msgspec import Struct
@@ -47,6 +48,16 @@ class RepairNote(NamedTuple):
     is_planned: bool = False
 
 
+class AgentGap(Enum):
+    """Why a node answers no probes, although its machine may be running."""
+
+    # The agent has shut down so recently that this may be an upgrade or a reboot.
+    RESTARTING = auto()
+    # The agent is back, and is still bringing up its links.
+    STARTING = auto()
+    MISSING = auto()
+
+
 class KnownNode(Struct, frozen=True, omit_defaults=True):
     """What an earlier run of the controller knew about a node. See `memory.py`."""
 
@@ -73,6 +84,7 @@ class NodeState:
         "_old_sessions",
         "_reference",
         "_report",
+        "agent_gap",
         "away_s",
         "base_interval_s",
         "boot_id",
@@ -110,6 +122,8 @@ class NodeState:
         self.name = name
         self.profile = profile
         self.known: KnownNode | None = None
+        # The liveness detector keeps this up to date.
+        self.agent_gap: AgentGap | None = None
         # Whether each peer was last reached over a LAN. A peer is missing until a link to it has worked.
         self.on_lan: dict[str, bool] = {}
         # Grows with every message from the node, and whenever its deadlines change. See `Fleet.inputs_of`.
@@ -207,6 +221,11 @@ class NodeState:
         for transport in (Transport.DIRECT, Transport.LAN):
             self.on_lan |= {link.peer: transport is Transport.LAN for link in working if link.transport == transport}
         return before != {peer for peer, on_lan in self.on_lan.items() if on_lan}
+
+    @property
+    def restarted_at(self) -> float | None:
+        """When the agent last started again, after a clean shutdown or after a crash."""
+        return max(self.session_at, self.started_at or 0.0) if self._old_sessions else self.started_at
 
     @property
     def missed_at(self) -> float | None:

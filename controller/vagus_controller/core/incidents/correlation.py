@@ -103,7 +103,11 @@ class Correlation:
         members: Callable[[], frozenset[str]],
         missing: Callable[[], frozenset[str]],
     ) -> None:
-        self.scopes = Scopes(fleet, lambda scope: scope in self._by_cause and self._by_cause[scope].is_open)
+        self.scopes = Scopes(
+            fleet,
+            lambda scope: scope in self._by_cause and self._by_cause[scope].is_open,
+            lambda: failover.links.unseen,
+        )
         self.live: dict[int, Incident] = {}
         self.merged: list[tuple[Incident, Incident]] = []
         self._fleet = fleet
@@ -292,6 +296,19 @@ class Correlation:
         elif (cause.kind, cause.scope) != ("liveness", "node") or not incident.is_cause(trouble):
             return
         self._move_to_wider(incident, at)
+
+    def on_seen_again(self, link: Trouble, at: float) -> None:
+        """Reconsider a link that had an incident of its own only because nobody could see it."""
+        if (incident := self._incident_by_key[link.key]).cause[:2] == ("link", "pair"):
+            self._rejoin_wider(incident, at)
+
+    def _rejoin_wider(self, incident: Incident, at: float) -> bool:
+        """Merge the incident into that of a wider outage which explains all of its links. Return whether one does."""
+        wider = {self._wider_incident(link, exclude=incident) for link in _active_causes(incident)}
+        if len(wider) != 1 or (target := wider.pop()) is None or not target.is_open:
+            return False
+        self._merge(incident, target, at, whole=True)
+        return True
 
     def _move_to_wider(self, incident: Incident, at: float) -> None:
         """Move each ongoing problem of `incident` to the incident of a wider outage, if such an outage explains it.
@@ -716,7 +733,10 @@ class Correlation:
             consequence, source = self.active_trouble(key), self._incident_by_key.get(key)
             if consequence is None or source is None or source is target or source.cause.kind == "liveness":
                 continue
-            if consequence.detected_at >= earliest and not consequence.rated.isolated:
+            # A wider fault, such as an outage of the whole overlay, keeps the links that the node itself saw fail.
+            is_wider = source.cause.kind == "link" and node not in source.cause.target.split("--")
+            since = trouble.started_at if is_wider and has_reported and source.is_cause(consequence) else earliest
+            if consequence.detected_at >= since and not consequence.rated.isolated:
                 consequence.because = "silent node"
                 self.scopes.mark_explained(consequence)
                 self._move(consequence, target, at)
@@ -747,6 +767,8 @@ class Correlation:
             cause = incident.cause._replace(path=blame.only_path(filter(incident.is_cause, incident.troubles.values())))
             if cause not in self._by_cause:
                 self._change_cause(incident, cause)
+            if cause.path and self._rejoin_wider(incident, at):
+                continue
             moved_out = filter(None, map(self.active_trouble, incident.moved_out))
             is_ambiguous = blame.rests_on_one_pair(incident, moved_out, self._fleet)
             if is_ambiguous or blame.is_contradicted(incident, self.scopes, verdicts):

@@ -1,14 +1,8 @@
-"""Holds back the verdicts that are a normal part of installing, restoring or upgrading a fleet.
+"""Holds back the verdicts that are a normal part of installing or restoring a fleet.
 
-A node without a running agent answers no probes and reports nothing about its etcd member. The detectors then find its
-links down and the quorum in doubt. That is expected in these cases:
-
-- The node's agent is not installed yet, or has not reconnected since the controller was restored.
-- The node's agent has shut down cleanly, as it does for an upgrade.
-- The node's agent has only just arrived, and is still connecting to the broker or bringing up its links.
-
-Such a verdict causes no event and no incident. If it still applies when its grace period ends, it is reported as usual.
-The web page and the failover policy read the detectors directly, so they always see the current state.
+A node whose agent is not installed yet, or has not reconnected since the controller was restored, seems to be down. An
+etcd member seems to be missing while its agent restarts. Such a verdict causes no event and no incident, unless it
+outlasts its grace period. The web page and the failover policy read the detectors directly.
 
 Only new problems are held back. Once a problem has been reported, all of its changes are reported too.
 """
@@ -20,21 +14,22 @@ from collections.abc import Iterable
 from typing import Final
 
 from vagus_controller.core.assessment.problem import ALERTING, NODE_CONDITIONS, Key, parse_link
-from vagus_controller.core.detect.liveness.detector import INSTALL_S
-from vagus_controller.core.detect.liveness.evidence import is_restarting
+from vagus_controller.core.detect.liveness.detector import ARRIVAL_S, INSTALL_S
 from vagus_controller.core.detect.liveness.facts import LivenessState
 from vagus_controller.core.detect.quorum.detector import QuorumDetector
 from vagus_controller.core.detect.quorum.facts import Voter, VoterStatus
 from vagus_controller.core.detect.verdict import LinkFacts, Verdict
 from vagus_controller.core.fleet.fleet import Fleet
+from vagus_controller.core.fleet.node import AgentGap
 from vagus_controller.models.records import Severity
 
-# Seconds that a new agent gets to connect to the broker, and then again to bring up its links and query etcd.
-ARRIVAL_S: Final = 15.0
 # Seconds that a starting controller gets to connect to its broker, which may be starting too.
 CONNECT_S: Final = 10.0
 # Seconds that a node gets to settle its routes, access rules and pods, which change while services start.
 SETTLING_S: Final = 45.0
+# The controller's own dead line explains these faults, which take up to `_LINE_BACK_S` seconds to clear after it.
+_NEED_INTERNET: Final = ("dns-failure", "no-coordination-server")
+_LINE_BACK_S: Final = 180.0
 
 
 class GracePeriods:
@@ -85,6 +80,8 @@ class GracePeriods:
         match verdict.kind:
             case "controller":
                 return self._fleet.session_at is None and now - self._started_at < CONNECT_S
+            case "machine" if verdict.state in _NEED_INTERNET:
+                return now - self._fleet.offline_at < _LINE_BACK_S
             case "link" | "stuck" if verdict.state != "unfit":
                 starting = isinstance(verdict.facts, LinkFacts) and verdict.facts.starting
                 return starting or any(self._is_excused(node, now) for node in parse_link(verdict.subject)[0])
@@ -111,8 +108,11 @@ class GracePeriods:
         # A member that its own agent finds stopped or failing has a real problem.
         if not (voter.unreported or voter.status is VoterStatus.NODE_DOWN):
             return False
-        first_seen = self._fleet.nodes[voter.node].first_seen
-        return self._is_excused(voter.node, now) or (first_seen is not None and now - first_seen < ARRIVAL_S)
+        state = self._fleet.nodes[voter.node]
+        is_new = state.first_seen is not None and now - state.first_seen < ARRIVAL_S
+        return (
+            is_new or state.agent_gap in (AgentGap.RESTARTING, AgentGap.STARTING) or self._is_excused(voter.node, now)
+        )
 
     def _is_excused(self, node: str, now: float) -> bool:
         if node not in self._excused:
@@ -123,12 +123,8 @@ class GracePeriods:
         if self._is_missing(node, now):
             return self._is_awaited(node, now)
         state = self._fleet.nodes.get(node)
-        if state is None:
-            return False
-        if state.stopped_cleanly:
-            return is_restarting(state, now)
-        arrivals = (state.started_at, state.first_seen if node in self._awaited else None)
-        return any(at is not None and now - at < ARRIVAL_S for at in arrivals)
+        first_seen = state.first_seen if state is not None and node in self._awaited else None
+        return first_seen is not None and now - first_seen < ARRIVAL_S
 
     def _is_missing(self, node: str, now: float) -> bool:
         """Return whether the node's agent has yet to arrive, as opposed to having failed."""

@@ -679,7 +679,6 @@ class Incident:
                 traffic=trouble.rated.traffic,
                 measured=trouble.measured,
                 rated_at=trouble.rated_at,
-                implied_at=trouble.implied_at,
                 can_be_blip=trouble.can_be_blip,
                 began=trouble.started_at,
                 facts=trouble.facts,

@@ -128,7 +128,9 @@ def title(
     """
     active_causes = list(filter(set(active).__contains__, causes))
     shown = active_causes or (causes if whole else [])
-    if shown and (cause.kind, cause.path) == ("link", ""):
+    if shown and cause.kind == "link" and not whole and all(each.rated.verdict.state == "unknown" for each in shown):
+        text = f"{location(cause)} had a fault, and cannot be checked now"
+    elif shown and (cause.kind, cause.path) == ("link", ""):
         text = ", and ".join(_describe_paths(cause, state, shown, causes, size))
     elif shown and (cause.kind, cause.scope) == ("liveness", "site"):
         text = _describe_site(cause, state, shown, size)
@@ -292,6 +294,11 @@ def ending(cause: IncidentCause, causes: list[Trouble]) -> str:
         return f"now ignored: {join_limited(ignored)}"
     if eased := [trouble for trouble in causes if trouble.ending is Ending.EASED]:
         return fault_text.eased(machine_fault(eased[0]))
+    if any(trouble.ending is Ending.HIDDEN for trouble in causes):
+        return f"vagus can no longer see {location(cause)}, because the access rules hide the nodes from each other"
+    if link := next((each for each in causes if (each.key[0], each.ending) == ("link", Ending.ACCEPTED)), None):
+        still = "still goes through a relay" if link.state == Condition.RELAYED else "is still slower than before"
+        return f"{location(cause._replace(path=parse_link(link.key[1])[1]))} {still}, which now counts as usual"
     if accepted := [trouble.subject for trouble in causes if trouble.ending is Ending.ACCEPTED]:
         return f"the higher load on {join_limited(node_labels(accepted))} now counts as usual"
     if any(trouble.ending is Ending.REPLACED for trouble in causes):
@@ -306,6 +313,10 @@ def ending(cause: IncidentCause, causes: list[Trouble]) -> str:
         return recovered(cause)
     names = list(dict.fromkeys(_link(trouble.subject) for trouble in removed))
     return f"{join_limited(names)} {_be(names)} no longer part of the fleet"
+
+
+def are_back(nodes: list[str]) -> str:
+    return f"{join_limited(node_labels(nodes))} {_be(nodes)} back"
 
 
 def with_exceptions(recovery: str) -> str:
@@ -364,6 +375,8 @@ def describe_cause(cause: IncidentCause, state: str, total: int, first: Trouble 
         return f"{cause.target}: {state.replace('-', ' ')}"
     if cause.kind == "liveness":
         place = node_label(cause.target) if cause.scope == "node" else site_label(cause.target)
+        if first is not None and first.ended_at is None and (state, first.severity) == ("node down", Severity.WARNING):
+            return f"{place} answers pings, but is not reporting"
         return f"{place} {absence(state, 1)}"
     if cause.kind == "load":
         if cause.scope == "node":

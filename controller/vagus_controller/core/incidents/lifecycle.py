@@ -47,13 +47,13 @@ from vagus_controller.core.detect.machine.checks import THRESHOLDS
 from vagus_controller.core.detect.machine.checks.kubernetes_services import UNREADY_SERVICE
 from vagus_controller.core.detect.machine.checks.memory import OUT_OF_MEMORY
 from vagus_controller.core.detect.machine.detector import MachineDetector
-from vagus_controller.core.detect.machine.fault import ACCEPTED, EASED, IGNORED, REPLACED, MachineFault, parse_fault
+from vagus_controller.core.detect.machine.fault import MachineFault, parse_fault
 from vagus_controller.core.detect.thresholds import NO_LIMITS, NO_THRESHOLDS, Limits, Thresholds
-from vagus_controller.core.detect.verdict import AcceptedLoad, Facts, LinkFacts, LoadFacts, QuorumFacts, Verdict
+from vagus_controller.core.detect.verdict import Facts, LinkFacts, LoadFacts, QuorumFacts, Verdict
 from vagus_controller.core.failover.policy import FailoverPolicy
 from vagus_controller.core.fleet.fleet import Fleet, Pair
 from vagus_controller.core.fleet.mesh import SMALL_FLEET_NODES
-from vagus_controller.core.incidents import acknowledgement, incident_text, restarts, spikes, timeline_text
+from vagus_controller.core.incidents import acknowledgement, endings, incident_text, restarts, spikes, timeline_text
 from vagus_controller.core.incidents.correlation import Correlation
 from vagus_controller.core.incidents.dormancy import Dormancy, has_open_cause
 from vagus_controller.core.incidents.incident import Incident, IncidentState
@@ -111,13 +111,6 @@ _MAX_ACTIONS: Final = 10_000
 _MAX_NEW_PER_TICK: Final = 500
 _MOVES: Final = ("failover", "failback", "switchover", "adopt", "revert")
 _ACTIONS: Final = (*_MOVES, "hold", "recommend", "refuse")
-# The states of a machine's last verdict on a fault that are no recovery.
-_FAULT_ENDINGS: Final = {
-    IGNORED: Ending.IGNORED,
-    EASED: Ending.EASED,
-    REPLACED: Ending.REPLACED,
-    ACCEPTED: Ending.ACCEPTED,
-}
 
 
 class Incidents:
@@ -233,7 +226,7 @@ class Incidents:
             if self._topology != self._fleet.topology:
                 self._topology = self._fleet.topology
                 self._end_removed_links(now, at)
-        self._apply_assessment(now)
+        self._apply_assessment(now, at)
         # Skip problems of links that have since been removed from the configuration.
         self._correlation.assign(
             [trouble for trouble in new_troubles if not is_removed(self._fleet, trouble.key)], now, at
@@ -258,6 +251,11 @@ class Incidents:
         report = incident.report(now, self._recurrences.relapses(incident, now), traffic_flows=self._traffic_flows)
         if report.ending and report.recovered and not report.recurring and self._has_links_left(incident.cause):
             report = msgspec.structs.replace(report, ending=incident_text.with_exceptions(report.ending))
+        if report.ending and report.recovered and incident.cause[:2] == ("liveness", "site"):
+            nodes = [subject for kind, subject in incident.troubles if kind == "liveness"]
+            back = [node for node in nodes if not self._correlation.active_trouble(("liveness", node))]
+            if 0 < len(back) < len(nodes):
+                report = msgspec.structs.replace(report, ending=incident_text.are_back(back))
         peripheral = self.is_large_fleet and is_peripheral(report, self._fleet)
         return msgspec.structs.replace(report, is_peripheral=peripheral, monitored=monitored_nodes(report, self._fleet))
 
@@ -271,12 +269,14 @@ class Incidents:
             for each in others
         )
 
-    def _apply_assessment(self, now: float) -> None:
+    def _apply_assessment(self, now: float, at: float) -> None:
         assessment = self._assessor.current
         flow_changed, self._traffic_flows = self._traffic_flows != assessment.traffic_flows, assessment.traffic_flows
+        seen_again = []
         for incident in self._correlation.live.values():
             for trouble in incident.active_troubles():
                 problem, was_outage = assessment.problems.get(trouble.key), trouble.rated.is_outage
+                was_unseen = trouble.key[0] == "link" and classify_verdict(trouble.rated.verdict) == "unsure"
                 if problem is not None and not _is_about(problem.verdict, trouble):
                     problem = None
                 if problem is not None and trouble.measured and was_outage and not problem.is_outage:
@@ -287,6 +287,9 @@ class Incidents:
                 incident.joined = incident.joined or (trouble.is_cut_off and trouble.rated.is_outage and not was_outage)
                 if problem is None and self._no_contact and trouble.state == "churning":
                     self._unconfirmed[trouble.key] = now + _CHURN_S
+                seen_again += [trouble] * (was_unseen and trouble.measured)
+        for trouble in seen_again:
+            self._correlation.on_seen_again(trouble, at)
 
     def _new_trouble(self, verdict: Verdict, now: float) -> Trouble:
         trouble = Trouble(verdict, now)
@@ -322,8 +325,7 @@ class Incidents:
             return
         if health == "good":
             has_new_limits = trouble is not None and trouble.limits != self._limits(trouble)
-            ending = _FAULT_ENDINGS.get(verdict.state, verdict) if verdict.kind == "machine" else verdict
-            ending = Ending.ACCEPTED if isinstance(verdict.facts, AcceptedLoad) else ending
+            ending = (trouble and endings.reason(trouble.state, verdict)) or verdict
             self._end_trouble(key, Ending.THRESHOLD_CHANGED if has_new_limits else ending, now, at)
         elif incident is None or trouble is None:
             new_troubles.append(self._new_trouble(verdict, now))

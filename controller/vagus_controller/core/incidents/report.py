@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import math
 from enum import Enum, auto
 from typing import Literal, NamedTuple
 
@@ -27,7 +26,7 @@ class IncidentFault(Struct, frozen=True, gc=False):
     - `implied` is true if the problem is too obvious to list, like a dead link of a dead node.
     - `began` is the monotonic time at which the problem started.
     - `severity` and `traffic` come from the assessment, and are out of date unless `measured` is true.
-    - `rated_at`, `can_be_blip` and `implied_at` decide when the problem is old enough to report (see `wait.py`).
+    - `rated_at` and `can_be_blip` decide when the problem is old enough to report (see `wait.py`).
     """
 
     kind: str
@@ -44,7 +43,6 @@ class IncidentFault(Struct, frozen=True, gc=False):
     measured: bool
     rated_at: float
     can_be_blip: bool
-    implied_at: float = -math.inf
     isolated: tuple[str, ...] = ()
     is_evidence: bool = False
     traffic: PairTraffic | None = field(default=None, name="pair_traffic")
@@ -215,6 +213,7 @@ class Ending(Enum):
     EASED = auto()
     REPLACED = auto()
     ACCEPTED = auto()
+    HIDDEN = auto()
 
 
 class IncidentEvent(Enum):

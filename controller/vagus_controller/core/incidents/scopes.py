@@ -34,6 +34,7 @@ from vagus_controller.core.assessment.problem import (
     FleetProblem,
     Key,
     PairTraffic,
+    classify_verdict,
     nodes_of,
     parse_link,
 )
@@ -145,9 +146,6 @@ class Trouble:
         self.rated = FleetProblem.of(verdict)
         self.measured = False
         self.rated_at = now
-        # The last time at which this problem was only a side effect of another one. For example, a link looks dead
-        # while the agent at one end is stopped.
-        self.implied_at = -math.inf
         # The start and the latest sighting of the last outage.
         self._outage = (-math.inf, -math.inf)
         # How many times in a row the outage has returned within `_RECURRING_S`, without the problem ending.
@@ -166,13 +164,11 @@ class Trouble:
 
     def rate(self, problem: FleetProblem | None, now: float) -> bool:
         """Take over the current assessment, or keep the last one if there is none. Return whether anything changed."""
-        was_measured, self.measured = self.measured, problem is not None
+        was_measured, self.measured = self.measured, problem is not None and classify_verdict(problem.verdict) == "bad"
         if problem is None:
             return was_measured
         before, self.rated = self.rated, problem
         self.rated_at = min(self.rated_at, problem.since) if before.is_outage == problem.is_outage else problem.since
-        if before.implied:
-            self.implied_at = now
         if problem.is_outage:
             respite_s = now - self._outage[1]
             if not was_measured or respite_s >= _RECURRING_S:
@@ -182,7 +178,7 @@ class Trouble:
             if respite_s < _RESPITE_S or self._returns >= 2:
                 self.rated_at = min(self.rated_at, self._outage[0])
             self._outage = (self.rated_at, now)
-        return not was_measured or before.rating != problem.rating
+        return self.measured != was_measured or before.rating != problem.rating
 
     @property
     def can_be_blip(self) -> bool:
@@ -286,10 +282,17 @@ def own_cause(key: Key) -> IncidentCause:
 class Scopes:
     """Counts the problems in each scope (such as all links of a site), to find the scopes that failed as a whole.
 
-    `is_blamed(scope)` returns whether operators can already see an incident about that scope.
+    `is_blamed(scope)` returns whether operators can already see an incident about that scope. `unseen()` returns the
+    links whose state nobody can see.
     """
 
-    def __init__(self, fleet: Fleet, is_blamed: Callable[[IncidentCause], bool] = lambda _: False) -> None:
+    def __init__(
+        self,
+        fleet: Fleet,
+        is_blamed: Callable[[IncidentCause], bool] = lambda _: False,
+        unseen: Callable[[], Iterable[tuple[Pair, str]]] = tuple,
+    ) -> None:
+        self._unseen_links = unseen
         self._is_blamed = is_blamed
         self._fleet = fleet
         self._topology = -1
@@ -301,7 +304,7 @@ class Scopes:
         self._evidence: Counter[IncidentCause] = Counter()
         self._active: dict[Key, Trouble] = {}
         # A cache for `_measured_size`.
-        self._unmeasured: Counter[IncidentCause] | None = None
+        self._unseen: Counter[IncidentCause] | None = None
         # The same as `_sizes` and `_counts`, for the cluster's links and nodes alone.
         self._cluster_sizes: Counter[IncidentCause] = Counter()
         self._cluster_counts: Counter[IncidentCause] | None = None
@@ -310,7 +313,7 @@ class Scopes:
     def add(self, trouble: Trouble, now: float, *, explained: bool = False) -> None:
         self._refresh_sizes()
         trouble.scopes, trouble.counted = self._scopes(trouble.key, trouble.relays)
-        self._active[trouble.key], self._unmeasured = trouble, None
+        self._active[trouble.key], self._unseen = trouble, None
         self._counts.update(trouble.counted)
         self._cluster_counts = None
         if explained:
@@ -344,7 +347,7 @@ class Scopes:
                     del self._fresh[scope], self._evidence[scope]
 
     def expire(self, now: float) -> None:
-        self._unmeasured = None
+        self._unseen = None
         while self._ages and now - self._ages[0][0] > SIMULTANEOUS_S:
             at, trouble = self._ages.popleft()
             # `_ages` may hold an outdated entry for a problem that was detected again later. Such a problem is not old,
@@ -520,17 +523,14 @@ class Scopes:
                 yield from ((pair, path) for path in self._fleet.paths_of(pair) if scope.path in ("", path))
 
     def _measured_size(self, scope: IncidentCause) -> int:
-        """Return the scope's size without the links between two silent nodes, which would count as working."""
+        """Return the scope's size without the unseen links, which would otherwise count as working."""
         size = self.size(scope)
-        if scope.kind != "link" or scope.scope in ("pair", "node"):
+        if scope.kind != "link" or scope.scope == "pair":
             return size
-        if self._unmeasured is None:
-            absences = filter(None, (self._active.get(("liveness", node)) for node in self._fleet.nodes))
-            silent = {each.key[1] for each in absences if each.state in NOT_REPORTING}
-            pairs = {pair for node in silent for pair in self._fleet.pairs_of(node) if silent.issuperset(pair)}
-            keys = (("link", f"{a}--{b}/{path}") for a, b in pairs for path in self._fleet.paths_of((a, b)))
-            self._unmeasured = Counter(each for key in keys if key not in self._active for each in self._scopes(key)[1])
-        return size - self._unmeasured[scope]
+        if self._unseen is None:
+            keys = (("link", f"{a}--{b}/{path}") for (a, b), path in self._unseen_links())
+            self._unseen = Counter(each for key in keys if key not in self._active for each in self._scopes(key)[1])
+        return size - self._unseen[scope]
 
     def _refresh_sizes(self) -> None:
         """Count the links or nodes in each site-wide and fleet-wide scope, once per topology change."""

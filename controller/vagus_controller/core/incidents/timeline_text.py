@@ -21,7 +21,8 @@ _ENDINGS: Final = {
     Ending.IGNORED: "no longer reported, because it is now ignored",
     Ending.UNCONFIGURED: "no longer configured",
     Ending.EASED: "back at the level that is ignored",
-    Ending.ACCEPTED: "the load has stayed higher, and now counts as usual",
+    Ending.ACCEPTED: "has not changed back, and now counts as usual",
+    Ending.HIDDEN: "no longer visible, because the access rules hide the nodes from each other",
     Ending.REPLACED: "now reported in a separate incident",
 }
 _HEADINGS: Final = {

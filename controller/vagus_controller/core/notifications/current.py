@@ -6,6 +6,7 @@ from collections.abc import Callable, Sequence
 
 from msgspec.structs import replace
 
+from vagus_controller.core.assessment.problem import Assessment
 from vagus_controller.core.incidents.report import IncidentReport
 
 
@@ -15,6 +16,12 @@ class CurrentIncidents:
         self.by_id: dict[int, IncidentReport] = {}
         # Maps each ongoing fault to the ID of the open incident that contains the fault.
         self.active_faults: dict[str, int] = {}
+        self.assessment = Assessment()
+
+    def is_in_doubt(self, fault: str) -> bool:
+        """Return whether a fault that has ended may be back, so that its recovery must not be reported now."""
+        kind, _, subject = fault.partition(":")
+        return fault not in self.active_faults and self.assessment.doubts((kind, subject))
 
     def update(self, changed: Sequence[IncidentReport]) -> dict[int, int | None]:
         """Store the changed incidents. Forget the merged ones, and return the ID that each has ended up in."""

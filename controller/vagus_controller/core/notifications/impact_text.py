@@ -13,6 +13,7 @@ from vagus_controller.models.labels import node_labels
 from vagus_controller.models.phrases import join_limited, limit_lines, pair_name
 from vagus_controller.models.records import Severity
 
+_CANNOT_CHECK: Final = "vagus cannot check this at the moment, so the problem may continue"
 _BROKEN: Final = {
     "blocked": "new connections fail on the blocked ports for {}",
     "black-hole": "large packets are lost for {}, so connections hang",
@@ -41,7 +42,7 @@ def effects(view: IncidentReport) -> list[str]:
     """Return a clause for each current effect of the incident, the most serious first."""
     faults = [fault for fault in view.faults.values() if fault.measured]
     if not faults:
-        return ["vagus cannot check this at the moment, so the problem may continue"]
+        return [_CANNOT_CHECK]
     serious = [*_of_etcd(view), *_of_nodes(view, faults), *_of_traffic(view, faults)]
     unreached = [f"the other nodes cannot reach {join_limited(node_labels(view.unreached))}"] if view.unreached else []
     if serious or any(fault.isolated for fault in faults):
@@ -94,12 +95,7 @@ def _of_nodes(view: IncidentReport, faults: list[IncidentFault]) -> Iterator[str
 
 
 def _of_traffic(view: IncidentReport, faults: list[IncidentFault]) -> Iterator[str]:
-    down = {*subjects(faults, "liveness", "node down"), *subjects(faults, "liveness", "duplicate")}
-    links = [
-        fault
-        for fault in faults
-        if fault.traffic is not None and (not fault.implied or down.isdisjoint(parse_link(fault.subject)[0]))
-    ]
+    links = [fault for fault in faults if fault.traffic is not None and not fault.implied]
     partial = [each for each in links if each.traffic is PairTraffic.PARTLY_LOST]
     named = [each for each in partial if each.state == "diverted" or (each.in_use and each.state in _BROKEN)]
     for state, template in _BROKEN.items():
@@ -143,8 +139,9 @@ def _of_working_pairs(view: IncidentReport, links: Sequence[IncidentFault]) -> s
             return f"probes fail for {idle}, but vagus has seen no other traffic there"
         if any(fault.implied or fault.grade != "impaired" for fault in links):
             return f"vagus cannot fully check the connection of {_pairs(links)}"
-    if any(fault.implied for fault in links):
-        return f"the machines of {_pairs(links)} reach each other, but not all of them can fail over"
+    # The links of a node that is away belong to that node's incident.
+    if not (links := [fault for fault in links if not fault.implied]):
+        return _CANNOT_CHECK
     if all(each.grade == "impaired" for each in links) or any(
         each.in_use and each.grade == "impaired" for each in links
     ):

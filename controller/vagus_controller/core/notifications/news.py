@@ -24,11 +24,10 @@ current faults have differed from the channel's record in `sent.py` for long eno
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from itertools import filterfalse
 from typing import Final
 
 from vagus_controller.config import Channel
-from vagus_controller.core.assessment.problem import PairTraffic
 from vagus_controller.core.incidents.report import IncidentChanges, IncidentFault, IncidentReport, NotificationKind
 from vagus_controller.core.incidents.scopes import SIMULTANEOUS_S, grade
 from vagus_controller.core.notifications import repeats, wait
@@ -60,7 +59,6 @@ _HARMLESS_DELAY_S: Final = 900.0
 # `_differs_since` records when each fault changed. This extra key records when the incident as a whole became less
 # severe than in its last notification.
 _MILDER: Final = ""
-_NOT_RESUMED: Final = (PairTraffic.LOST, PairTraffic.PARTLY_LOST, PairTraffic.UNKNOWN)
 
 
 class ChannelNews:
@@ -124,12 +122,8 @@ class ChannelNews:
         channel, previous = settings.name, sent.faults or {}
         is_first = sent.over and kind != "update"
         listed = {} if is_first else {key: view.faults[key] for key in reported_faults(view)}
-        cut_off = self._still_cut_off(previous)
-        recovered = tuple(
-            key
-            for key in previous
-            if key not in cut_off and not self._sent.is_still_active(channel, key, closing=kind == "over")
-        )
+        known = filterfalse(self._incidents.is_in_doubt, previous)
+        recovered = tuple(key for key in known if not self._sent.is_still_active(channel, key, closing=kind == "over"))
         inherited = sent.inherited.difference(view.faults, self._incidents.active_faults)
         return IncidentChanges(
             new=tuple(fault for key, fault in listed.items() if previous.get(key) != fault.grade),
@@ -158,17 +152,6 @@ class ChannelNews:
         }
         self._worse_since = {key: since for key, since in self._worse_since.items() if key[1] in self._incidents.by_id}
 
-    def _still_cut_off(self, keys: Iterable[str]) -> set[str]:
-        """Return the keys of stuck pairs whose traffic is not known to have resumed.
-
-        A pair also stops being stuck when its nodes die or fall silent, which is neither a recovery nor news.
-        """
-        stuck = {key for key in keys if key.startswith("stuck:")}
-        if not stuck:
-            return stuck
-        faults = (fault for view in self._incidents.by_id.values() for fault in view.faults.values())
-        return stuck & {f"stuck:{each.subject.partition('/')[0]}" for each in faults if each.traffic in _NOT_RESUMED}
-
     def _is_outdated(
         self, channel: Channel, view: IncidentReport, sent: SentRecord, now: float, *, wanted: bool
     ) -> bool:
@@ -192,8 +175,7 @@ class ChannelNews:
                 key
             ].is_evidence:
                 del sent.faults[key]
-        ended = sent.faults.keys() - self._incidents.active_faults.keys()
-        ended -= self._still_cut_off(ended)
+        ended = filterfalse(self._incidents.is_in_doubt, sent.faults.keys() - self._incidents.active_faults.keys())
         waits = {key: relapsing.get(key, _RECOVERY_DELAY_S) for key in ended}
         if SEVERITY_ORDER.index(view.severity) < SEVERITY_ORDER.index(sent.severity):
             waits[_MILDER] = max(relapsing.values(), default=_RECOVERY_DELAY_S)

@@ -19,6 +19,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 
 from vagus_controller.config import Channel, NotifyConfig, SshTunnel
+from vagus_controller.core.assessment.problem import Assessment
 from vagus_controller.core.failover.windows import Windows
 from vagus_controller.core.incidents.occurrences import Occurrences
 from vagus_controller.core.incidents.report import IncidentReport, NotificationKind
@@ -71,6 +72,9 @@ class NotificationPolicy:
         self._summaries = Summaries(self._incidents, self._holds)
         self._spikes = Spikes(occurrences or Occurrences())
         self.reconfigure(settings)
+
+    def on_assessment(self, assessment: Assessment) -> None:
+        self._incidents.assessment = assessment
 
     def reconfigure(self, settings: NotifyConfig) -> None:
         """Apply new channel settings. A new channel is notified of the open incidents that it subscribes to."""

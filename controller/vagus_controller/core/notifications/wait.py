@@ -41,11 +41,7 @@ def full_wait_s(wait_s: float) -> float:
 def has_lasted(fault: IncidentFault, wait_s: float, now: float) -> bool:
     if not (wait_s and fault.can_be_blip):
         return True
-    # After a stopped agent starts again, its links count as down until probes succeed. Wait for those probes before
-    # sending a warning, or blaming a standby path.
-    can_wait = fault.severity is not Severity.CRITICAL or (fault.kind == "link" and not fault.in_use)
-    is_reconnecting = can_wait and now - fault.implied_at < min(wait_s, _RECONNECT_S)
-    return fault.measured and not is_reconnecting and now - fault.rated_at >= full_wait_s(wait_s)
+    return fault.measured and now - fault.rated_at >= full_wait_s(wait_s)
 
 
 def has_minutes_left(channel: Channel, report: IncidentReport, now: float) -> bool:

@@ -18,7 +18,7 @@ from itertools import islice
 from typing import Final
 
 from vagus_controller.config import Config, FailoverConfig
-from vagus_controller.core.detect.link import ends, tailnet, tailnet_text, text
+from vagus_controller.core.detect.link import ends, sight, tailnet, tailnet_text, text
 from vagus_controller.core.detect.link.evaluation import LinkEvaluator
 from vagus_controller.core.detect.link.status import ANSWERING, DEAD, Condition, Ends, LinkStatus
 from vagus_controller.core.detect.quorum.members import effective_timers
@@ -26,7 +26,7 @@ from vagus_controller.core.detect.thresholds import NO_THRESHOLDS, Thresholds
 from vagus_controller.core.detect.verdict import LinkFacts, Verdict, next_verdict
 from vagus_controller.core.fleet.connection import UNKNOWN, TunnelConnection, reported_connection
 from vagus_controller.core.fleet.fleet import Fleet, Pair
-from vagus_controller.core.fleet.node import NodeState
+from vagus_controller.core.fleet.node import AgentGap, NodeState
 from vagus_controller.core.fleet.rtt_baseline import RttBaseline
 from vagus_controller.core.fleet.unprotected import lost_in_a_move, unproven_ends
 from vagus_controller.core.skipping import Results
@@ -72,7 +72,8 @@ class LinkDetector:
     """Evaluates all links of the fleet.
 
     `verdicts` has one entry for each pair and path. After a call to `evaluate`, `checked` lists the pairs that were
-    checked, `sampled` the quiet pairs whose turn it was, and `updates` the verdicts that changed.
+    checked, `sampled` the quiet pairs whose turn it was, and `updates` the verdicts that changed. `unseen` holds the
+    links whose state nobody can see.
 
     The attributes `members` and `timers` describe the etcd cluster. The caller must keep both up to date.
     """
@@ -80,6 +81,7 @@ class LinkDetector:
     def __init__(self, config: Config, thresholds: Thresholds = NO_THRESHOLDS) -> None:
         self._thresholds = thresholds
         self.verdicts: dict[Key, Verdict] = {}
+        self.unseen: set[Key] = set()
         self.checked: list[Pair] = []
         self.sampled: list[Pair] = []
         self.updates: list[Verdict] = []
@@ -251,6 +253,10 @@ class LinkDetector:
             if verdict is not cache.verdict:
                 self.verdicts[key] = cache.verdict = verdict
                 self.updates.append(verdict)
+                if verdict.state == Condition.UNKNOWN or _is_coming_up(verdict):
+                    self.unseen.add(key)
+                else:
+                    self.unseen.discard(key)
             healthy, dead, hindered = (
                 healthy and cache.healthy,
                 dead or verdict.state in DEAD,
@@ -277,6 +283,7 @@ class LinkDetector:
             del self._cache[key]
             fleet.drop_rtt_baseline(*key)
             self.verdicts.pop(key, None)
+            self.unseen.discard(key)
             self._unhealthy.pop(key[0], None)
             self._quiet.pop(key[0], None)
             self._dead.discard(key[0])
@@ -308,6 +315,9 @@ def _build_verdict(fleet: Fleet, link: LinkStatus, cache: _LinkCache) -> Verdict
         # We have not seen this link working since the controller started, so we do not know whether it is usually
         # direct or relayed. Use what its ends report now.
         last_connection = reported_connection([seen.link for seen in link.ends if seen is not None])
+    relays = () if last_connection.tailscale_relay else last_connection.relays
+    if (node := sight.unseen_end(fleet, link)) is not None:
+        return _unseen_verdict(link, node, relays, cache.verdict)
     may_move = not healthy and link.path == fleet.paths_of(link.pair)[0]
     lockouts = tailnet.lockouts(fleet, link)
     hung, forgetful = tailnet.hung_ends(fleet, link), tailnet.forgetful_ends(fleet, link)
@@ -340,7 +350,8 @@ def _build_verdict(fleet: Fleet, link: LinkStatus, cache: _LinkCache) -> Verdict
         unrepaired=tuple(node for node, note in notes.items() if note.is_held_back),
         has_busy_end=link.overload is not None,
         relay=link.connection.tailscale_relay if link.condition not in DEAD else None,
-        relays=() if last_connection.tailscale_relay else last_connection.relays,
+        relays=relays,
+        has_adapted=cache.evaluator.baseline.has_adapted,
         step=link.figures.step if link.condition in ANSWERING else None,
         starting=link.condition is Condition.UNPROVEN and _is_starting(link.ends, link.at),
         unproven_ends=unproven_ends(fleet, link.pair) if may_move else (),
@@ -350,9 +361,21 @@ def _build_verdict(fleet: Fleet, link: LinkStatus, cache: _LinkCache) -> Verdict
     )
     severity = Severity.WARNING if healthy and obstructed else link.severity
     subject, evidence = f"{'--'.join(link.pair)}/{link.path}", () if healthy else text.evidence(link)
-    return next_verdict(
-        cache.verdict, "link", subject, link.condition.value, severity, reason, evidence, link.at, facts
-    )
+    # A link that has not come up since an agent started has been failing since then.
+    at = cache.verdict.since if cache.verdict and _is_coming_up(cache.verdict) and link.condition in DEAD else link.at
+    return next_verdict(cache.verdict, "link", subject, link.condition.value, severity, reason, evidence, at, facts)
+
+
+def _is_coming_up(verdict: Verdict) -> bool:
+    return isinstance(verdict.facts, LinkFacts) and verdict.facts.starting
+
+
+def _unseen_verdict(link: LinkStatus, node: NodeState, relays: tuple[str, ...], previous: Verdict | None) -> Verdict:
+    starting = node.agent_gap is AgentGap.STARTING
+    state, severity = (Condition.UNPROVEN, Severity.WARNING) if starting else (Condition.UNKNOWN, Severity.UNKNOWN)
+    reason, subject = text.unseen(node.name, starting=starting), f"{'--'.join(link.pair)}/{link.path}"
+    facts = LinkFacts(brief=reason, relays=relays, starting=starting, lacks_agent=not starting)
+    return next_verdict(previous, "link", subject, state.value, severity, reason, text.evidence(link), link.at, facts)
 
 
 def _public_ports(fleet: Fleet, link: LinkStatus) -> tuple[tuple[str, int], ...]:

@@ -124,6 +124,12 @@ def describe(link: LinkStatus, without: Iterable[str] = ()) -> tuple[str, str]:
     return f"{reason}. {obstacle_text}", brief if link.defect else obstacle_text
 
 
+def unseen(node: str, *, starting: bool) -> str:
+    if starting:
+        return f"the agent on {node_label(node)} has just started"
+    return f"it cannot be probed without the agent on {node_label(node)}"
+
+
 def evidence(link: LinkStatus) -> tuple[str, ...]:
     """Describe both ends' reports. Ages count up to the newer report, so the text changes only with a message."""
     at = max((seen.at for seen in link.ends if seen is not None), default=link.at)

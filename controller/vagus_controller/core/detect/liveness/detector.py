@@ -54,7 +54,7 @@ from vagus_controller.core.detect.liveness.facts import (
 )
 from vagus_controller.core.detect.verdict import UNKNOWN_S, Facts, LivenessFacts, Verdict, next_verdict
 from vagus_controller.core.fleet.fleet import Fleet
-from vagus_controller.core.fleet.node import ANSWER_S, NodeState
+from vagus_controller.core.fleet.node import ANSWER_S, AgentGap, NodeState
 from vagus_controller.models.records import Severity
 
 # A node that stays unknown causes a warning only after it has missed this many reports.
@@ -64,6 +64,8 @@ _MISSED_REPORTS: Final = 2.0
 # starts at the new boot or at the last report with the old boot ID, whichever is later.
 _REBOOT_INTERVALS: Final = 3.5
 _REBOOTED_S: Final = 20.0
+# Seconds that a new agent gets to connect to the broker, and then again to bring up its links and query etcd.
+ARRIVAL_S: Final = 15.0
 # A booting machine answers pings before its agent has started. A node that was down therefore stays down until it has
 # answered pings for this many seconds.
 _BOOT_S: Final = 60.0
@@ -100,6 +102,8 @@ class LivenessDetector:
         self.updates: list[Verdict] = []
         # Maps each node that is not reporting normally (its state is not "fresh") to the time when its problem began.
         self._not_fresh: dict[str, float] = {}
+        # Nodes whose agent has just started.
+        self._starting: dict[str, None] = {}
         # Nodes whose machine has just rebooted.
         self._booted: set[str] = set()
         # When each node's latest reboot was first reported.
@@ -122,18 +126,32 @@ class LivenessDetector:
         overdue = [state.name for state in fleet.overdue(now)]
         self.updates = []
         # Include recently booted nodes, because a reboot is reported only several seconds after it was seen.
-        for name in dict.fromkeys((*overdue, *self._not_fresh, *names, *self._booted)):
+        for name in dict.fromkeys((*overdue, *self._not_fresh, *names, *self._booted, *self._starting)):
             previous = self.verdicts.get(name)
             verdict = self._evaluate_node(fleet, fleet.nodes[name], previous, contact, excused, now)
             if verdict is not previous:
                 self.verdicts[name] = verdict
                 self.updates.append(verdict)
             self._track_reboot(fleet.nodes[name], now)
+            self._track_agent(fleet, fleet.nodes[name], verdict, now)
             if verdict.state == "fresh":
                 self._not_fresh.pop(name, None)
             else:
                 self._not_fresh.setdefault(name, now)
         return self.verdicts
+
+    def _track_agent(self, fleet: Fleet, state: NodeState, verdict: Verdict, now: float) -> None:
+        gap = None
+        is_booting = (verdict.state, verdict.severity) == (LivenessState.DOWN, Severity.WARNING)
+        if verdict.state == LivenessState.OFFLINE or is_booting:
+            gap = AgentGap.RESTARTING if is_restarting(state, now) else AgentGap.MISSING
+        elif verdict.state != LivenessState.DUPLICATE and (at := state.restarted_at) and now - at < ARRIVAL_S:
+            gap = AgentGap.STARTING
+        fleet.set_agent_gap(state, gap)
+        if gap is AgentGap.STARTING:
+            self._starting[state.name] = None
+        else:
+            self._starting.pop(state.name, None)
 
     def _track_reboot(self, state: NodeState, now: float) -> None:
         until = _REBOOT_INTERVALS * state.interval_s + _REBOOTED_S

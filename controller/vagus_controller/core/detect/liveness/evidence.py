@@ -9,7 +9,7 @@ from vagus_controller.core.detect.liveness.facts import PathObservation, PeerObs
 from vagus_controller.core.fleet import monitoring
 from vagus_controller.core.fleet.fleet import Fleet
 from vagus_controller.core.fleet.node import ANSWER_S, LinkSeen, NodeState
-from vagus_protocol.messages import LinkState
+from vagus_protocol.messages import Link, LinkState
 from vagus_protocol.usability import ALIVE
 
 # A silent node counts as alive if a peer got a reply from it within this many seconds plus two probe intervals. The
@@ -19,6 +19,8 @@ _REACHED_WITHIN_S: Final = 5.0
 _MAX_WITNESSES: Final = 3
 # Seconds that a node gets to return after a clean shutdown. An upgrade or a reboot takes less time than that.
 OFFLINE_S: Final = 120.0
+# An agent needs this many seconds after its probes have failed to get a first reply to its pings.
+_FIRST_PING_S: Final = 4.0
 # Agents of these releases do not ping a peer whose agent is silent.
 _RELEASES_WITHOUT_PINGS: Final = ("0.1.", "0.2.", "0.3.", "0.4.")
 # Link states in which probes get no replies. Only replies matter for liveness. A reply proves that a machine is alive,
@@ -63,6 +65,12 @@ def expects_ping_replies(fleet: Fleet, witness: str, node: str) -> bool:
         # The node has not said what its rules allow this witness, so assume the worst that they allow any peer.
         return not any(link.refuses_probes for link in state.report.links)
     return not any(seen.link.refuses_probes for seen in state.links_to(witness))
+
+
+def has_tried_pings(fleet: Fleet, witness: str, node: str, links: list[Link]) -> bool:
+    """Return whether the node's machine would have answered the witness' pings on `links` by now."""
+    is_too_early = any(link.state in ALIVE or link.since_s < _FIRST_PING_S for link in links)
+    return not is_too_early and expects_ping_replies(fleet, witness, node)
 
 
 def is_new_witness(state: NodeState, witness: str) -> bool:

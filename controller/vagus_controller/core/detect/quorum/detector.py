@@ -151,7 +151,7 @@ class QuorumDetector:
         self._answered: dict[str, str] = {}
         self._member_nodes: frozenset[str] = frozenset()
         self._leadership: tuple[str, int] | None = None
-        self._leadership_at = 0.0
+        self._leadership_at = self._out_of_sight_at = 0.0
         self._changes: deque[float] = deque(maxlen=_MAX_CHANGES)
         self.elections = ElectionWatch()
         self._leaderless_since: float | None = None
@@ -239,6 +239,7 @@ class QuorumDetector:
             return Severity.WARNING
         if state == "unknown" and any(voter.status is VoterStatus.OUT_OF_SIGHT for voter in voters):
             # The unreachable nodes are critical themselves, once the usual wait has shown that this is no blip.
+            self._out_of_sight_at = now
             return Severity.WARNING
         if state == "unknown" and self._unknown_s(fleet, now) >= UNKNOWN_S:
             broken = "failing" in conditions or any(voter.absence == "stuck" for voter in voters)
@@ -250,10 +251,10 @@ class QuorumDetector:
         return _SEVERITY[state]
 
     def _unknown_s(self, fleet: Fleet, now: float) -> float:
-        """Return for how many seconds the quorum state has been unknown while the broker was connected."""
+        """Return for how many seconds the quorum state has been unknown while its members could report."""
         if self._verdict is None or self._verdict.state != "unknown" or not fleet.connected:
             return 0.0
-        return now - max(self._verdict.since, fleet.session_at or 0.0)
+        return now - max(self._verdict.since, fleet.session_at or 0.0, self._out_of_sight_at)
 
     def pop_updates(self) -> list[str]:
         """Return a description of each etcd membership change since the last call."""

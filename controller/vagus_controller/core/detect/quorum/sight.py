@@ -9,6 +9,7 @@ from __future__ import annotations
 from itertools import combinations
 
 from vagus_controller.core.detect.liveness.contact import missing_since
+from vagus_controller.core.detect.liveness.evidence import has_tried_pings
 from vagus_controller.core.detect.quorum.facts import Voter, VoterStatus
 from vagus_controller.core.fleet.fleet import Fleet
 from vagus_controller.core.fleet.node import NodeState
@@ -18,8 +19,6 @@ from vagus_protocol.messages import LinkState
 def with_hidden_majority(fleet: Fleet, voters: list[Voter]) -> list[Voter]:
     """Return the voters, with the status `OUT_OF_SIGHT` for the unreachable members of such a majority."""
     down = {voter.name for voter in voters if voter.status is VoterStatus.NODE_DOWN}
-    # A machine that announced its shutdown and answers no pings is off.
-    down -= {name for name in down if fleet.nodes[name].stopped_cleanly}
     if not down:
         return voters
     unseen = [voter for voter in voters if voter.name in down or voter.unreported]
@@ -34,7 +33,8 @@ def _are_separate(fleet: Fleet, a: NodeState, b: NodeState) -> bool:
     """Return whether there is evidence that two silent members cannot reach each other."""
     last, other = sorted((a, b), key=lambda state: state.report_at or 0.0, reverse=True)
     links = [seen.link for seen in last.links_to(other.name)]
-    if links and all(link.state is LinkState.DOWN and link.pinged_s is None for link in links):
+    is_unanswered = bool(links) and all(link.state is LinkState.DOWN and link.pinged_s is None for link in links)
+    if is_unanswered and (not other.stopped_cleanly or has_tried_pings(fleet, last.name, other.name, links)):
         return True
     # Members in different homes need their lines to reach each other.
     since = max(missing_since(fleet, a), missing_since(fleet, b))

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+import wording
 from unit.controller.core.assessment.homes_harness import HomesHarness
 from vagus_controller.models.records import Severity
 from vagus_lab.offline.notifications import NOON
@@ -59,7 +60,7 @@ def test_controller_says_that_it_cannot_tell_when_several_homes_go_silent():
     fleet = HomesHarness(SPREAD, etcd=("pi1", "pi3", "vps"))
     fleet.offline.add("cloud")
     [alert] = fleet.run(200)
-    assert alert.title == "[test] critical: the controller lost contact with the fleet"
+    assert alert.title == f"[test] critical: {wording.SELF_DOUBT}"
     assert "vagus cannot tell" in alert.text
     assert "Check the network of the controller's machine, and then the power and internet" in alert.text
 

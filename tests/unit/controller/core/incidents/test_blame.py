@@ -75,7 +75,7 @@ def test_neither_a_relay_nor_a_node_that_has_just_recovered_is_blamed_for_the_fa
     faults = "overlay-cut:pi-c:0:10 backup-cut:pi-b:20:150 power-cut:pi-a:30:240 overlay-cut:pi-a,pi-b,pi-c,vps:38:150"
     fleet = ScheduledFleet("pi-a pi-b pi-c vps", faults).run_until(140)
     assert fleet.on_page() == {"pi-b", "pi-c--vps"}
-    title = "the overlay is down across the fleet, and the backup is down for pi-b ↔ pi-c, pi-b ↔ vps"
+    title = "the overlay is down across the fleet, and the backup is down for pi-a ↔ pi-b, pi-b ↔ pi-c, pi-b ↔ vps"
     assert any(title in sent.title for sent in fleet.outbox.notifications)
     assert fleet.run_until(240).notified() == {"fleet"}
 

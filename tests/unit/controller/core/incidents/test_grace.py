@@ -188,7 +188,7 @@ def test_agent_that_does_not_return_from_an_upgrade_is_reported_with_its_consequ
     fleet.run(OFFLINE_S + 60)
     [incident] = fleet.incidents.open(fleet.now)
     assert (incident.cause.target, incident.cause.state) == ("c", "offline")
-    assert {trouble.kind for trouble in incident.troubles} >= {"liveness", "link", "quorum"}
+    assert {trouble.kind for trouble in incident.troubles} == {"liveness", "quorum"}
     assert len(fleet.notifications) == 1
 
 

@@ -318,7 +318,13 @@ SCENARIOS: dict[str, list[tuple[int, str, list[str]]]] = {
         (150, "overlay", ["update: link * down"]),
         (60, "overlay backup", ["worse: link * down + 15 stuck"]),
     ],
-    "the controller's own site is cut off": [(90, "tokyo-1 tokyo-2 berlin-1 berlin-2", ["began: controller * blind"])],
+    "two of three sites": [
+        (
+            90,
+            "tokyo-1 tokyo-2 berlin-1 berlin-2",
+            ["began: liveness berlin node down", "began: liveness tokyo node down"],
+        )
+    ],
     "a member, then another, and that one again; a load spike beside it": [
         (60, "austin-1", ["began: liveness austin-1 node down + quorum at-risk"]),
         (

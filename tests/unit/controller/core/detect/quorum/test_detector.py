@@ -272,6 +272,91 @@ def test_unreachable_members_count_as_failed_unless_they_may_be_together(is_spre
     assert (harness.verdict().state, harness.voter("db-2").status) == (state, status)
 
 
+def test_quorum_is_unknown_when_most_agents_are_silent_but_their_hosts_answer() -> None:
+    harness = cluster(3)
+    for _ in range(5):
+        harness.advance(2.0)
+        harness.report_etcd("db-1", **TIMED_OUT)
+    assert harness.verdict().state == "unknown"
+
+
+def test_etcd_member_does_not_count_as_failed_when_its_agent_stops() -> None:
+    harness = cluster(3)
+    harness.deliver(goodbye("db-3"))
+    verdict = harness.verdict()
+    assert verdict.state == "at-risk"
+    assert harness.voter("db-3").status is VoterStatus.AGENT_STOPPED
+    assert harness.facts().unheard == ("db-3",)
+
+
+def test_etcd_member_counts_as_stale_if_its_last_response_is_too_old() -> None:
+    harness = cluster(3)
+    harness.report_etcd("db-3", age_s=9.0)
+    verdict = harness.verdict()
+    assert verdict.state == "at-risk"
+    assert harness.voter("db-3").status is VoterStatus.STALE
+
+
+def test_etcd_read_not_yet_attempted_is_not_a_failure() -> None:
+    harness = QuorumHarness(*DB)
+    for name in DB:
+        harness.report_etcd(name, read_s=None, read_error="not tried yet")
+    assert harness.verdict().state == "unknown"
+
+
+def test_etcd_learners_do_not_count_towards_quorum() -> None:
+    harness = QuorumHarness(*DB, "db-4")
+    for name in DB:
+        harness.report(name, etcd=member(name, *(other for other in DB if other != name), learners=("db-4",)))
+    harness.report("db-4", etcd=member("db-4", *DB, learner=True, learners=()))
+    harness.report("db-4", etcd=Etcd(answering=False, reason="frozen"))
+    view = harness.view()
+    assert (view.voters, view.margin, view.verdict.state) == (3, 1, "healthy")
+    assert [row.node for row in view.members] == [*DB, "db-4"]
+    assert harness.quorum.members(harness.fleet) == frozenset(DB)
+
+
+def test_removed_etcd_member_does_not_count_towards_quorum() -> None:
+    harness = cluster(3)
+    harness.verdict()
+    harness.advance(2.0)
+    for name, other in (("db-1", "db-2"), ("db-2", "db-1")):
+        harness.report(name, etcd=member(name, other, applied_index=200))
+    harness.report_etcd("db-3", applied_index=150, **TIMED_OUT)
+    view = harness.view()
+    assert (view.voters, view.verdict.state) == (2, "at-risk")
+    assert describe(Stranger("db-3", None)) in view.verdict.evidence
+
+
+def test_member_without_an_agent_is_listed_by_its_etcd_name() -> None:
+    harness = QuorumHarness("db-1", "db-2")
+    for name in harness.names:
+        others = [other for other in (*harness.names, "elsewhere") if other != name]
+        harness.report(name, etcd=member(name, *others))
+    view = harness.view()
+    assert (view.voters, view.verdict.state) == (3, "at-risk")
+    assert [row.node for row in view.members] == ["db-1", "db-2", "elsewhere"]
+    assert harness.voter("elsewhere") == Voter("elsewhere", None, VoterStatus.NO_AGENT)
+
+
+def test_member_that_never_answered_is_matched_to_its_node_by_address() -> None:
+    harness = QuorumHarness("pi-1", "pi-2", "pi-3")
+    members = tuple(
+        EtcdMember(id=f"id-{number}", name=f"m{number}", peer_urls=(f"http://10.9.0.{number}:2380",))
+        for number in (1, 2, 3)
+    )
+    for number in (1, 2, 3):
+        name = f"pi-{number}"
+        harness.deliver(presence(name, *harness.peers(name), addresses=(f"10.9.0.{number}/32",), etcd_member=True))
+        etcd = Etcd(answering=True, member_id=f"id-{number}", leader_id="id-1", term=2, read_s=0.01, members=members)
+        harness.report(name, etcd=etcd if number < 3 else Etcd(answering=False, reason="frozen"))
+    view = harness.view()
+    assert [row.node for row in view.members] == ["pi-1", "pi-2", "pi-3"]
+    assert view.verdict.state == "at-risk"
+    voter = harness.voter("pi-3")
+    assert (voter.node, voter.status, voter.absence) == ("pi-3", VoterStatus.VACANT, "stuck")
+
+
 @pytest.mark.parametrize("alarm", ["NOSPACE on db-2", "CORRUPT on db-2"])
 def test_etcd_alarm_is_critical_even_with_healthy_quorum(alarm: str) -> None:
     harness = cluster(3)

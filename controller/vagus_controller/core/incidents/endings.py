@@ -1,0 +1,31 @@
+"""Decides why a problem has ended. Only a problem that is seen to be gone has recovered."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from vagus_controller.core.detect.link.status import Condition
+from vagus_controller.core.detect.machine.fault import ACCEPTED, EASED, IGNORED, REPLACED
+from vagus_controller.core.detect.verdict import AcceptedLoad, LinkFacts, Verdict
+from vagus_controller.core.incidents.report import Ending
+
+# The states of a machine's last verdict on a fault that are no recovery.
+_FAULT_ENDINGS: Final = {
+    IGNORED: Ending.IGNORED,
+    EASED: Ending.EASED,
+    REPLACED: Ending.REPLACED,
+    ACCEPTED: Ending.ACCEPTED,
+}
+
+
+def reason(state: str, verdict: Verdict) -> Ending | None:
+    """Return why `verdict` ends a problem that was in `state`, or None if the problem has recovered."""
+    facts = verdict.facts
+    if isinstance(facts, LinkFacts):
+        if verdict.state == Condition.HIDDEN:
+            return Ending.HIDDEN
+        continues = state == verdict.state == Condition.RELAYED or (state == Condition.SLOW and facts.has_adapted)
+        return Ending.ACCEPTED if continues else None
+    if isinstance(facts, AcceptedLoad):
+        return Ending.ACCEPTED
+    return _FAULT_ENDINGS.get(verdict.state) if verdict.kind == "machine" else None
