@@ -41,6 +41,15 @@ def test_node_that_returns_during_the_mute_sends_nothing() -> None:
     assert not harness.notifications
 
 
+def test_muted_drop_outs_do_not_add_up() -> None:
+    harness = muted_fleet(for_s=400)
+    for _ in range(3):
+        harness.blip(MUTED, 30)
+        harness.run(80)
+    harness.run(100)
+    assert not harness.notifications
+
+
 def test_muted_node_still_fails_over() -> None:
     harness = muted_fleet()
     harness.cut("overlay", f"{FIRST}--{MUTED}")

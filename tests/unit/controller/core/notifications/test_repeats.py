@@ -14,6 +14,7 @@ from vagus_controller.config import HealthRule, NotifyConfig
 from vagus_controller.core.detect.verdict import LoadFacts, QuorumFacts, Verdict
 from vagus_controller.models.records import Severity
 from vagus_lab.offline.days.fleet import play
+from vagus_lab.offline.days.scenarios import shops
 from vagus_lab.offline.days.schedule import Scenario, parse
 from vagus_lab.offline.notifications import VerdictFeedHarness, notification_kinds
 from vagus_protocol.messages import ActiveServices, Throttling, Units, Workload, Workloads
@@ -306,6 +307,12 @@ def test_every_crash_is_reported_as_a_reboot(away_s, expected):
     assert [each.what for each in sent] == expected
     assert sent[-1].title.endswith("pi is back after an unexpected reboot")
     assert "journalctl -b -1" in sent[-1].text
+
+
+def test_shared_message_names_the_nodes_that_crashed():
+    fleet = Scenario(shops(7), (), 300)
+    [message] = play(fleet._replace(events=parse("watchdog:s01-a,s02-a:0:50", fleet.nodes)))
+    assert "Rebooted unexpectedly: s01-a, s02-a" in message.text
 
 
 def test_recovery_quotes_the_alert_that_the_channel_got():
