@@ -188,14 +188,12 @@ def _add_queued_load(
     """Add queued requests that each need 1/3 s of CPU on average.
 
     The average number of cores that the requests keep busy is chosen at random from the range `busy`.
-    The share `long_share` of the requests needs `_LONG_FACTOR` times the average, and the others need less.
+    The share `long_share` of the requests needs `_LONG_FACTOR` times as much.
     """
     at = rng.uniform(0.0, span, rng.poisson(3 * rng.uniform(*busy) * span))
     work = rng.exponential(1 / 3, len(at))
     if long_share:
-        work *= np.where(
-            rng.random(len(at)) < long_share, _LONG_FACTOR, (1 - long_share * _LONG_FACTOR) / (1 - long_share)
-        )
+        work *= np.where(rng.random(len(at)) < long_share, _LONG_FACTOR, 1.0)
     requests = zip(at.tolist(), work.tolist(), strict=True)
     starts, ends = np.array(serve(cores, requests, episodes)).T
     tasks.add(starts, ends - starts, blocked=False)
