@@ -81,7 +81,7 @@ def check_relays(relays: Sequence[str]) -> str:
         return ""
     return (
         f"Tailscale has no direct connection between these nodes, and nothing arrives through {join_limited(relays)}. "
-        "Run `tailscale netcheck` on both to see which relays they reach. If a relay is down, Tailscale recovers when "
+        "Run `tailscale netcheck` on each to see which relays it reaches. If a relay is down, Tailscale recovers when "
         "it returns"
     )
 
