@@ -116,7 +116,7 @@ def test_label_of_a_withdrawn_line_does_not_return_with_its_name(fleet: OwnedFle
     fleet.parts.remove("front-door", who="ann")
     fleet.change("pi", "Front door")
     invite(fleet, "front-door")
-    assert [node for node, label in fleet.parts.editor.labels().items() if label] == ["pi"]
+    assert [fleet.parts.editor.view(node).label for node in ("pi", "front-door")] == ["Front door", ""]
 
 
 def test_site_of_a_new_node_is_cleaned_like_a_changed_one(fleet: OwnedFleet) -> None:
