@@ -64,7 +64,7 @@ def unproven_ends(faults: Iterable[IncidentFault]) -> list[str]:
 
 
 def subjects(faults: Iterable[IncidentFault], kind: str, state: str = "") -> list[str]:
-    return [fault.subject for fault in faults if fault.kind == kind and state in ("", fault.state)]
+    return sorted(fault.subject for fault in faults if fault.kind == kind and state in ("", fault.state))
 
 
 def _pairs(faults: Iterable[IncidentFault]) -> str:

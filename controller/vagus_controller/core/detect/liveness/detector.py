@@ -41,6 +41,7 @@ from vagus_controller.core.detect.liveness.evidence import (
     is_new_witness,
     is_restarting,
     silence_timeout,
+    unable_to_ping,
     unanswered_s,
     waited_since,
 )
@@ -213,6 +214,8 @@ class LivenessDetector:
             facts = Facts(brief=certificates.brief(expired), remedy=certificates.remedy(expired))
         if status is LivenessState.DOWN and _may_be_own_line(fleet, state, now):
             facts = Facts(brief=text.OWN_LINE)
+        if status is LivenessState.OFFLINE and not facts.brief and (peers := unable_to_ping(fleet, name, now)):
+            facts = Facts(brief=text.unpinged(name, peers))
         if name in fleet.successors and status in (LivenessState.DOWN, LivenessState.UNKNOWN, LivenessState.OFFLINE):
             brief, remedy = text.same_board(name, fleet.successors[name])
             facts = LivenessFacts(brief=brief, remedy=remedy, successor=fleet.successors[name])

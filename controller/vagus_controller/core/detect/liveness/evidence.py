@@ -67,6 +67,14 @@ def expects_ping_replies(fleet: Fleet, witness: str, node: str) -> bool:
     return not any(seen.link.refuses_probes for seen in state.links_to(witness))
 
 
+def unable_to_ping(fleet: Fleet, node: str, now: float) -> list[str]:
+    """Return the peers that cannot find out whether their traffic reaches a node whose agent is silent."""
+    unanswered = (
+        peer for peer in check_peers(fleet, node, now)[1] if all(each.pinged_s is None for each in peer.paths)
+    )
+    return [peer.name for peer in unanswered if not expects_ping_replies(fleet, peer.name, node)]
+
+
 def has_tried_pings(fleet: Fleet, witness: str, node: str, links: list[Link]) -> bool:
     """Return whether the node's machine would have answered the witness' pings on `links` by now."""
     is_too_early = any(link.state in ALIVE or link.since_s < _FIRST_PING_S for link in links)

@@ -91,6 +91,11 @@ def _sighting(seen: PathObservation) -> str:
     return f"{path_label(seen.path)} {seen.state.value}{', not probed since' if seen.stale else answered}"
 
 
+def unpinged(node: str, peers: list[str]) -> str:
+    names = join_limited(node_labels(peers))
+    return f"vagus cannot tell whether traffic gets through, because {names} cannot ping {node_label(node)}"
+
+
 def describe_observer(observer: ControllerContact) -> tuple[str, tuple[str, ...]]:
     """Return the reason and evidence for the controller's verdict on its own contact with the fleet."""
     cause = certificates.with_remedy(observer.expired) if observer.expired is not None else observer.session

@@ -128,7 +128,7 @@ def test_node_that_shuts_down_and_never_returns_is_unreachable():
     fleet = OwnerHarness()
     fleet.stop("a")
     fleet.off.add("a")
-    assert fleet.collect_notifications(112) == []
+    assert fleet.collect_notifications(118) == []
     [alert] = fleet.collect_notifications(8)
     assert "critical: a is unreachable" in alert
     assert "Check the power and network of a" in alert
