@@ -54,7 +54,7 @@ def _summary(engine: Engine) -> text.EtcdSummary:
         missing=tuple(each.node or each.name for each in voters if each.etcd is None and not each.excused),
         readers=sum(each.condition == "reads" for each in voters),
         unreported=tuple(each.node or each.name for each in voters if each.status in _UNREPORTED),
-        is_out_of_sight=isinstance(facts, QuorumFacts) and facts.is_out_of_sight,
+        doubt=facts.doubt if isinstance(facts, QuorumFacts) else "",
         replaced=tuple(each.node or each.name for each in voters if each.status is VoterStatus.OTHER_MEMBER),
     )
 
@@ -78,7 +78,7 @@ def _with_healthy_etcd(
 def _explains(engine: Engine, fault: FaultDraft, etcd: text.EtcdSummary) -> bool:
     """Return whether `fault` accounts for all that is wrong with etcd."""
     facts = engine.quorum_verdict.facts
-    if isinstance(facts, QuorumFacts) and (facts.finding_leads or (facts.impact and not facts.is_out_of_sight)):
+    if isinstance(facts, QuorumFacts) and (facts.finding_leads or (facts.impact and facts.doubt != "majority")):
         return False
     if etcd.missing:
         return fault.kind == "liveness" and gone_nodes(engine) >= set(etcd.missing) <= set(fault.nodes)

@@ -14,7 +14,7 @@ from vagus_controller.core.detect.liveness.text import contact_title
 from vagus_controller.core.detect.machine.fault import MachineFault
 from vagus_controller.core.detect.machine.label_text import fault_label
 from vagus_controller.core.detect.machine.text import shared_title
-from vagus_controller.core.detect.quorum.text import OOM_KILLED, OUT_OF_SIGHT, STATES, WRITES_REFUSED
+from vagus_controller.core.detect.quorum.text import DOUBTS, OOM_KILLED, STATES, WRITES_REFUSED
 from vagus_controller.core.detect.verdict import LoadFacts, Lockout, QuorumFacts, Verdict, successor_of
 from vagus_controller.core.fleet import unprotected_text
 from vagus_controller.core.fleet.fleet import Pair
@@ -87,7 +87,7 @@ class EtcdSummary(NamedTuple):
     leader: Literal["", "kept", "elected"] = ""
     unreported: tuple[str, ...] = ()
     replaced: tuple[str, ...] = ()
-    is_out_of_sight: bool = False
+    doubt: str = ""
 
     @property
     def silent(self) -> tuple[str, ...]:
@@ -426,10 +426,10 @@ def etcd_outcome(etcd: EtcdSummary) -> str:
     match etcd.state, etcd.leader:
         case "lost", _:
             return STATES["lost"] + f" ({len(etcd.working)} of {etcd.voters} members left)" * bool(etcd.missing)
-        case "unknown", _ if etcd.is_out_of_sight:
-            return OUT_OF_SIGHT
+        case "unknown", _ if etcd.doubt:
+            return DOUBTS[etcd.doubt]
         case "healthy" | "at-risk", _ if etcd.missing and etcd.readers > etcd.voters // 2:
-            return f"etcd has quorum with {etcd.readers} of {etcd.voters} members"
+            return f"etcd has quorum with {'at least ' * bool(etcd.doubt)}{etcd.readers} of {etcd.voters} members"
         case "healthy", "kept":
             return "etcd kept its leader"
         case "healthy", "elected":
@@ -451,10 +451,11 @@ def etcd_advice(etcd: EtcdSummary) -> str:
         )
         verb = _inflect(needed, "is", "are")
         return f"etcd accepts no writes until {members} {verb} back. {advice_text.KEEP_MEMBERS}"
-    if etcd.is_out_of_sight:
+    if etcd.doubt == "majority":
         return f"etcd may still have its quorum there, but the other nodes cannot use it. {advice_text.KEEP_MEMBERS}"
     if etcd.state == "at-risk" and etcd.missing:
-        return f"Do not restart {join_names(node_labels(etcd.working), 'or')}, because etcd would lose quorum."
+        working = join_names(node_labels(etcd.working), "or")
+        return f"Do not restart {working}, because etcd {'may' if etcd.doubt else 'would'} lose quorum."
     return ""
 
 
@@ -495,6 +496,6 @@ def quorum(verdict: Verdict, etcd: EtcdSummary) -> FaultText:
     elif etcd.silent and verdict.state in ("lost", "at-risk"):
         check = f"Check that etcd is running on {join_names(node_labels(etcd.silent))}."
     advice = f"{check} {etcd_advice(etcd)}".rstrip()
-    cause = OUT_OF_SIGHT if etcd.is_out_of_sight else STATES.get(verdict.state, "etcd needs attention")
+    cause = DOUBTS.get(etcd.doubt) or STATES.get(verdict.state, "etcd needs attention")
     detail = {"unknown": "", "healthy": absent or facts.brief}.get(verdict.state, absent)
     return FaultText(f"{cause}: {detail}" if detail else cause, advice, label=label, detail=facts.impact)

@@ -14,6 +14,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from vagus_controller.core.assessment.isolation import Isolation
+from vagus_controller.core.assessment.outages import OutageClocks
 from vagus_controller.core.assessment.problem import (
     SELF_REPORTED,
     Assessment,
@@ -52,6 +53,7 @@ class Assessor:
         self._verdicts: dict[Key, Verdict] = {}
         self._impacts = PairImpacts(fleet, failover)
         self._isolation = Isolation(fleet, failover.links)
+        self._clocks = OutageClocks()
         self._topology = fleet.topology
 
     def update(self, verdicts: Iterable[Verdict], now: float) -> None:
@@ -65,7 +67,7 @@ class Assessor:
             self._verdicts = {key: each for key, each in self._verdicts.items() if not is_removed(self._fleet, key)}
             self._impacts.prune()
         self.current = assess(
-            self._verdicts, self._fleet, self._failover, self._impacts, self._isolation, self.current, now
+            self._verdicts, self._fleet, self._failover, self._impacts, self._isolation, self._clocks, self.current, now
         )
 
 
@@ -83,6 +85,7 @@ def assess(
     failover: FailoverPolicy,
     traffic: PairImpacts,
     isolation: Isolation,
+    clocks: OutageClocks,
     previous: Assessment,
     now: float,
 ) -> Assessment:
@@ -91,12 +94,15 @@ def assess(
     if ("controller", fleet.config.name) in verdicts:
         # Without contact, only the controller's own problems and a reported loss of quorum are certain.
         certain = (each for each in bad if each.kind in ("controller", "store", "certificate") or each.state == "lost")
-        traffic.lost_since.clear()
-        return Assessment(_dated(map(FleetProblem.of, certain), previous, now), unconfirmed=previous.unconfirmed)
+        problems = _dated(map(FleetProblem.of, certain), previous, now)
+        clocks.date(problems, previous.problems, {}, now)
+        return Assessment(problems, unconfirmed=previous.unconfirmed)
     liveness = {each.subject: each for each in bad if each.kind == "liveness"}
     absent = {node for node, verdict in liveness.items() if verdict.state in NOT_REPORTING}
     pairs = {parse_link(subject)[0] for kind, subject in verdicts if kind in ("link", "stuck")}
-    impacts = traffic.measure_all(verdicts, (pair for pair in pairs if not failover.links.is_hidden(fleet, pair)), now)
+    impacts = {
+        pair: traffic.measure(verdicts, pair, now) for pair in pairs if not failover.links.is_hidden(fleet, pair)
+    }
     # Listing what nobody can probe withdraws any earlier claim about its traffic.
     unprobed = [
         verdict
@@ -111,9 +117,8 @@ def assess(
     _link_causes(problems, fleet)
     for key, problem in problems.items():
         if liveness and problem.traffic is not None and not problem.isolated:
-            problems[key] = problem = _with_node_cause(problem, problems, fleet)
-        if problem.is_outage and problem.traffic in LOSING and not problem.implied:
-            problems[key] = replace(problem, since=min(problem.since, traffic.lost_since[parse_link(key[1])[0]]))
+            problems[key] = _with_node_cause(problem, problems, fleet)
+    clocks.date(problems, previous.problems, impacts, now)
     doubtful = (key for key in verdicts if key[0] == "liveness" and not monitoring.is_peripheral(fleet, key[1]))
     traffic_flows = (
         all(_loses_nothing(fleet, pair, impact) for pair, impact in impacts.items())

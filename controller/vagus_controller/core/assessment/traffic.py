@@ -6,7 +6,7 @@ although the kernel still carries its traffic.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Mapping
 from typing import Final, NamedTuple
 
 from vagus_controller.core.assessment.problem import Key, PairTraffic
@@ -41,18 +41,6 @@ class PairImpacts:
         self._fleet = fleet
         self._failover = failover
         self._results: Results[Pair, PairImpact] = Results()
-        # When each pair began to lose traffic. Only traffic that is seen to arrive resets this clock.
-        self.lost_since: dict[Pair, float] = {}
-
-    def measure_all(self, verdicts: Mapping[Key, Verdict], pairs: Iterable[Pair], now: float) -> dict[Pair, PairImpact]:
-        """Measure the pairs that have a problem. The traffic of all other pairs arrives."""
-        impacts = {pair: self.measure(verdicts, pair, now) for pair in pairs}
-        self.lost_since = {
-            pair: self.lost_since.get(pair, now)
-            for pair, impact in impacts.items()
-            if impact.traffic in LOSING or (pair in self.lost_since and impact.traffic not in ARRIVING)
-        }
-        return impacts
 
     def measure(self, verdicts: Mapping[Key, Verdict], pair: Pair, now: float) -> PairImpact:
         """Return the state of the pair's traffic. A link that is missing from `verdicts` is up."""

@@ -49,6 +49,11 @@ class Facts(msgspec.Struct, frozen=True, gc=False, kw_only=True):
     remedy: str = ""
     problems: tuple[str, ...] = ()
 
+    @property
+    def outline(self) -> object:
+        """The facts that an incident's text depends on, without measurements that change constantly."""
+        return self.problems, self.brief, self.remedy
+
 
 class ControllerFacts(Facts, frozen=True, gc=False, kw_only=True):
     """Facts about a controller that receives no reports. `lost` is the text that follows "the controller lost"."""
@@ -136,6 +141,10 @@ class LinkFacts(RepairableFacts, frozen=True, gc=False, kw_only=True):
     has_adapted: bool = False
 
     @property
+    def outline(self) -> object:
+        return super().outline, self.unproven_ends
+
+    @property
     def stuck_tailscaled(self) -> tuple[str, ...]:
         return self.hung_tailscaled + self.forgetful_tailscaled + self.trafficless_tailscaled
 
@@ -172,9 +181,18 @@ class LoadFacts(Facts, frozen=True, gc=False, kw_only=True):
     is_lasting: bool = False
     per_core: float = 0.0
 
+    @property
+    def outline(self) -> object:
+        causes = {*self.kinds, *self.takers} - {"process", "cpu"}
+        # The peak counts in steps of half a task per core.
+        return self.problems, self.is_lasting, int(2 * self.per_core), causes or super().outline
+
 
 class AcceptedLoad(Facts, frozen=True, gc=False, kw_only=True):
     """Marks a normal load whose last spike did not subside, but became the usual load."""
+
+
+QuorumDoubt = Literal["", "majority", "margin"]
 
 
 class QuorumFacts(Facts, frozen=True, gc=False, kw_only=True):
@@ -208,10 +226,14 @@ class QuorumFacts(Facts, frozen=True, gc=False, kw_only=True):
     write_alarms: tuple[str, ...] = ()
     # The etcd members that the kernel has probably killed for lack of memory.
     oom_killed: tuple[str, ...] = ()
-    # True if a majority of the members is unreachable, but may still be connected to each other.
-    is_out_of_sight: bool = False
+    # What vagus cannot see: a "majority" that may still be together, or the members that would give a "margin".
+    doubt: QuorumDoubt = ""
     # How long an ordinary election can take with the cluster's timers.
     election_limit_s: float = 0.0
+
+    @property
+    def outline(self) -> object:
+        return super().outline, self.finding_leads, self.write_alarms, self.oom_killed, self.doubt
 
 
 _NO_FACTS: Final = Facts()

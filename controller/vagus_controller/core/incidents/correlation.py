@@ -518,39 +518,23 @@ class Correlation:
         keys += [
             key for key, _ in self._troubled_links(("",), *(pair for pair in pairs if not concerned.isdisjoint(pair)))
         ]
-        candidates = []
-        for key in keys:
-            candidate = self.active_trouble(key)
-            if candidate is None or not self._can_cause(candidate, trouble.detected_at):
-                continue
-            recent = trouble.detected_at - _QUORUM_AFTER_S <= candidate.started_at
-            if recent or key[0] == "liveness":
-                # Candidates are sorted by this tuple, which follows the four rules in the docstring. A dead etcd member
-                # comes before link and load problems that began earlier, because it is the better explanation.
-                candidates.append(
-                    (
-                        not recent,
-                        candidate.started_at <= trouble.previous_detected_at,
-                        key[0] != "liveness",
-                        candidate.started_at,
-                        key,
-                    )
-                )
+        troubles = [
+            each for each in map(self.active_trouble, keys) if each and self._can_cause(each, trouble.detected_at)
+        ]
+        earliest = trouble.detected_at - _QUORUM_AFTER_S
+        # Each candidate comes with whether it is recent, and whether its member is dead.
+        candidates = [(each, each.started_at >= earliest, each.key[0] == "liveness") for each in troubles]
         for node in trouble.facts.oom_killed if isinstance(trouble.facts, QuorumFacts) else ():
-            for candidate in filter(machine_causes.is_out_of_memory, self._machine_troubles(node)):
-                candidates.append(
-                    (
-                        False,
-                        candidate.started_at <= trouble.previous_detected_at,
-                        False,
-                        candidate.started_at,
-                        candidate.key,
-                    )
-                )
-        if any(key[0] in ("liveness", "machine") for *_, key in candidates):
-            # High load on the surviving members is expected when others are dead, so it is not the cause.
-            candidates = [candidate for candidate in candidates if candidate[-1][0] != "load"]
-        yield from ((key, "etcd member") for *_, key in sorted(candidates))
+            killers = filter(machine_causes.is_out_of_memory, self._machine_troubles(node))
+            candidates += [(each, True, True) for each in killers]
+        ranked = sorted(
+            (not is_recent, each.started_at <= trouble.previous_detected_at, not is_dead, each.started_at, each.key)
+            for each, is_recent, is_dead in candidates
+            if is_recent or is_dead
+        )
+        # High load on the surviving members is expected when others are dead, so it is not the cause.
+        has_failure = any(key[0] in ("liveness", "machine") for *_, key in ranked)
+        yield from ((key, "etcd member") for *_, key in ranked if not (has_failure and key[0] == "load"))
 
     def _can_cause(self, trouble: Trouble, now: float) -> bool:
         """Return whether this problem is serious enough to cause high load or an etcd quorum problem.

@@ -520,12 +520,8 @@ class Incident:
 
     def resolve(self, who: str, note: str, now: float, at: float) -> None:
         record = self.record
-        record.state, record.resolved_by, record.resolution, record.resolved_as = (
-            "resolved",
-            who,
-            note,
-            self._max_severity(),
-        )
+        record.state, record.resolved_as = "resolved", self._max_severity()
+        record.resolved_by, record.resolution = who, note
         record.ended_at, self.ended, self.joined = at, now, False
         self.add_event(IncidentEvent.RESOLVED, at, who=who, detail=note)
 
@@ -542,9 +538,7 @@ class Incident:
 
     def _max_severity(self) -> Severity:
         """Return the highest severity of the ongoing problems, whether or not they affect traffic."""
-        return max(
-            (trouble.severity for trouble in self.active_troubles()), key=SEVERITY_ORDER.index, default=Severity.OK
-        )
+        return most_severe(trouble.severity for trouble in self.active_troubles())
 
     # --- timeline ----------------------------------------------------------------------------------------------------
 

@@ -19,7 +19,7 @@ from vagus_controller.core.detect.link.tailnet_text import what_happened
 from vagus_controller.core.detect.liveness.text import contact_title
 from vagus_controller.core.detect.machine import text as fault_text
 from vagus_controller.core.detect.machine.fault import parse_fault
-from vagus_controller.core.detect.quorum.text import OOM_KILLED, OUT_OF_SIGHT, STATES, WRITES_REFUSED
+from vagus_controller.core.detect.quorum.text import DOUBTS, OOM_KILLED, STATES, WRITES_REFUSED
 from vagus_controller.core.detect.store import text as store_text
 from vagus_controller.core.detect.verdict import (
     Facts,
@@ -33,6 +33,7 @@ from vagus_controller.core.fleet.fleet import Fleet, Pair
 from vagus_controller.core.incidents.report import Ending
 from vagus_controller.core.incidents.scopes import (
     CERTIFICATES,
+    KIND_ORDER,
     IncidentCause,
     Trouble,
     grade,
@@ -52,18 +53,8 @@ from vagus_controller.models.phrases import (
 from vagus_controller.models.records import SEVERITY_ORDER, Severity
 from vagus_protocol.messages import Relay
 
-_ORDER: Final = (
-    "controller",
-    "store",
-    "certificate",
-    "liveness",
-    "machine",
-    "link",
-    "quorum",
-    "load",
-    "stuck",
-    *NODE_CONDITIONS,
-)
+# An explanation names etcd right after the links.
+_ORDER: Final = sorted(KIND_ORDER, key=lambda kind: KIND_ORDER.index("link" if kind == "quorum" else kind))
 _RELAYS: Final = {Relay.DERP: "DERP relay", Relay.PEER_RELAY: "peer relay"}
 _PROBLEMS: Final = {"link": "the network problem", "load": "the load spike", "quorum": "etcd's problem"}
 _MAX_NAMED: Final = 3
@@ -191,8 +182,7 @@ def quorum_name(state: str, facts: Facts) -> str:
     """Return etcd's most serious problem in a few words."""
     if state == "healthy" or (isinstance(facts, QuorumFacts) and facts.finding_leads):
         return f"etcd needs attention: {facts.brief}" if facts.brief else "etcd needs attention"
-    is_out_of_sight = isinstance(facts, QuorumFacts) and facts.is_out_of_sight
-    return OUT_OF_SIGHT if is_out_of_sight else STATES.get(state, "etcd had a problem")
+    return DOUBTS.get(facts.doubt if isinstance(facts, QuorumFacts) else "") or STATES.get(state, "etcd had a problem")
 
 
 def _describe_active(

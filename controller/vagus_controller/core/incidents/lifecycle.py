@@ -47,13 +47,13 @@ from vagus_controller.core.detect.machine.checks import THRESHOLDS
 from vagus_controller.core.detect.machine.checks.kubernetes_services import UNREADY_SERVICE
 from vagus_controller.core.detect.machine.checks.memory import OUT_OF_MEMORY
 from vagus_controller.core.detect.machine.detector import MachineDetector
-from vagus_controller.core.detect.machine.fault import MachineFault, parse_fault
+from vagus_controller.core.detect.machine.fault import parse_fault
 from vagus_controller.core.detect.thresholds import NO_LIMITS, NO_THRESHOLDS, Limits, Thresholds
-from vagus_controller.core.detect.verdict import Facts, LinkFacts, LoadFacts, QuorumFacts, Verdict
+from vagus_controller.core.detect.verdict import Facts, QuorumFacts, Verdict
 from vagus_controller.core.failover.policy import FailoverPolicy
 from vagus_controller.core.fleet.fleet import Fleet, Pair
 from vagus_controller.core.fleet.mesh import SMALL_FLEET_NODES
-from vagus_controller.core.incidents import acknowledgement, endings, incident_text, restarts, spikes, timeline_text
+from vagus_controller.core.incidents import acknowledgement, endings, incident_text, restarts, timeline_text
 from vagus_controller.core.incidents.correlation import Correlation
 from vagus_controller.core.incidents.dormancy import Dormancy, has_open_cause
 from vagus_controller.core.incidents.incident import Incident, IncidentState
@@ -340,7 +340,7 @@ class Incidents:
             if trouble.ended_at is not None:
                 trouble.rated_at, trouble.active_since, trouble.measured = now, now, False
             same = trouble.ended_at is None and (trouble.state, trouble.severity) == (verdict.state, verdict.severity)
-            if trouble.verdict is None or _facts_differ(trouble.facts, verdict.facts):
+            if trouble.verdict is None or trouble.facts.outline != verdict.facts.outline:
                 incident.changed = True
                 if not {trouble.state, *trouble.problems}.issuperset(verdict.facts.problems):
                     incident.joined = True
@@ -941,37 +941,6 @@ def _is_about(verdict: Verdict, trouble: Trouble) -> bool:
     return (verdict.state, verdict.severity) == (trouble.state, trouble.severity) or classify_verdict(
         verdict
     ) == "unsure"
-
-
-def _facts_differ(old: Facts, new: Facts) -> bool:
-    """Return whether a problem's details have changed enough that the incident's text must be written again.
-
-    `old` and `new` are the details from the detector's previous and latest result. A change in a measured value alone
-    is not enough.
-    """
-    if old.problems != new.problems:
-        return True
-    if isinstance(old, LoadFacts) and isinstance(new, LoadFacts) and _load_stage(old) != _load_stage(new):
-        return True
-    if causes := spikes.causes(new, include_all=True):
-        return set(causes) != set(spikes.causes(old, include_all=True))
-    if isinstance(old, QuorumFacts) and isinstance(new, QuorumFacts) and _title_facts(old) != _title_facts(new):
-        return True
-    if isinstance(old, MachineFault) and isinstance(new, MachineFault) and old.is_hidden != new.is_hidden:
-        return True
-    if isinstance(old, LinkFacts) and isinstance(new, LinkFacts) and old.unproven_ends != new.unproven_ends:
-        return True
-    return (old.brief, old.remedy) != (new.brief, new.remedy)
-
-
-def _load_stage(facts: LoadFacts) -> tuple[bool, int]:
-    """Return whether a spike is lasting, and its peak in steps of half a task per core."""
-    return facts.is_lasting, int(2 * facts.per_core)
-
-
-def _title_facts(facts: QuorumFacts) -> tuple[object, ...]:
-    """Return the details of an etcd problem that affect an incident's title or the urgency of its notifications."""
-    return facts.finding_leads, facts.write_alarms, facts.oom_killed
 
 
 def _oom_killed(facts: Facts) -> tuple[str, ...]:

@@ -108,10 +108,6 @@ KIND_ORDER: Final = (
     *("controller", "store", "certificate", "liveness", "machine", "link", "load", "stuck", "quorum"),
     *("kubelet", "pods", "cluster", "drift", "access"),
 )
-# An outage that returns within this many seconds counts as uninterrupted.
-_RESPITE_S: Final = 10.0
-# So does one that keeps returning within this many seconds while its problem lasts, as when every move is undone.
-_RECURRING_S: Final = 120.0
 
 
 class Trouble:
@@ -146,10 +142,6 @@ class Trouble:
         self.rated = FleetProblem.of(verdict)
         self.measured = False
         self.rated_at = now
-        # The start and the latest sighting of the last outage.
-        self._outage = (-math.inf, -math.inf)
-        # How many times in a row the outage has returned within `_RECURRING_S`, without the problem ending.
-        self._returns = 0
         self.previous_detected_at = -math.inf
         # When the incident last got this problem's measurements.
         self.described_at = now
@@ -169,15 +161,6 @@ class Trouble:
             return was_measured
         before, self.rated = self.rated, problem
         self.rated_at = min(self.rated_at, problem.since) if before.is_outage == problem.is_outage else problem.since
-        if problem.is_outage:
-            respite_s = now - self._outage[1]
-            if not was_measured or respite_s >= _RECURRING_S:
-                self._returns = 0
-            elif not before.is_outage and respite_s >= _RESPITE_S:
-                self._returns += 1
-            if respite_s < _RESPITE_S or self._returns >= 2:
-                self.rated_at = min(self.rated_at, self._outage[0])
-            self._outage = (self.rated_at, now)
         return self.measured != was_measured or before.rating != problem.rating
 
     @property

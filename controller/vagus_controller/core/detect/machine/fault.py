@@ -54,6 +54,10 @@ class MachineFault(RepairableFacts, frozen=True, gc=False, kw_only=True):
     more_remedy: str = ""
 
     @property
+    def outline(self) -> object:
+        return super().outline, self.is_hidden
+
+    @property
     def variant(self) -> str:
         return variant_of(self.check.code, self.facts, has_risen=self.risen_from is not None)
 

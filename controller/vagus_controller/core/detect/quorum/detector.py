@@ -499,7 +499,7 @@ class QuorumDetector:
         leaderless_since, self._leaderless_since = self._leaderless_since, None
         if not counts["reads"]:
             if any(voter.status is VoterStatus.OUT_OF_SIGHT for voter in voters):
-                return Tally(QuorumOutcome.OUT_OF_SIGHT)
+                return Tally(QuorumOutcome.OUT_OF_SIGHT, doubt="majority")
             if not any(voter.etcd is not None or voter.status is VoterStatus.GONE for voter in voters):
                 # No member is reporting, so the state is unknown. A peer may report that the members' machines are
                 # dead, but that proves nothing: the peer itself may be cut off.
@@ -528,11 +528,10 @@ class QuorumDetector:
             return Tally(QuorumOutcome.CHURNING, margin, leader, churn)
         if margin or count == 1:
             return Tally(QuorumOutcome.HEALTHY if margin else QuorumOutcome.SINGLE, margin, leader)
-        return (
-            Tally(QuorumOutcome.MARGIN_UNKNOWN)
-            if any(voter.excused for voter in voters)
-            else Tally(QuorumOutcome.NO_MARGIN, 0)
-        )
+        if any(voter.excused for voter in voters):
+            return Tally(QuorumOutcome.MARGIN_UNKNOWN)
+        may_have_margin = counts["reads"] + sum(voter.unreported for voter in voters) > majority
+        return Tally(QuorumOutcome.NO_MARGIN, 0, doubt="margin" if may_have_margin else "")
 
 
 def _build_facts(
@@ -559,7 +558,6 @@ def _build_facts(
         others.insert(0, text.state_summary(tally, voters))
     known = text.election_cause(causes) if tally.churn and cause is None else None
     brief, remedy = known or (text.brief(tally, voters, cause), text.remedy(cause))
-    is_out_of_sight = tally.outcome is QuorumOutcome.OUT_OF_SIGHT
     impact = text.impact(leading or next((each for each in findings if isinstance(each, Stranger)), None))
     return QuorumFacts(
         brief=brief,
@@ -574,8 +572,8 @@ def _build_facts(
         alone=isinstance(leading, Alarm | NearQuota | Unmoved | Unnamed | ExpiringCertificate),
         finding_leads=leading is not None,
         others=tuple(others),
-        impact=text.out_of_sight(voters) if is_out_of_sight else impact,
-        is_out_of_sight=is_out_of_sight,
+        impact=text.out_of_sight(voters) if tally.doubt == "majority" else impact,
+        doubt=tally.doubt,
         write_alarms=tuple(sorted({each.kind for each in findings if isinstance(each, Alarm) and each.refuses_writes})),
         oom_killed=tuple(each.name for each in voters if each.oom_killed),
         election_limit_s=timers.election_limit_s,

@@ -6,6 +6,7 @@ from enum import Enum, StrEnum, auto
 from typing import Final, Literal, NamedTuple
 
 from vagus_controller.core.detect.certificates.facts import ExpiringCertificate
+from vagus_controller.core.detect.verdict import QuorumDoubt
 from vagus_protocol.messages import Etcd, Link
 
 _ROUND_TRIPS_IN_ELECTION: Final = 10.0
@@ -185,6 +186,7 @@ class Tally(NamedTuple):
     leader: str | None = None
     churn: tuple[float, ...] = ()
     leaderless_s: float = 0.0
+    doubt: QuorumDoubt = ""
 
 
 # --- causes of quorum problems ---------------------------------------------------------------------------------------

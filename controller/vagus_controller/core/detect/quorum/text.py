@@ -105,7 +105,8 @@ STATES: Final = {
     "churning": "etcd keeps changing its leader",
     "unknown": "etcd's state is unknown",
 }
-OUT_OF_SIGHT: Final = "etcd's majority is out of sight"
+# These names replace those above if the state rests on members that nobody can see.
+DOUBTS: Final = {"majority": "etcd's majority is out of sight", "margin": "etcd quorum may be at risk"}
 OOM_KILLED: Final = "probably killed for lack of memory"
 WRITES_REFUSED: Final = "writes are refused"
 _SHRINK: Final = "compact etcd's history and run `etcdctl defrag` on one member at a time, or raise quota-backend-bytes"
@@ -342,7 +343,7 @@ def _headline(tally: Tally, voters: Sequence[Voter]) -> str:
             state = ["etcd works, but its single member tolerates no failure"]
         case QuorumOutcome.NO_MARGIN if len(readers) <= total // 2:
             state = [f"etcd may have lost its quorum, because reads work on only {len(readers)} of {total} members"]
-        case QuorumOutcome.NO_MARGIN:
+        case QuorumOutcome.NO_MARGIN if not tally.doubt:
             state = [f"{quorum}, and would lose it with one more failure"]
         case QuorumOutcome.LEADERLESS:
             state = [f"etcd has had no leader for {seconds(tally.leaderless_s)}, so an election may be running"]
@@ -353,12 +354,12 @@ def _headline(tally: Tally, voters: Sequence[Voter]) -> str:
         case QuorumOutcome.LOST:
             state = [f"{STATES['lost']}. It needs {total // 2 + 1} of its {count(total, 'member')}"]
         case QuorumOutcome.OUT_OF_SIGHT:
-            state = [OUT_OF_SIGHT]
+            state = [DOUBTS["majority"]]
         case QuorumOutcome.NONE_HEARD | QuorumOutcome.FEW_HEARD:
             state = [f"{STATES['unknown']}, because {problems.pop(0) if problems else 'too few members report'}"]
         case QuorumOutcome.FEW_READ:
             state = [f"etcd works on {join_limited(node_labels(readers))}, but most members are not reporting"]
-        case QuorumOutcome.MARGIN_UNKNOWN:
+        case QuorumOutcome.NO_MARGIN | QuorumOutcome.MARGIN_UNKNOWN:
             state = [f"etcd has quorum with at least {len(readers)} of {total} members"]
     return _prose([*state, *problems], voters)
 

@@ -128,8 +128,8 @@ def test_node_that_shuts_down_and_never_returns_is_unreachable():
     fleet = OwnerHarness()
     fleet.stop("a")
     fleet.off.add("a")
-    assert fleet.collect_notifications(118) == []
-    [alert] = fleet.collect_notifications(8)
+    assert fleet.collect_notifications(120) == []
+    [alert] = fleet.collect_notifications(10)
     assert "critical: a is unreachable" in alert
     assert "Check the power and network of a" in alert
     assert fleet.page.summary == "a is unreachable"

@@ -98,3 +98,11 @@ def test_link_that_the_access_rules_hide_is_not_called_recovered():
     fleet.run(120)
     assert "closed after" in fleet.notifications[-1].title
     assert "vagus can no longer see" in fleet.notifications[-1].title
+
+
+def test_member_without_an_agent_does_not_count_as_missing_from_the_quorum():
+    fleet = HomesHarness(HOMES, etcd=("pi1", "pi2", "vps"))
+    fleet.stop_agent("pi1")
+    [alert] = fleet.run(300)
+    assert alert.title == "[test] warning: pi1 has a stopped agent, and etcd quorum may be at risk"
+    assert "etcd has quorum with at least 2 of 3 members" in fleet.page.summary

@@ -255,10 +255,8 @@ def test_quorum_incident_states_what_is_unknown_about_a_missing_member(reason: s
         "whether": "etcd on db-3 is frozen, short of CPU or unable to join",
         "the": "The agent on db-3 is stopped",
     }[doubt.partition(" ")[0]]
-    assert chain == (
-        f"etcd has quorum with 2 of 3 members, and would lose it with one more failure. {member}. "
-        "This began at 12:00:00 UTC."
-    )
+    state = "2 of 3 members, and would lose it with one more failure" if reason else "at least 2 of 3 members"
+    assert chain == f"etcd has quorum with {state}. {member}. This began at 12:00:00 UTC."
 
 
 @pytest.mark.parametrize(("wall", "expected"), [(0.0, "00:00:00"), (86_399.9, "23:59:59"), (-1.0, "23:59:59")])

@@ -1,0 +1,60 @@
+"""Dates outages, so that neither a gap in the evidence nor a brief respite restarts the wait for an alert."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Final, NamedTuple
+
+from msgspec.structs import replace
+
+from vagus_controller.core.assessment.problem import FleetProblem, Key, parse_link
+from vagus_controller.core.assessment.traffic import ARRIVING, LOSING, PairImpact
+from vagus_controller.core.fleet.fleet import Pair
+
+# An outage that returns within this many seconds counts as uninterrupted.
+_RESPITE_S: Final = 10.0
+# So does one that keeps returning within this many seconds while its problem lasts, as when every move is undone.
+_RECURRING_S: Final = 120.0
+
+
+class _Outage(NamedTuple):
+    since: float
+    seen_at: float
+    # How many times in a row the outage has returned without the problem ending.
+    returns: int
+
+
+class OutageClocks:
+    def __init__(self) -> None:
+        # When each pair began to lose traffic. Only traffic that is seen to arrive resets this clock.
+        self._lost_since: dict[Pair, float] = {}
+        self._last: dict[Key, _Outage] = {}
+
+    def date(
+        self,
+        problems: dict[Key, FleetProblem],
+        previous: Mapping[Key, FleetProblem],
+        impacts: Mapping[Pair, PairImpact],
+        now: float,
+    ) -> None:
+        """Set `since` of each outage in `problems`. The traffic of a pair that is not in `impacts` arrives."""
+        self._lost_since = {
+            pair: self._lost_since.get(pair, now)
+            for pair, impact in impacts.items()
+            if impact.traffic in LOSING or (pair in self._lost_since and impact.traffic not in ARRIVING)
+        }
+        self._last = {key: last for key, last in self._last.items() if now - last.seen_at < _RECURRING_S}
+        for key, problem in problems.items():
+            if not problem.is_outage:
+                continue
+            since, returns = problem.since, 0
+            if problem.traffic in LOSING and not problem.implied:
+                since = min(since, self._lost_since[parse_link(key[1])[0]])
+            if (last := self._last.get(key)) is not None:
+                is_brief = now - last.seen_at < _RESPITE_S
+                if key in previous:
+                    returns = last.returns + (not previous[key].is_outage and not is_brief)
+                since = min(since, last.since) if is_brief or returns >= 2 else since
+            self._last[key] = _Outage(since, now, returns)
+            if since != problem.since:
+                problems[key] = replace(problem, since=since)
