@@ -105,7 +105,8 @@ def test_overlay_outage_during_a_pause_is_reported_until_it_recovers() -> None:
     assert fleet.view().faults == ()
     fleet.controller.command("pause", "fleet")
     fleet.cut_everywhere("overlay")
-    fleet.run(7)
+    # The reads must fail for longer than an election takes.
+    fleet.run(8)
     cut, pause = fleet.view().faults
     assert (
         cut.text == "Tailscale is down across the fleet; 3 pairs are cut off while automatic failover is paused, "

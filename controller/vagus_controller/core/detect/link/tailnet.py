@@ -166,6 +166,10 @@ def failed_relays(fleet: Fleet, link: LinkStatus, baseline: RttBaseline) -> tupl
     """Return the relays on which the pair has always depended, if `link` is down although both ends run."""
     if link.outage is None or baseline.lost_direct or not baseline.connection.tailscale_relay:
         return ()
+    others = [seen.link for seen in fleet.nodes[link.pair[link.outage.end]].links_to(link.pair[1 - link.outage.end])]
+    if len(others) > 1 and not any(each.state in ALIVE for each in others):
+        # A relay cannot explain why the pair's other paths are down too.
+        return ()
     states = (_tailscale(fleet, node, link.at) for node in link.pair)
     are_running = all(state is not None and state.backend_state == "Running" and not state.gaps for state in states)
     is_unexplained = all(end is not None and not (end.link.unlisted or end.link.obstacles) for end in link.ends)
