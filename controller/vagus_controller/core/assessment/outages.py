@@ -9,7 +9,7 @@ from msgspec.structs import replace
 
 from vagus_controller.core.assessment.problem import FleetProblem, Key, parse_link
 from vagus_controller.core.assessment.traffic import ARRIVING, LOSING, PairImpact
-from vagus_controller.core.fleet.fleet import Pair
+from vagus_controller.core.fleet.fleet import Fleet, Pair
 
 # An outage that returns within this many seconds counts as uninterrupted.
 _RESPITE_S: Final = 10.0
@@ -25,7 +25,8 @@ class _Outage(NamedTuple):
 
 
 class OutageClocks:
-    def __init__(self) -> None:
+    def __init__(self, fleet: Fleet) -> None:
+        self._fleet = fleet
         # When each pair began to lose traffic. Only traffic that is seen to arrive resets this clock.
         self._lost_since: dict[Pair, float] = {}
         self._last: dict[Key, _Outage] = {}
@@ -50,6 +51,10 @@ class OutageClocks:
             since, returns = problem.since, 0
             if problem.traffic in LOSING and not problem.implied:
                 since = min(since, self._lost_since[parse_link(key[1])[0]])
+            elif key[0] == "liveness" and key[1] in self._fleet.nodes and self._fleet.nodes[key[1]].stopped_cleanly:
+                # The node's links were unseen while it had time to reboot, but its traffic was already lost.
+                losses = filter(None, map(self._lost_since.get, self._fleet.pairs_of(key[1])))
+                since = min(since, max(losses, default=since))
             if (last := self._last.get(key)) is not None:
                 is_brief = now - last.seen_at < _RESPITE_S
                 if key in previous:

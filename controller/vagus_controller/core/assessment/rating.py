@@ -53,7 +53,7 @@ class Assessor:
         self._verdicts: dict[Key, Verdict] = {}
         self._impacts = PairImpacts(fleet, failover)
         self._isolation = Isolation(fleet, failover.links)
-        self._clocks = OutageClocks()
+        self._clocks = OutageClocks(fleet)
         self._topology = fleet.topology
 
     def update(self, verdicts: Iterable[Verdict], now: float) -> None:
