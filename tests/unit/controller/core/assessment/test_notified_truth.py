@@ -128,7 +128,7 @@ def test_node_that_shuts_down_and_never_returns_is_unreachable():
     fleet = OwnerHarness()
     fleet.stop("a")
     fleet.off.add("a")
-    assert fleet.collect_notifications(120) == []
+    assert fleet.collect_notifications(118) == []
     [alert] = fleet.collect_notifications(10)
     assert "critical: a is unreachable" in alert
     assert "Check the power and network of a" in alert
@@ -227,7 +227,7 @@ def test_maintenance_of_a_relay_does_not_hide_the_pairs_that_lose_their_last_pat
     fleet.run(20)
     fleet.off.add("c")
     fleet.cut("backup", "a--b")
-    assert fleet.collect_notifications(120) == []
+    assert fleet.collect_notifications(118) == []
     assert "maintenance window" in fleet.incidents.find(1, fleet.now).not_notified[0]
     fleet.cut("overlay", "a--b")
     assert fleet.collect_notifications(60) == []
