@@ -190,7 +190,13 @@ def _with_node_cause(problem: FleetProblem, problems: Mapping[Key, FleetProblem]
     facts, ends = problem.verdict.facts, nodes_of(problem.key)
     nodes = (*ends, *(facts.relays if isinstance(facts, LinkFacts) else ()))
     liveness = filter(None, (problems.get(("liveness", node)) for node in nodes))
-    if not (candidates := [each for each in liveness if each.verdict.state in _FAILS_PROBES]):
+    candidates = [each for each in liveness if each.verdict.state in _FAILS_PROBES]
+    if problem.verdict.state in DEAD:
+        # The link is known to be down even without the agent, so a stopped agent does not explain it.
+        candidates = [
+            each for each in candidates if each.verdict.state != LivenessState.OFFLINE or each.key[1] not in ends
+        ]
+    if not candidates:
         return problem
     best = min(
         candidates, key=lambda each: (each.key[1] not in ends, _FAILS_PROBES.index(each.verdict.state), each.since)

@@ -399,7 +399,8 @@ class Correlation:
                 yield from (
                     (key, "busy node") for node in ends if self.active_trouble(key := ("load", node)) is not None
                 )
-            yield from self._silent_nodes((*ends, *trouble.relays), unplaced)
+            gone = (node for node in ends if node not in self._fleet.nodes or self._fleet.nodes[node].agent_gap is None)
+            yield from self._silent_nodes((*gone, *trouble.relays), unplaced)
         elif kind == "stuck":
             pair, _ = parse_link(subject)
             yield from self._troubled_links((self._failover.intent(self._fleet, pair).path, ""), pair)

@@ -118,8 +118,10 @@ def title(
     - If `whole` is true, the title describes the cause as if no part of the cause had recovered.
     """
     active_causes = list(filter(set(active).__contains__, causes))
+    seen = [each for each in active_causes if each.key[0] != "link" or each.rated.verdict.state != Condition.UNKNOWN]
+    active_causes = seen or active_causes
     shown = active_causes or (causes if whole else [])
-    if shown and cause.kind == "link" and not whole and all(each.rated.verdict.state == "unknown" for each in shown):
+    if active_causes and not (seen or whole):
         text = f"{location(cause)} had a fault, and cannot be checked now"
     elif shown and (cause.kind, cause.path) == ("link", ""):
         text = ", and ".join(_describe_paths(cause, state, shown, causes, size))

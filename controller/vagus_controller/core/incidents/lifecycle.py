@@ -99,6 +99,8 @@ _PODS_START_S: Final = 420.0
 # recovering path. It is moved to an incident of its own only after it has lasted this many seconds.
 _FLAP_GRACE_S: Final = 15.0
 _REVIEW_S: Final = 2.0
+# After a long loss of contact, the first reports give an incomplete picture of the links for this many seconds.
+_RECONNECT_S: Final = 20.0
 # Reminders quote the measurements of a machine's fault, so its incident takes over new ones after this many seconds.
 _REDESCRIBE_S: Final = 600.0
 # A problem that returns more than this many seconds after it ended counts as a new problem.
@@ -162,6 +164,7 @@ class Incidents:
         self._traffic_flows = False
         self._restored: list[Verdict] = []
         self._no_contact = True
+        self._blind_at = -math.inf
         self._topology = 0
         self._review_at = -math.inf
         self._changed: dict[int, Incident] = {}
@@ -215,6 +218,8 @@ class Incidents:
         observer = self._pending.pop(("controller", self._fleet.config.name), None)
         if observer is not None:
             self._no_contact = observer.state != "connected"
+            if observer.state == "blind" and now - observer.since >= MAX_SETTLE_S:
+                self._blind_at = now
             self._apply_verdict(observer, new_troubles, now, at)
         quorum = self._pending.get(("quorum", self._fleet.config.fleet))
         if self._no_contact and quorum is not None and quorum.state in ("lost", "healthy"):
@@ -277,7 +282,8 @@ class Incidents:
             for trouble in incident.active_troubles():
                 problem, was_outage = assessment.problems.get(trouble.key), trouble.rated.is_outage
                 was_unseen = trouble.key[0] == "link" and classify_verdict(trouble.rated.verdict) == "unsure"
-                if problem is not None and not _is_about(problem.verdict, trouble):
+                is_settling = trouble.key[0] == "link" and now - self._blind_at < _RECONNECT_S
+                if problem is not None and (is_settling or not _is_about(problem.verdict, trouble)):
                     problem = None
                 if problem is not None and trouble.measured and was_outage and not problem.is_outage:
                     self._recurrences.on_eased(incident, trouble, trouble.rated_at, now)
