@@ -22,7 +22,7 @@ SERVICE: Final = "service:"
 _SIMULTANEOUS_S: Final = 30.0
 # OOM kills that are fewer than this many seconds apart form one episode. An episode ends this many seconds after its
 # last kill.
-_EPISODE_S: Final = 300.0
+EPISODE_S: Final = 300.0
 # If two reports are more than this many seconds apart, OOM kills between the reports are ignored. Those kills may have
 # happened long ago.
 _MAX_GAP_S: Final = 900.0
@@ -51,8 +51,8 @@ class OomHistory:
         self._still_down: set[str] = set()
 
     def is_recent(self, now: float) -> bool:
-        """Return whether there was an OOM kill in the last `_EPISODE_S`, or etcd was killed and is still down."""
-        return self._killed_at is not None and (now - self._killed_at < _EPISODE_S or self.is_still_down(ETCD))
+        """Return whether there was an OOM kill in the last `EPISODE_S`, or etcd was killed and is still down."""
+        return self._killed_at is not None and (now - self._killed_at < EPISODE_S or self.is_still_down(ETCD))
 
     def is_still_down(self, name: str) -> bool:
         """Return whether the program was probably OOM-killed and has not run since."""
@@ -70,7 +70,7 @@ class OomHistory:
         elif report.boot_id != self._boot_id:
             # The node has rebooted, which resets the kernel's OOM counter to 0. Programs that stopped because of the
             # reboot are not OOM victims.
-            self._counter = 0 if system.uptime_s < _EPISODE_S else None
+            self._counter = 0 if system.uptime_s < EPISODE_S else None
             self._reset_programs()
         elif report.session != self._session:
             self.track(AGENT, now, running=False)

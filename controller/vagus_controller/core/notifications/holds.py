@@ -19,7 +19,6 @@ from vagus_controller.core.notifications.suppression import (
     is_silenced,
     suppression_reason,
 )
-from vagus_controller.models.records import Severity
 from vagus_protocol.messages import Mute
 
 
@@ -54,8 +53,8 @@ class Holds:
         """Return what holds the notification back, or None if it may be sent."""
         sent = self._sent.get(channel.name, view.id)
         severity = sent.severity if kind in ("over", "update") and sent is not None else view.severity
-        due = self.due(channel, view, kind, severity, wall)
-        reason = suppression_reason(replace(due, routine_spike=routine_spike, may_be_blip=may_be_blip, now=now))
+        due = replace(self._due(channel, view, wall), kind=kind, severity=severity, now=now)
+        reason = suppression_reason(replace(due, routine_spike=routine_spike, may_be_blip=may_be_blip))
         if reason is None:
             self._explain(channel, view, "")
         elif self._is_unreported(channel, view):
@@ -63,14 +62,12 @@ class Holds:
             self._explain(channel, view, why)
         return reason
 
-    def due(
-        self, channel: Channel, view: IncidentReport, kind: NotificationKind, severity: Severity, wall: float | None
-    ) -> DueNotification:
+    def _due(self, channel: Channel, view: IncidentReport, wall: float | None) -> DueNotification:
         return DueNotification(
             channel=channel,
             incident=view,
-            kind=kind,
-            severity=severity,
+            kind="began",
+            severity=view.severity,
             routine_spike=False,
             quiet_hours=self._quiet[channel.name],
             maintenance=self._windows,
@@ -88,7 +85,7 @@ class Holds:
 
     def is_expected(self, channel: Channel, view: IncidentReport, wall: float | None) -> bool:
         """Return whether a maintenance window or a mute has kept the incident from the channel."""
-        return self._is_unreported(channel, view) and is_silenced(self.due(channel, view, "began", view.severity, wall))
+        return self._is_unreported(channel, view) and is_silenced(self._due(channel, view, wall))
 
     def explain_nothing_due(self, channel: Channel, view: IncidentReport) -> None:
         """Blame the channel's filters if nothing is due about an incident that the channel does not know."""

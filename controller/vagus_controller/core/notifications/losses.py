@@ -65,11 +65,3 @@ def etcd_losses(view: IncidentReport) -> list[str]:
             *{"stranger"}.intersection(fault.facts.problems),
         )
     ]
-
-
-def loss_key(channel: str, loss: str) -> str:
-    """Return the key for remembering that `channel` was notified of an outage, such as a dead node.
-
-    For a lost quorum, `loss` is empty and the key is just the channel's name.
-    """
-    return f"{channel}\n{loss}" if loss else channel

@@ -29,11 +29,9 @@ from typing import Final
 
 from vagus_controller.config import Channel
 from vagus_controller.core.incidents.report import IncidentChanges, IncidentFault, IncidentReport, NotificationKind
-from vagus_controller.core.incidents.scopes import SIMULTANEOUS_S, grade
 from vagus_controller.core.notifications import repeats, wait
 from vagus_controller.core.notifications.current import CurrentIncidents
 from vagus_controller.core.notifications.losses import QUORUM, losses_of
-from vagus_controller.core.notifications.routing import ChannelFilter
 from vagus_controller.core.notifications.sent import (
     UNSTABLE,
     SentLog,
@@ -62,10 +60,9 @@ _MILDER: Final = ""
 
 
 class ChannelNews:
-    def __init__(self, incidents: CurrentIncidents, sent: SentLog, channel_filter: ChannelFilter) -> None:
+    def __init__(self, incidents: CurrentIncidents, sent: SentLog) -> None:
         self._incidents = incidents
         self._sent = sent
-        self._filter = channel_filter
         # Maps (channel, incident ID) to the time at which the incident became worse than in its last notification.
         self._worse_since: dict[tuple[str, int], float] = {}
         # Maps (channel, incident ID) to the faults that have changed since the last notification, with the time of each
@@ -80,12 +77,11 @@ class ChannelNews:
         offered = (key for view in self._incidents.by_id.values() for key in advice_keys(view))
         self._advice_seen = seen | {key: (seen.get(key, (now,))[0], now) for key in offered}
 
-    def due_kind(self, channel: Channel, view: IncidentReport, now: float) -> NotificationKind | None:
+    def due_kind(self, channel: Channel, view: IncidentReport, now: float, *, wanted: bool) -> NotificationKind | None:
         """Return the kind of notification that is due, or None if the channel is up to date."""
         sent = self._sent.get(channel.name, view.id)
         if view.state != "open":
             return "over" if sent is not None and sent.awaits_end else None
-        wanted = self._filter.wants(channel, view)
         if self._sent.was_handed_over(channel.name, view.id):
             # The channel was already notified of this incident, so do not announce it as new.
             return "update" if wanted else None
@@ -140,17 +136,15 @@ class ChannelNews:
             restarts=tuple(each for each in view.restarts if each.key not in sent.advice),
         )
 
-    def record(self, channel: str, view: IncidentReport, changes: IncidentChanges) -> None:
-        """Note that the channel has been notified of the incident's present state."""
-        repeats.record(view, self._sent[channel, view.id], is_longer=changes.is_longer)
-        self._worse_since.pop((channel, view.id), None)
-        self._differs_since.pop((channel, view.id), None)
+    def reset(self, channel: str, incident: int) -> None:
+        """Forget the changes that a notification has just reported."""
+        self._worse_since.pop((channel, incident), None)
+        self._differs_since.pop((channel, incident), None)
 
     def prune(self) -> None:
-        self._differs_since = {
-            key: each for key, each in self._differs_since.items() if key[1] in self._incidents.by_id
-        }
-        self._worse_since = {key: since for key, since in self._worse_since.items() if key[1] in self._incidents.by_id}
+        for channel, incident in (*self._worse_since, *self._differs_since):
+            if incident not in self._incidents.by_id:
+                self.reset(channel, incident)
 
     def _is_outdated(
         self, channel: Channel, view: IncidentReport, sent: SentRecord, now: float, *, wanted: bool
@@ -160,8 +154,7 @@ class ChannelNews:
         An update is due if the incident has changed since its last notification, and the change has lasted long enough.
         """
         previous = self._differs_since.pop((channel.name, view.id), {})
-        if sent.faults is None:
-            sent.faults = reported_faults(view)
+        reported = sent.faults or {}
         if not any(fault.is_cause for fault in view.faults.values()):
             # Send no update: the root cause has ended, so the incident is about to close. Any faults that continue will
             # get incidents of their own.
@@ -169,31 +162,22 @@ class ChannelNews:
         relapsing = {
             key: min(each.quiet_s, _MAX_RELAPSE_DELAY_S) for key, each in view.relapses.items() if each.times > 1
         }
-        for key in sent.faults.keys() - view.faults.keys():
-            # A link that has become evidence about its other end is no news here when it recovers.
-            if (other := self._incidents.active_faults.get(key)) and self._incidents.by_id[other].faults[
-                key
-            ].is_evidence:
-                del sent.faults[key]
-        ended = filterfalse(self._incidents.is_in_doubt, sent.faults.keys() - self._incidents.active_faults.keys())
+        ended = filterfalse(self._incidents.is_in_doubt, reported.keys() - self._incidents.active_faults.keys())
         waits = {key: relapsing.get(key, _RECOVERY_DELAY_S) for key in ended}
         if SEVERITY_ORDER.index(view.severity) < SEVERITY_ORDER.index(sent.severity):
             waits[_MILDER] = max(relapsing.values(), default=_RECOVERY_DELAY_S)
         for key, fault in view.faults.items():
-            sent_grade = sent.faults.get(key)
+            sent_grade = reported.get(key)
             if sent_grade == fault.grade or fault.implied or (sent_grade is None and not wanted):
                 continue
-            if sent_grade is None and _is_covered(fault, view, sent, now):
-                sent.faults[key] = fault.grade
-            else:
-                urgent = sent_grade in (None, "impaired") or (sent_grade != "lost" and not sent.updates)
-                is_new_fault = sent_grade is None and fault.kind == "machine" and fault.is_cause
-                slow = _RECOVERY_DELAY_S if sent_grade is None else relapsing.get(key, _RECOVERY_DELAY_S)
-                waits[key] = _NEW_FAULT_DELAY_S if is_new_fault or (urgent and not fault.lingers) else slow
-                waits[key] = max(waits[key], wait.full_wait_s(wait.wait_s(channel, view)) * fault.can_be_blip)
+            urgent = sent_grade in (None, "impaired") or (sent_grade != "lost" and not sent.updates)
+            is_new_fault = sent_grade is None and fault.kind == "machine" and fault.is_cause
+            slow = _RECOVERY_DELAY_S if sent_grade is None else relapsing.get(key, _RECOVERY_DELAY_S)
+            waits[key] = _NEW_FAULT_DELAY_S if is_new_fault or (urgent and not fault.lingers) else slow
+            waits[key] = max(waits[key], wait.full_wait_s(wait.wait_s(channel, view)) * fault.can_be_blip)
         if wanted:
             waits |= dict.fromkeys(advice_keys(view) - sent.advice, _NEW_FAULT_DELAY_S)
-        if not sent.faults.keys().isdisjoint(view.unstable):
+        if not reported.keys().isdisjoint(view.unstable):
             # The channel has been notified of that fault itself.
             waits.pop(UNSTABLE, None)
         if not waits:
@@ -235,14 +219,3 @@ class ChannelNews:
             and any("lost" in each.split("+") for each in (sent.faults or {}).values())
         )
         return "back" if again else "worse"
-
-
-def _is_covered(fault: IncidentFault, view: IncidentReport, sent: SentRecord, now: float) -> bool:
-    """Return whether a newly failed link needs no update, because a recent notification already reported its outage.
-
-    When a whole network fails, some of its dead links are often detected only after the first notification. A new
-    witness can confirm the outage of a monitored node at any time.
-    """
-    recent = not sent.updates and now - sent.at <= SIMULTANEOUS_S and sent.title == view.title
-    is_known = recent or fault.is_evidence
-    return is_known and fault.kind == "link" and fault.is_cause and fault.grade == grade("link", view.cause.state)

@@ -24,7 +24,7 @@ from vagus_controller.core.failover.windows import Windows
 from vagus_controller.core.incidents.occurrences import Occurrences
 from vagus_controller.core.incidents.report import IncidentReport, NotificationKind
 from vagus_controller.core.incidents.scopes import Trouble
-from vagus_controller.core.notifications import bundles, wait
+from vagus_controller.core.notifications import bundles, repeats, wait
 from vagus_controller.core.notifications.compose import Composer
 from vagus_controller.core.notifications.current import CurrentIncidents
 from vagus_controller.core.notifications.holds import Holds
@@ -63,12 +63,12 @@ class NotificationPolicy:
         self._incidents = CurrentIncidents()
         self._sent = SentLog(self._incidents)
         self._filter = ChannelFilter(site_of)
-        self._news = ChannelNews(self._incidents, self._sent, self._filter)
+        self._news = ChannelNews(self._incidents, self._sent)
         self._holds = Holds(windows, site_of, self._sent)
         self._waves = Waves()
         self._composer = Composer(self._incidents, self._filter, self._holds, site_of, fleet, url, tunnel)
         self._standby = StandbyGate(self._sent)
-        self._reminders = Reminders(self._sent, self._filter, self._waves, self._standby)
+        self._reminders = Reminders(self._sent, self._waves, self._standby)
         self._summaries = Summaries(self._incidents, self._holds)
         self._spikes = Spikes(occurrences or Occurrences())
         self.reconfigure(settings)
@@ -110,7 +110,7 @@ class NotificationPolicy:
             if (notification := self._run_stages(channel, view, now, wall))
         ]
         for message in self._waves.release(incidents, self._sent.reported_members, new_troubles, now):
-            notifications += filter(None, [self._notify_together(message, now, wall)])
+            notifications += filter(None, [self._claim(self._prepare_shared(message, now, wall), now)])
         if leads and not notifications:
             notifications = [
                 self._composer.summary(each, wall) for each in self._summaries.pop_due(self._channels, now, wall)
@@ -135,23 +135,25 @@ class NotificationPolicy:
         kind = self._due_kind(channel, view, now)
         if kind is None or self._hold_back(channel, view, kind, now, wall, routine_spike=routine):
             return None
-        if self._join_wave(channel.name, view, kind):
+        if self.shares_messages and (member := self._member(view, kind, self._sent.get(channel.name, view.id))):
+            self._waves.add(channel.name, view, kind, member)
             return None
-        return self._notify(channel, view, kind, now, wall)
+        return self._claim(self._prepare(channel, view, kind, now, wall), now)
 
     def _continues_elsewhere(self, channel: str, view: IncidentReport) -> bool:
         """Return whether the incident's outage continues in another incident, and move the channel's record there."""
         if view.faults:
             return False
         if (successor := self._sent.successor(channel, view)) is not None:
-            self._sent.defer_recoveries(channel, view)
-            self._hand_over(channel, view.id, successor)
+            self._hand_over(channel, view.id, successor, has_recovered=view.recovered)
         return self._sent.was_handed_over(channel, view.id)
 
     def _due_kind(self, channel: Channel, view: IncidentReport, now: float) -> NotificationKind | None:
-        if kind := self._news.due_kind(channel, view, now):
+        wanted = self._filter.wants(channel, view)
+        self._sent.record_implied(channel.name, view, now, wanted=wanted)
+        if kind := self._news.due_kind(channel, view, now, wanted=wanted):
             return kind
-        if self._reminders.is_due(channel, view, now) and not self._news.is_worsening(channel.name, view.id):
+        if wanted and self._reminders.is_due(channel, view, now) and not self._news.is_worsening(channel.name, view.id):
             return "lasts"
         self._holds.explain_nothing_due(channel, view)
         return None
@@ -188,14 +190,8 @@ class NotificationPolicy:
             or not self._news.has_overdue_approval(view, set(), wait.full_wait_s(wait.wait_s(channel, view)), now)
         )
 
-    def _join_wave(self, channel: str, view: IncidentReport, kind: NotificationKind) -> bool:
-        """Queue the notification for a shared message. Return false if it needs a message of its own."""
-        member = self._member(view, kind, self._sent.get(channel, view.id)) if self.shares_messages else None
-        if member is not None:
-            self._waves.add(channel, view, kind, member)
-        return member is not None
-
     def _member(self, view: IncidentReport, kind: NotificationKind, sent: SentRecord | None) -> WaveMember | None:
+        """Return the incident's part in a shared message, or None if it needs a message of its own."""
         if kind == "over" and sent is not None and not sent.missed:
             # A message shared by several nodes lists only those nodes. If this incident must also report that other
             # faults have cleared, it needs a message of its own.
@@ -206,25 +202,22 @@ class NotificationPolicy:
             return None
         return None if advice_keys(view) - (sent.advice if sent else set()) else self._waves.members.get(view.id)
 
-    def _notify(
-        self, channel: Channel, view: IncidentReport, kind: NotificationKind, now: float, wall: float | None
-    ) -> Notification | None:
+    def _claim(self, notification: Notification | None, now: float) -> Notification | None:
         """Return the notification, or None if this controller is a standby and leaves the sending to the leader."""
-        notification = self._prepare(channel, view, kind, now, wall)
-        return notification if notification and self._standby.claim(notification, view, now) else None
+        is_ours = notification and self._standby.claim(notification, self._incidents.by_id[notification.incident], now)
+        return notification if is_ours else None
 
-    def _notify_together(self, message: SharedMessage, now: float, wall: float | None) -> Notification | None:
-        """Like `_notify`, for one message about all nodes in `message`."""
+    def _prepare_shared(self, message: SharedMessage, now: float, wall: float | None) -> Notification | None:
+        """Like `_prepare`, for one message about all nodes in `message`."""
         channel = next(each for each in self._channels if each.name == message.channel)
-        if not message.is_shared:
-            return self._notify(channel, message.due[0].view, message.due[0].kind, now, wall)
         parts = [part for each in message.due if (part := self._prepare(channel, each.view, each.kind, now, wall))]
-        if message.phase == "alert":
+        if message.is_shared and message.phase == "alert":
             self._sent.record_wave(message)
-        if not parts:
-            return None
-        notification = self._composer.wave(channel, message, parts, now)
-        return notification if self._standby.claim_shared(notification, message, now) else None
+        return (
+            self._composer.wave(channel, message, parts, now)
+            if parts and message.is_shared
+            else next(iter(parts), None)
+        )
 
     def _prepare(
         self, channel: Channel, view: IncidentReport, kind: NotificationKind, now: float, wall: float | None
@@ -240,8 +233,9 @@ class NotificationPolicy:
             view = sent.as_notified(view)
         # Even a channel without recoveries must learn that repeats will be silent.
         reports_recurrence = view.is_between_occurrences and (sent.expects_repeats or not sent.updates)
-        self._news.record(channel.name, view, changes)
-        self._sent.record(channel.name, view, kind, changes.recovered, self._waves.members.get(view.id), now)
+        self._news.reset(channel.name, view.id)
+        member = self._waves.members.get(view.id)
+        self._sent.record(channel.name, view, kind, changes, repeats.reported_traits(view), member, now)
         is_recovery = not changes.missed if kind == "over" else kind == "update" and not (changes.new or changes.advice)
         if is_recovery and not channel.recovery and not (changes.restarts or reports_recurrence):
             return None
@@ -260,9 +254,9 @@ class NotificationPolicy:
         if not self._channels:
             self._holds.explain_no_channel(changed)
 
-    def _hand_over(self, channel: str, incident: int, into: int | None) -> None:
+    def _hand_over(self, channel: str, incident: int, into: int | None, *, has_recovered: bool = False) -> None:
         self._standby.forget(channel, incident)
-        self._sent.hand_over(channel, incident, into)
+        self._sent.hand_over(channel, incident, into, has_recovered=has_recovered)
 
     def _take_over(self, epoch: int, now: float) -> list[Notification]:
         if self._standby.has_missed_a_term(epoch):
@@ -328,7 +322,6 @@ class NotificationPolicy:
         """
         return NotificationState(
             sent=self._sent.snapshot(now),
-            quorum=self._sent.snapshot_losses(),
             ended=self._incidents.snapshot(),
             assumed=self._standby.snapshot(now),
             summaries=[each.name for each in self._channels if not final or self._summaries.is_scheduled(each.name)],

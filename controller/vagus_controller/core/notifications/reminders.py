@@ -9,7 +9,6 @@ from msgspec import UNSET
 from vagus_controller.config import Channel
 from vagus_controller.core.detect.machine.fault import MachineFault
 from vagus_controller.core.incidents.report import IncidentReport
-from vagus_controller.core.notifications.routing import ChannelFilter
 from vagus_controller.core.notifications.sent import SentLog
 from vagus_controller.core.notifications.standby import CONFIRM_S, StandbyGate
 from vagus_controller.core.notifications.waves import Waves
@@ -33,9 +32,8 @@ def repeat_s(channel: Channel, view: IncidentReport, sent_at: float) -> float:
 
 
 class Reminders:
-    def __init__(self, sent: SentLog, channel_filter: ChannelFilter, waves: Waves, standby: StandbyGate) -> None:
+    def __init__(self, sent: SentLog, waves: Waves, standby: StandbyGate) -> None:
         self._sent = sent
-        self._filter = channel_filter
         self._waves = waves
         self._standby = standby
 
@@ -48,11 +46,11 @@ class Reminders:
             channel.name, view.id
         )
         if not view.faults:
-            return (confirms or (is_due and view.times > sent.times)) and self._filter.wants(channel, view)
+            return confirms or (is_due and view.times > sent.times)
         if sent.expects_repeats and view.recurring:
             # A usual repeat is no reason for a reminder, unless it lasts for a whole interval.
             is_due = is_due and view.repeat is not None and now - view.repeat.began >= repeat_s(channel, view, sent.at)
-        return (confirms or (is_due and _has_reminders(view))) and self._filter.wants(channel, view)
+        return confirms or (is_due and _has_reminders(view))
 
 
 def _has_reminders(view: IncidentReport) -> bool:

@@ -60,13 +60,9 @@ def lasts_longer(view: IncidentReport, wait_s: float, now: float) -> bool:
     return now - view.repeat.began >= (wait.full_wait_s(wait_s) if were_blips else view.repeat.limit_s)
 
 
-def record(view: IncidentReport, sent: SentRecord, *, is_longer: bool) -> None:
-    """Note what the channel learns from a notification. Call this before `SentLog.record`."""
-    needs_end = view.severity is Severity.CRITICAL or is_longer or bool(view.awaiting)
-    is_usual = not needs_end and (sent.over or sent.expects_repeats)
-    sent.expects_repeats = view.state == "open" and view.recurring and (is_usual or not view.faults)
-    sent.traits |= _traits(view, (each for each in view.faults.values() if not each.implied), load_margin=1)
-    sent.times, sent.worsenings = view.times, view.worsenings
+def reported_traits(view: IncidentReport) -> set[str]:
+    """Return the traits that a channel learns from a notification."""
+    return _traits(view, (each for each in view.faults.values() if not each.implied), load_margin=1)
 
 
 def _traits(view: IncidentReport, faults: Iterable[IncidentFault], load_margin: int = 0) -> set[str]:

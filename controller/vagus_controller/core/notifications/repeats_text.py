@@ -42,8 +42,8 @@ def note(view: IncidentReport, changes: IncidentChanges) -> str:
     return f"{_pace(view) if changes.is_more_frequent else 'This keeps coming back.'} {ONLY_IF_WORSE}"
 
 
-def stayed_away(view: IncidentReport) -> str:
-    return f"The fault has not returned for {seconds(view.idle_s)}. vagus cannot tell whether its cause is fixed."
+def stayed_away(quiet_s: float) -> str:
+    return f"The fault has not returned for {seconds(quiet_s)}. vagus cannot tell whether its cause is fixed."
 
 
 def _pace(view: IncidentReport) -> str:

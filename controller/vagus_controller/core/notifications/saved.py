@@ -14,9 +14,7 @@ class NotificationState(Struct, kw_only=True):
     """The notification state that is saved across restarts.
 
     - `sent` holds tuples of (channel, incident ID, last notification).
-    - `quorum` holds the reported losses as releases before 0.8 store them. The keys come from `loss_key`. Each value is
-      the number of seconds since the loss was last seen.
-    - `spikes` is written only by releases before 0.8.
+    - `quorum` and `spikes` are only read. Releases before 0.8 store the reported losses and spikes there.
     - `ended` holds the ended incidents whose "over" notification has not been sent yet.
 
     The other fields are the snapshots of the other stages.

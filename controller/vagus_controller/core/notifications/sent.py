@@ -1,12 +1,13 @@
 """Records what each channel was last sent about each incident. The stages compare the incidents with this log.
 
 When an outage continues in another incident, its record moves there, so the channel gets neither "over" nor "began".
+Only `SentLog` changes the records.
 """
 
 from __future__ import annotations
 
 import math
-from collections.abc import Container, Iterable, Mapping, Sequence
+from collections.abc import Container, Iterable, Mapping
 from typing import Final
 
 from msgspec import Struct
@@ -18,10 +19,10 @@ from vagus_controller.core.detect.machine.fault import parse_fault
 from vagus_controller.core.detect.verdict import LinkFacts, successor_of, unrepaired
 from vagus_controller.core.incidents.lifecycle import HOLD_S
 from vagus_controller.core.incidents.occurrences import REMEMBER_S
-from vagus_controller.core.incidents.report import IncidentReport, NotificationKind
-from vagus_controller.core.incidents.scopes import own_cause
+from vagus_controller.core.incidents.report import IncidentChanges, IncidentFault, IncidentReport, NotificationKind
+from vagus_controller.core.incidents.scopes import SIMULTANEOUS_S, grade, own_cause
 from vagus_controller.core.notifications.current import CurrentIncidents
-from vagus_controller.core.notifications.losses import QUORUM, loss_key, losses_of
+from vagus_controller.core.notifications.losses import QUORUM, losses_of
 from vagus_controller.core.notifications.notification import Notification
 from vagus_controller.core.notifications.routing import affected_nodes
 from vagus_controller.core.notifications.waves import SharedMessage, WaveMember
@@ -56,7 +57,7 @@ class SentRecord(Struct, kw_only=True):
     # The incident's age in seconds when the notification was sent. None in records saved before release 0.8.
     lasted_s: float | None = None
     # The keys of faults that cleared in an earlier incident, but have not been reported as recovered yet. The next
-    # notification about this incident lists them (see `SentLog.defer_recoveries`).
+    # notification about this incident lists them (see `SentLog.hand_over`).
     inherited: set[str] = set()
     updates: int = 0
     # `ours` is true if this controller itself sent a notification about the incident. `unconfirmed` is true if the
@@ -170,18 +171,38 @@ class SentLog:
             sent.losses -= ({QUORUM} if sent.severity is Severity.CRITICAL else sent.losses) - ongoing
             self._losses.setdefault(channel, set()).update(sent.losses)
 
+    def record_implied(self, channel: str, view: IncidentReport, now: float, *, wanted: bool) -> None:
+        """Add what the channel's last notification implies about the incident's present faults, which is no news."""
+        sent = self.get(channel, view.id)
+        if sent is None or sent.over or sent.expects_repeats or not any(each.is_cause for each in view.faults.values()):
+            return
+        known = reported_faults(view) if sent.faults is None else sent.faults
+        new = (item for item in view.faults.items() if wanted and item[0] not in known and not item[1].implied)
+        covered = {key: fault.grade for key, fault in new if _is_covered(fault, view, sent, now)}
+        # A link that has become evidence about its other end is no news here when it recovers.
+        active, views = self._incidents.active_faults, self._incidents.by_id
+        gone = {
+            key for key in known.keys() - view.faults if key in active and views[active[key]].faults[key].is_evidence
+        }
+        sent.faults = {key: state for key, state in (known | covered).items() if key not in gone}
+
     def record(
         self,
         channel: str,
         view: IncidentReport,
         kind: NotificationKind,
-        recovered: Sequence[str],
+        changes: IncidentChanges,
+        traits: set[str],
         member: WaveMember | None,
         now: float,
     ) -> None:
         """Remember what the channel knows after this notification."""
         sent = self._sent[channel, view.id]
-        if sent.over or (kind == "worse" and is_more_severe(view, sent)):
+        needs_end = view.severity is Severity.CRITICAL or changes.is_longer or bool(view.awaiting)
+        is_usual = not needs_end and (sent.over or sent.expects_repeats)
+        sent.expects_repeats = view.state == "open" and view.recurring and (is_usual or not view.faults)
+        sent.traits, sent.times, sent.worsenings = sent.traits | traits, view.times, view.worsenings
+        if sent.over or (kind == "worse" and changes.more_severe):
             _record_alert(sent, view)
         sent.severity, sent.at, sent.title, sent.cause = view.severity, now, view.title, view.cause.kind
         sent.over, sent.missed = kind == "over", False
@@ -197,7 +218,7 @@ class SentLog:
         sent.updates = 0 if sent.over else sent.updates + (kind == "update")
         for (name, _), other in self._sent.items():
             if name == channel and other.faults:
-                for fault in recovered:
+                for fault in changes.recovered:
                     other.faults.pop(fault, None)
 
     def record_missed(self, channel: str, view: IncidentReport, now: float) -> None:
@@ -210,9 +231,14 @@ class SentLog:
             sent = self._sent[message.channel, incident]
             sent.member = sent.member and replace(sent.member, wave=message.due[0].view.id)
 
+    def record_sender(self, channel: str, incident: int, *, is_ours: bool) -> None:
+        """Remember whether this controller has sent the notification, or has left that to the leader."""
+        if sent := self.get(channel, incident):
+            sent.ours, sent.unconfirmed = sent.ours or is_ours, not is_ours
+
     def record_dropped(self, notification: Notification, now: float) -> None:
         for incident in (notification.incident, *notification.other_incidents):
-            if sent := self._sent.get((notification.channel, incident)):
+            if sent := self.get(notification.channel, incident):
                 sent.unconfirmed, sent.at = True, now
 
     def mark_all_unconfirmed(self) -> None:
@@ -239,22 +265,18 @@ class SentLog:
                 return other
         return None
 
-    def defer_recoveries(self, channel: str, view: IncidentReport) -> None:
-        """Remember which reported faults have cleared, so that a later notification can list them as recovered.
+    def hand_over(self, channel: str, incident_id: int, into: int | None, *, has_recovered: bool = False) -> None:
+        """Move the channel's record of an incident to the incident with the ID `into`.
 
-        An incident sends no recovery if its outage continues in another incident. For example, a node is back, but
-        still cannot reach one peer. Without this, the channel would never hear that the node is back.
+        The incident then sends no recovery. For example, a node is back, but still cannot reach one peer. If it
+        `has_recovered`, a later notification lists its cleared faults, so that the channel hears that the node is back.
         """
-        sent = self._sent[channel, view.id]
-        if view.recovered:
-            sent.inherited |= (sent.faults or {}).keys() - self._incidents.active_faults.keys()
-
-    def hand_over(self, channel: str, incident_id: int, into: int | None) -> None:
-        """Move the channel's record of an incident to the incident with the ID `into`."""
         self._handed_over.add((channel, incident_id))
         sent = self._sent.pop((channel, incident_id), None)
         if sent is None or sent.over or into is None:
             return
+        if has_recovered:
+            sent.inherited |= (sent.faults or {}).keys() - self._incidents.active_faults.keys()
         other = self._sent.get((channel, into))
         if other is None or other.over:
             self._sent[channel, into] = sent
@@ -286,27 +308,20 @@ class SentLog:
             (channel, incident, replace(sent, at=now - sent.at)) for (channel, incident), sent in self._sent.items()
         ]
 
-    def snapshot_losses(self) -> dict[str, float]:
-        return {loss_key(channel, loss): 0.0 for channel, losses in self._losses.items() for loss in sorted(losses)}
+    def restore(self, saved: Iterable[tuple[str, int, SentRecord]], channels: Container[str], now: float) -> None:
+        """Restore the records of the `channels` that still exist. The incidents must be restored first."""
+        self._sent = {(name, key): replace(sent, at=now - sent.at) for name, key, sent in saved if name in channels}
+        for (_, incident), sent in self._sent.items():
+            if sent.faults and incident in self._incidents.by_id:
+                sent.faults = _with_machine_faults(sent.faults, self._incidents.by_id[incident])
 
     def restore_losses(self, ages: Mapping[str, float]) -> None:
-        """Restore the result of `snapshot_losses`. The records of releases before 0.8 have no losses of their own."""
+        """Add the losses that releases before 0.8 saved apart from the records, each with its age."""
         for key, age_s in ages.items():
             channel, _, loss = key.partition("\n")
             for (name, _), sent in self._sent.items():
                 if name == channel and age_s <= _SAVED_LOSS_S and not (sent.over or sent.times):
                     sent.losses.add(loss)
-
-    def restore(self, saved: Iterable[tuple[str, int, SentRecord]], channels: Container[str], now: float) -> None:
-        """Restore the records of the `channels` that still exist. The incidents must be restored first."""
-        self._sent = {
-            (channel, incident): replace(sent, at=now - sent.at)
-            for channel, incident, sent in saved
-            if channel in channels
-        }
-        for (_, incident), sent in self._sent.items():
-            if sent.faults and incident in self._incidents.by_id:
-                sent.faults = _with_machine_faults(sent.faults, self._incidents.by_id[incident])
 
 
 def _record_alert(sent: SentRecord, view: IncidentReport) -> None:
@@ -323,6 +338,17 @@ def _with_machine_faults(reported: dict[str, str], view: IncidentReport) -> dict
         if fault.kind == "machine" and (f"{fault.state} {subject}" if has_subjects else fault.state) in listed:
             converted[key] = fault.grade
     return converted
+
+
+def _is_covered(fault: IncidentFault, view: IncidentReport, sent: SentRecord, now: float) -> bool:
+    """Return whether a newly failed link needs no update, because a recent notification already reported its outage.
+
+    When a whole network fails, some of its dead links are often detected only after the first notification. A new
+    witness can confirm the outage of a monitored node at any time.
+    """
+    recent = not sent.updates and now - sent.at <= SIMULTANEOUS_S and sent.title == view.title
+    is_known = recent or fault.is_evidence
+    return is_known and fault.kind == "link" and fault.is_cause and fault.grade == grade("link", view.cause.state)
 
 
 def is_more_severe(view: IncidentReport, sent: SentRecord) -> bool:

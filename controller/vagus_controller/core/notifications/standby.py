@@ -18,7 +18,6 @@ from typing import Final
 from vagus_controller.core.incidents.report import IncidentReport
 from vagus_controller.core.notifications.notification import Notification
 from vagus_controller.core.notifications.sent import SentLog
-from vagus_controller.core.notifications.waves import SharedMessage
 
 # When a standby controller becomes the leader, it sends the notifications of the last `_RESEND_WINDOW_S` seconds again.
 # The old leader may have died before sending them, and a duplicate is better than a lost notification.
@@ -57,30 +56,19 @@ class StandbyGate:
         self.epoch = epoch
         assumed, self._assumed = self._assumed, {}
         for key in assumed:
-            if sent := self._sent.get(*key):
-                sent.ours, sent.unconfirmed = True, False
+            self._sent.record_sender(*key, is_ours=True)
         return [notification for _, notification in assumed.values()]
 
     def claim(self, notification: Notification, view: IncidentReport, now: float) -> bool:
         """Return whether this controller sends the notification. If not, keep the notification for a takeover."""
         key = (notification.channel, notification.incident)
-        sent = self._sent[key]
         is_local = any(trouble.kind in ("controller", "store") for trouble in view.troubles)
-        if self.leads_since <= now or is_local or (sent.ours and notification.what != "lasts"):
-            sent.ours, sent.unconfirmed = True, False
-            self._assumed.pop(key, None)
-            return True
-        sent.unconfirmed = True
-        self._assumed[key] = (now, notification)
-        return False
-
-    def claim_shared(self, notification: Notification, message: SharedMessage, now: float) -> bool:
-        """Like `claim`, for all incidents of a shared message."""
-        views = {each.view.id: each.view for each in message.due}
-        is_ours = self.claim(notification, views[notification.incident], now)
-        for incident in views:
-            sent = self._sent[message.channel, incident]
-            sent.ours, sent.unconfirmed = sent.ours or is_ours, not is_ours
+        is_ours = self.leads_since <= now or is_local or (self._sent[key].ours and notification.what != "lasts")
+        for incident in (notification.incident, *notification.other_incidents):
+            self._sent.record_sender(notification.channel, incident, is_ours=is_ours)
+        self._assumed.pop(key, None)
+        if not is_ours:
+            self._assumed[key] = (now, notification)
         return is_ours
 
     def forget(self, channel: str, incident: int) -> None:

@@ -15,6 +15,7 @@ from vagus_controller.core.assessment import advice_text as advice
 from vagus_controller.core.assessment.problem import NODE_CONDITIONS, parse_link
 from vagus_controller.core.detect.link.status import DEAD, UNUSABLE, Condition
 from vagus_controller.core.detect.machine import text as fault_text
+from vagus_controller.core.detect.machine.checks.memory import OUT_OF_MEMORY
 from vagus_controller.core.detect.machine.fault import MachineFault, parse_fault
 from vagus_controller.core.detect.verdict import (
     LoadFacts,
@@ -25,6 +26,7 @@ from vagus_controller.core.detect.verdict import (
     successor_of,
 )
 from vagus_controller.core.fleet import unprotected_text
+from vagus_controller.core.fleet.oom import EPISODE_S
 from vagus_controller.core.incidents import spikes
 from vagus_controller.core.incidents.incident_text import (
     describe_cause,
@@ -147,6 +149,8 @@ def _recovery(
         outcome, lines = f"resolved by {view.resolved_by}", []
     elif not view.recovered:
         outcome, lines = "closed", [not_recovered(view)]
+    elif view.cause.state == OUT_OF_MEMORY:
+        lines = [repeats_text.stayed_away(EPISODE_S)]
     elif view.crashed:
         node = view.crashed[0]
         lines = [f"To do: {advice.liveness('rebooted', node_label(node), node)}"]
@@ -167,7 +171,7 @@ def _recovery(
 
 
 def not_recovered(view: IncidentReport) -> str:
-    return repeats_text.stayed_away(view) if view.recurring else _NOT_SEEN_TO_RECOVER
+    return repeats_text.stayed_away(view.idle_s) if view.recurring else _NOT_SEEN_TO_RECOVER
 
 
 def list_open(views: Iterable[IncidentReport]) -> str:

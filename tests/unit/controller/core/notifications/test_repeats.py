@@ -336,3 +336,8 @@ def test_reboots_stay_open_as_long_as_the_under_voltage_and_end_only_as_quiet():
     assert re.fullmatch(
         r".* closed: quiet for 3 h \d+ min \(pi kept rebooting unexpectedly, 3 times .*\)", reboots.title
     )
+
+
+def test_end_of_an_oom_kill_says_only_that_none_has_followed():
+    *_, end = play_at_home("oom-kill:pi:0:60", 600)
+    assert end.text.startswith("The fault has not returned for 5 min.")
