@@ -6,6 +6,7 @@ from typing import Any
 
 import pytest
 
+import wording
 from unit.controller.core.health_harness import NOON, Fault, HealthHarness, on_a
 from vagus_controller.config import Threshold
 from vagus_protocol.messages import Pressure, Process
@@ -78,7 +79,7 @@ def test_end_of_a_long_job_is_no_busy_cpu() -> None:
     harness.live(1.2 * HOUR, load(8))
     harness.step_s = 10
     [title] = news(harness, 90) + news(harness, 10, on_a(cpu_user=0.97)) + news(harness, 300)
-    assert title.endswith("the load spike on a has ended")
+    assert title.endswith(f"the {wording.LOAD_SPIKE} a has ended")
 
 
 def test_busy_cpu_is_reported_again_after_an_accepted_workload_has_ended() -> None:
