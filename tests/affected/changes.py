@@ -1,4 +1,4 @@
-"""Asks git which files have changed, and tells changes of behaviour from changes of prose."""
+"""Asks git which files have changed, and whether each change is to behaviour or only to prose."""
 
 from __future__ import annotations
 

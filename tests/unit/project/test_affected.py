@@ -169,7 +169,7 @@ def test_unknown_path_selects_all_default_tiers(selector: Selector, path: str) -
         ("a.md", "## B\n```\n# a\nls\n# b\n```\n", "## B\n```\n# a\nrm\n# b\n```\n", Kind.STEPS),
     ],
 )
-def test_prose_is_told_from_behaviour(name: str, old: str, new: str, kind: Kind) -> None:
+def test_kind_of_change_separates_prose_from_behaviour(name: str, old: str, new: str, kind: Kind) -> None:
     assert kind_of(name, old.encode(), new.encode()) == kind
 
 
