@@ -17,7 +17,7 @@ _RESPITE_S: Final = 10.0
 _RECURRING_S: Final = 120.0
 
 
-class _Outage(NamedTuple):
+class _LastOutage(NamedTuple):
     since: float
     seen_at: float
     # How many times in a row the outage has returned without the problem ending.
@@ -29,7 +29,7 @@ class OutageClocks:
         self._fleet = fleet
         # When each pair began to lose traffic. Only traffic that is seen to arrive resets this clock.
         self._lost_since: dict[Pair, float] = {}
-        self._last: dict[Key, _Outage] = {}
+        self._last: dict[Key, _LastOutage] = {}
 
     def date(
         self,
@@ -60,6 +60,6 @@ class OutageClocks:
                 if key in previous:
                     returns = last.returns + (not previous[key].is_outage and not is_brief)
                 since = min(since, last.since) if is_brief or returns >= 2 else since
-            self._last[key] = _Outage(since, now, returns)
+            self._last[key] = _LastOutage(since, now, returns)
             if since != problem.since:
                 problems[key] = replace(problem, since=since)

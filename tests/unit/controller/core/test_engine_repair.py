@@ -15,6 +15,7 @@ from vagus_controller.core.engine import Engine
 from vagus_controller.core.leader.leadership import TAKEOVER_S
 from vagus_controller.core.repair.attempts import WINDOW_S
 from vagus_controller.core.repair.restarts import ANSWER_S, RECOVERY_S, RETRY_S, STUCK_S
+from vagus_controller.models.profiles import NodeProfile
 from vagus_controller.models.records import Refused
 from vagus_controller.views.faults import find_faults
 from vagus_protocol.messages import Repair, RestartOutcome, Tailscale
@@ -236,6 +237,7 @@ def test_tailscaled_is_never_restarted(situation):
 
 def test_controller_that_hears_few_nodes_restarts_nothing():
     fleet = stuck(nodes=tuple("abcdef"))
+    fleet.engine.set_profiles({"b": NodeProfile(site="a")})
     fleet.run(20)
     fleet.silent.update("cdef")
     fleet.cut("backup", *(f"{node}--{peer}" for node in "ab" for peer in "cdef"))

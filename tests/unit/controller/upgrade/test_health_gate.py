@@ -17,6 +17,7 @@ import wording
 from sources import REPOSITORY
 from unit.controller.core.engine_harness import NODES
 from unit.controller.upgrade.rollout_harness import NEW, OLD, RolloutHarness
+from vagus_controller.core.detect.liveness.detector import ARRIVAL_S
 from vagus_controller.models.records import PlanView
 
 PLUGINS = REPOSITORY / "ansible/plugins"
@@ -127,6 +128,8 @@ def test_health_check_reports_dead_links_on_both_active_and_standby_paths(fleet:
     for path in ("overlay", "backup"):
         fleet.cut(path, "a--b", "a--c")
     fleet.upgrade("a")
+    assert len(troubles(fleet, before, "a")) == 4
+    fleet.run(ARRIVAL_S)
     problems = troubles(fleet, before, "a")
     assert len(problems) == 4
     assert f"overlay carries a--b, and is down: {wording.NO_REPLIES}" in "; ".join(problems)

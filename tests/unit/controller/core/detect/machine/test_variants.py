@@ -77,6 +77,7 @@ def test_every_row_can_be_ignored_on_its_own_and_stays_visible() -> None:
         "read-only-disk": {"ReadOnlyDisk", "ReadOnlyVolume"},
         "disk-errors": {"DiskErrors", "BtrfsErrors"},
         "degraded-raid": {"DegradedRaid", "DegradedPool"},
+        "failed-workload": {"DeadWorkload", "FailedUserService"},
         "blind-spot": {
             "Unread",
             "OmittedMounts",
@@ -84,6 +85,7 @@ def test_every_row_can_be_ignored_on_its_own_and_stays_visible() -> None:
             "OldAgent",
             "RuntimeProblem",
             "RepeatingService",
+            "UnreadableContainer",
             "UnwatchedServices",
             "UnreadCertificates",
         },
