@@ -18,7 +18,8 @@ def worsening(changes: IncidentChanges) -> str:
 
 
 def last_time(view: IncidentReport) -> str:
-    return f" (last {seconds(view.absent_s)} ago)" * view.is_between_occurrences
+    when = f"last {seconds(view.absent_s)} ago" if view.absent_s >= 1.0 else "ended just now"
+    return f" ({when})" * view.is_between_occurrences
 
 
 def between(view: IncidentReport, changes: IncidentChanges) -> list[str]:
