@@ -98,8 +98,8 @@ CASES |= {
         "reference:named:pi1,pi3,pi4",
     ),
 }
-# The product does not pass this check yet.
-PENDING = ("understated-outage",)
+# In these storms, an agent is stopped during other faults. Each has found a false statement.
+REGRESSIONS = (73, 92, 136, 161, 20270114, 910518, 910921, 911319, 911322)
 
 Mutation = Callable[[SentNotification], SentNotification]
 
@@ -184,12 +184,12 @@ def repeated_updates(record: RunRecord) -> list[SentNotification]:
 
 
 def assert_truthful(*case: Any) -> None:
-    if failures := [each for each in judge(play(*case)) if each.check not in PENDING]:
+    if failures := judge(play(*case)):
         pytest.fail("\n".join(map(prepare(*case).explain, failures)), pytrace=False)
     assert repeated_updates(play(*case)) == []
 
 
-@pytest.mark.parametrize("seed", sixth(SEEDS))
+@pytest.mark.parametrize("seed", [*sixth(SEEDS), *REGRESSIONS])
 def test_notifications_are_true_under_random_faults(seed: int) -> None:
     assert_truthful(seed, "")
 
