@@ -71,7 +71,7 @@ CASES: dict[str, tuple[int, str] | tuple[int, str, str]] = {
         53,
         "uplink-down:e:90:240 mqtt-cut:b:113:45 overlay-pair:b,e:304:240 uplink-down:e:347:45 power-shutdown:b:350:90",
     ),
-    "node returns to a brief outage that is never notified": (
+    "node returns, and a peer's backup fails at once": (
         223884072,
         "overlay-cut:c:90:240 uplink-down:c:104:150 backup-cut:b:257:90",
     ),
@@ -256,17 +256,13 @@ def test_link_that_failed_before_its_agent_stopped_is_notified_once_it_can_be_pr
     [
         ("node returns, and its pair stays cut off by a peer's fault", "b"),
         ("node returns, and its peer shuts down", "e"),
+        ("node returns, and a peer's backup fails at once", "c"),
     ],
 )
 def test_return_of_a_node_is_notified_when_its_outage_continues_in_another_incident(case: str, node: str) -> None:
     alert, *later = play(*CASES[case]).notifications
     assert f"critical: {node} is unreachable" in alert.title
     assert sum(bool(re.match(rf"Recovered: {node}(,|$)", sent.lines("Recovered"))) for sent in later) == 1
-
-
-def test_recovery_that_repeats_an_alerts_title_counts_from_the_start_of_that_outage() -> None:
-    last = play(*CASES["node returns to a brief outage that is never notified"]).notifications[-1]
-    assert last.title.endswith("resolved after 4 min: c is unreachable")
 
 
 def test_etcd_member_that_is_shut_down_gets_its_critical_alert_in_time() -> None:
