@@ -263,7 +263,7 @@ def test_acknowledged_fault_is_news_once_when_it_becomes_much_more_frequent():
     assert not home.incident.acknowledged_by
 
 
-def test_reminder_says_when_the_fault_last_occurred():
+def test_reminder_shows_when_the_fault_last_occurred():
     home = flaky_home(30, repeat_s=4 * HOUR)
     home.outage(30)
     [reminder] = home.wait(2.5 * HOUR)
@@ -338,6 +338,6 @@ def test_reboots_stay_open_as_long_as_the_under_voltage_and_end_only_as_quiet():
     )
 
 
-def test_end_of_an_oom_kill_says_only_that_none_has_followed():
+def test_end_of_an_oom_kill_reports_only_the_quiet_time():
     *_, end = play_at_home("oom-kill:pi:0:60", 600)
     assert end.text.startswith("The fault has not returned for 5 min.")
