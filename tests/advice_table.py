@@ -267,12 +267,12 @@ WORKLOADS: Final = (
         shows="dns$",
     ),
 )
-# A reboot causes these faults.
-AFTER_REBOOT: Final = tuple(
-    Fault(
-        "failed-workload/DeadWorkload", "", f"container {name} has died", ends=f"container {name} on austin has ended"
-    )
-    for name in ("podman-web", "rootless-web of kiosk")
+# Debian starts root's Podman containers at boot, but not those of users.
+AFTER_REBOOT: Final = Fault(
+    "failed-workload/DeadWorkload",
+    "",
+    "container rootless-web of kiosk has died",
+    ends="container rootless-web of kiosk on austin has ended",
 )
 RUNTIME_FAULTS: Final = (
     Fault(

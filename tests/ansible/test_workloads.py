@@ -44,6 +44,8 @@ def vps(booted: Callable[..., Hosts], tmp_path_factory: pytest.TempPathFactory) 
         vps.run(f"{container(runtime, f'{runtime}-off', '--restart always')}; {runtime} stop -t 0 {runtime}-off")
         vps.run(container(runtime, f"{runtime}-job", "--restart on-failure", "true"))
     vps.run(container("sudo -iu kiosk podman", "rootless-web", "--restart always", SERVES))
+    off = container("sudo -iu kiosk podman", "rootless-off", "--restart unless-stopped")
+    vps.run(f"{off}; sudo -iu kiosk podman stop -t 0 rootless-off")
     vps.run(user_service("music.service", "ExecStart=sleep infinity", "Restart=always"))
     vps.run(user_service("poll.service", "ExecStart=true", "Restart=always", "RestartSec=20"))
     vps.run(f"{AS_KIOSK} systemd-run --user --unit sync --on-calendar '*:*:0/20' --timer-property AccuracySec=1 true")
@@ -111,13 +113,11 @@ def test_after_a_reboot_only_the_containers_that_ran_and_stay_down_are_reported(
     vps.run("vagusctl health reset user:kiosk/music.service")
     vps.owner.cause(())
     vps.host.reboot()
-    for fault in AFTER_REBOOT:
-        vps.owner.follow_advice(fault)
+    vps.owner.follow_advice(AFTER_REBOOT)
     sent = "\n".join(vps.owner.notifications())
-    assert [name for name in ("docker-web", "-off", "-job", "cannot watch") if name in sent] == []
-    for fault in AFTER_REBOOT:
-        vps.owner.wait_for(fault.ends)
-    # The advice has made them start at boot.
+    assert [name for name in ("docker-web", "podman-web", "-off", "-job", "cannot watch") if name in sent] == []
+    vps.owner.wait_for(AFTER_REBOOT.ends)
+    # The advice has made it start at boot.
     vps.host.reboot()
 
     def are_running() -> bool:
