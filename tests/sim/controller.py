@@ -367,7 +367,9 @@ class SimController:
         if not self._is_online:
             # A real channel's queue keeps only the newest notification of each incident.
             incidents = {each.incident for each in notifications}
+            replaced = {each.incident: each for each in self.unsent if each.incident in incidents}
             self._lose([each for each in self.unsent if each.incident in incidents])
+            notifications = [each.replacing(replaced.get(each.incident)) for each in notifications]
         self.unsent += notifications
         self._schedule_delivery(notifications)
 

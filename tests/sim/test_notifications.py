@@ -82,6 +82,30 @@ CASES: dict[str, tuple[int, str] | tuple[int, str, str]] = {
 HOME = "pi1,pi2,pi3"
 # Each of these cases also has its layout.
 CASES |= {
+    "node shuts down while its neighbour's agent restarts": (
+        31267,
+        "agent-stop:pi4:90:90 power-shutdown:pi3:91:240",
+        "two-homes-vps:named:pi1,pi3,vps",
+    ),
+    "controller restarts while half of a dark home is back": (
+        31002,
+        "power-cut:pi3,pi4:90:90 uplink-down:pi3:202:150 power-cut:pi1,pi2:247:45",
+        "two-homes:unnamed:pi1,pi2,pi3",
+    ),
+    "node fails again while the controller is down": (
+        31067,
+        "uplink-down:pi3:103:90 controller-kill::234:60 line-down:pi1,pi2,pi3:257:150 backup-cut:pi3:90:240",
+        "home-vps:unnamed:",
+    ),
+    "alert and recovery both wait for the line": (
+        31104,
+        "uplink-down:pi3:113:90 line-down:pi1,pi2,pi3:165:240",
+        "home:unnamed:",
+    ),
+    "overlay fails while two agents are stopped": (
+        911122,
+        "agent-stop:b:90:2 overlay-cut:b,c,d,e:93:150 uplink-down:d:94:150 agent-stop:e:97:90",
+    ),
     "home beside a VPS loses its power": (0, f"power-cut:{HOME}:0:170", "home-vps:named:"),
     "home without a name loses its power": (0, f"power-cut:{HOME}:0:170", "home-vps:unnamed:"),
     "home with etcd's majority loses its line": (0, f"line-down:{HOME}:0:170", "home-vps:named:pi1,pi2,vps"),

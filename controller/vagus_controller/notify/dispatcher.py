@@ -178,8 +178,8 @@ class _ChannelWorker:
 
     def add(self, notification: Notification) -> list[Notification]:
         with self._lock:
-            self._waiting.pop(notification.incident, None)
-            self._waiting[notification.incident] = notification
+            replaced = self._waiting.pop(notification.incident, None)
+            self._waiting[notification.incident] = notification.replacing(replaced)
             dropped = [self._waiting.pop(incident) for incident in list(self._waiting)[:-_MAX_WAITING]]
             self._dropped += len(dropped)
             for each in (notification, *dropped):

@@ -51,10 +51,10 @@ class OutageClocks:
             since, returns = problem.since, 0
             if problem.traffic in LOSING and not problem.implied:
                 since = min(since, self._lost_since[parse_link(key[1])[0]])
-            elif key[0] == "liveness" and key[1] in self._fleet.nodes and self._fleet.nodes[key[1]].stopped_cleanly:
+            elif key[0] == "liveness" and (node := self._fleet.nodes.get(key[1])) and node.stopped_cleanly:
                 # The node's links were unseen while it had time to reboot, but its traffic was already lost.
-                losses = filter(None, map(self._lost_since.get, self._fleet.pairs_of(key[1])))
-                since = min(since, max(losses, default=since))
+                losses = filter(None, map(self._lost_since.get, self._fleet.pairs_of(node.name)))
+                since = min(since, max(min(losses, default=since), node.presence_at or 0.0))
             if (last := self._last.get(key)) is not None:
                 is_brief = now - last.seen_at < _RESPITE_S
                 if key in previous:

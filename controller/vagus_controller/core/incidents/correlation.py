@@ -158,9 +158,20 @@ class Correlation:
             # incident that was restored earlier, `_incident_by_key` must keep pointing to that incident.
             if self.active_trouble(key) is None:
                 self._incident_by_key[key] = incident
-            self.scopes.add(trouble, now, explained=True)
-            if trouble.ended_at is not None:
-                self.scopes.remove(trouble)
+            self._locate(trouble, now)
+
+    def locate_restored(self, restored_at: float, now: float) -> None:
+        """Find the sites of the restored problems, which are unknown until the nodes' messages have arrived."""
+        for incident in self.live.values():
+            for trouble in incident.troubles.values():
+                if trouble.detected_at <= restored_at and self._incident_by_key.get(trouble.key) is incident:
+                    self.scopes.remove(trouble)
+                    self._locate(trouble, now)
+
+    def _locate(self, trouble: Trouble, now: float) -> None:
+        self.scopes.add(trouble, now, explained=True)
+        if trouble.ended_at is not None:
+            self.scopes.remove(trouble)
 
     # --- assigning troubles to incidents -----------------------------------------------------------------------------
 

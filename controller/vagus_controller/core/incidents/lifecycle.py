@@ -99,7 +99,7 @@ _PODS_START_S: Final = 420.0
 # recovering path. It is moved to an incident of its own only after it has lasted this many seconds.
 _FLAP_GRACE_S: Final = 15.0
 _REVIEW_S: Final = 2.0
-# After a long loss of contact, the first reports give an incomplete picture of the links for this many seconds.
+# After a restart or a long loss of contact, the first reports give an incomplete picture for this many seconds.
 _RECONNECT_S: Final = 20.0
 # Reminders quote the measurements of a machine's fault, so its incident takes over new ones after this many seconds.
 _REDESCRIBE_S: Final = 600.0
@@ -231,6 +231,8 @@ class Incidents:
             if self._topology != self._fleet.topology:
                 self._topology = self._fleet.topology
                 self._end_removed_links(now, at)
+                if now - self._restored_at < _LINGERS_S:
+                    self._correlation.locate_restored(self._restored_at, now)
         self._apply_assessment(now, at)
         # Skip problems of links that have since been removed from the configuration.
         self._correlation.assign(
@@ -259,7 +261,7 @@ class Incidents:
         if report.ending and report.recovered and incident.cause[:2] == ("liveness", "site"):
             nodes = [subject for kind, subject in incident.troubles if kind == "liveness"]
             back = [node for node in nodes if not self._correlation.active_trouble(("liveness", node))]
-            if 0 < len(back) < len(nodes):
+            if back and self._correlation.scopes.has_problems(incident.cause):
                 report = msgspec.structs.replace(report, ending=incident_text.are_back(back))
         peripheral = self.is_large_fleet and is_peripheral(report, self._fleet)
         return msgspec.structs.replace(report, is_peripheral=peripheral, monitored=monitored_nodes(report, self._fleet))
@@ -475,7 +477,7 @@ class Incidents:
             incident.since = now
             incident.moved = {pair for pair in incident.moved if not self._is_on_primary(pair)}
             incident.add_event(IncidentEvent.GREW, at, incident.severity)
-        if record.id and quiet_s is not None and quiet_s >= HOLD_S and not self._awaits_successor(incident):
+        if record.id and quiet_s is not None and quiet_s >= HOLD_S and not self._may_continue(incident, now):
             self._correlation.drop(incident)
             if record.state != "open":
                 self._past.add(incident)
@@ -499,8 +501,10 @@ class Incidents:
         if (record.recurring, record.crashed) != before:
             incident.refresh(self._fleet, self._correlation.scopes)
 
-    def _awaits_successor(self, incident: Incident) -> bool:
-        """Return whether one of the incident's former problems continues in an incident that is not announced yet."""
+    def _may_continue(self, incident: Incident, now: float) -> bool:
+        """Return whether a problem may be back unseen, or continues in an incident that is not announced yet."""
+        if now - max(self._restored_at, self._blind_at) < _RECONNECT_S:
+            return True
         active = filter(self._correlation.active_trouble, incident.moved_out)
         return any(other is not None and not other.record.id for other in map(self._correlation.incident_for, active))
 

@@ -342,6 +342,9 @@ class Scopes:
         """Return whether nearly all links or nodes in the scope have a problem. A single problem is never enough."""
         return has_failed(self._counts[scope], self._measured_size(scope))
 
+    def has_problems(self, scope: IncidentCause) -> bool:
+        return scope in self._counts
+
     def concerns_cluster(self, trouble: Trouble) -> bool:
         return not any(monitoring.is_peripheral(self._fleet, node) for node in nodes_of(trouble.key))
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from functools import partial
 
 from msgspec.structs import replace
 
@@ -50,9 +51,8 @@ class Composer:
     ) -> Notification:
         still_open = self._still_open(channel, now, wall) if kind == "over" else []
         fixes = self.obstacles.fixes_for(view, self._incidents.by_id.values())
-        title, body = text.describe(
-            view, kind, changes, self._url, tunnel=self._tunnel, still_open=still_open, fixes=fixes
-        )
+        describe = partial(text.describe, url=self._url, tunnel=self._tunnel, still_open=still_open, fixes=fixes)
+        title, body = describe(view, kind, changes)
         return Notification(
             channel=channel.name,
             incident=view.id,
@@ -60,6 +60,7 @@ class Composer:
             severity=Severity.OK if kind == "over" else view.severity,
             title=f"[{self._fleet}] {title}",
             text=body,
+            text_if_missed=describe(view, kind, changes._replace(missed=True))[1] if kind == "over" else "",
             quorum_lost=changes.quorum_lost,
             at=wall,
             cause=view.cause,
@@ -82,6 +83,7 @@ class Composer:
             severity=message.due[0].member.fault.severity if is_partial else first.severity,
             title=f"[{self._fleet}] {title}",
             text=body,
+            text_if_missed="",
             faults={key: state for each in parts for key, state in each.faults.items()},
             recovered=recovered,
             other_incidents=tuple(each.incident for each in parts[1:]),
@@ -99,6 +101,7 @@ class Composer:
             first,
             title=first.title + others,
             text=body,
+            text_if_missed="",
             faults={key: state for each in same for key, state in each.faults.items()},
             recovered=tuple(key for each in same for key in each.recovered),
             other_incidents=tuple(each.incident for each in same[1:]),

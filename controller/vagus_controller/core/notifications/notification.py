@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from vagus_controller.core.incidents.report import NotificationKind
 from vagus_controller.models.records import CauseView, Severity
@@ -37,3 +38,9 @@ class Notification(Struct, frozen=True, kw_only=True):
     other_incidents: tuple[int, ...] = ()
     # If several nodes with the same fault share the message, the nodes that it is due for.
     nodes: tuple[str, ...] = ()
+    # For a recovery, the text to send if its alert was never delivered.
+    text_if_missed: str = ""
+
+    def replacing(self, undelivered: Notification | None) -> Notification:
+        """Return the notification to queue in place of an older one about the same incident."""
+        return replace(self, text=self.text_if_missed) if undelivered and self.text_if_missed else self

@@ -251,7 +251,9 @@ def _unstated(clauses: Iterable[str], *stated: str) -> list[str]:
 
 def _details(view: IncidentReport, faults: Sequence[IncidentFault]) -> Iterator[str]:
     """Yield what the detectors know about the cause among `faults`, such as a link's loss or a busy process."""
-    yield from limit_lines([each.facts.brief for each in view.faults.values() if successor_of(each.facts)], 3)
+    yield from limit_lines(
+        sorted({each.facts.brief for each in view.faults.values() if each.kind == "liveness"} - {""}), 3
+    )
     if view.tailscale_killed_on:
         yield tailscale_oom(view.tailscale_killed_on)
     causes = sorted((fault for fault in faults if fault.is_cause), key=lambda fault: -rank(fault.severity))

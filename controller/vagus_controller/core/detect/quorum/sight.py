@@ -32,7 +32,8 @@ def with_hidden_majority(fleet: Fleet, voters: list[Voter]) -> list[Voter]:
 def _are_separate(fleet: Fleet, a: NodeState, b: NodeState) -> bool:
     """Return whether there is evidence that two silent members cannot reach each other."""
     last, other = sorted((a, b), key=lambda state: state.report_at or 0.0, reverse=True)
-    links = [seen.link for seen in last.links_to(other.name)]
+    # A report from before a reconnect to the broker says nothing about the time when the members fell silent.
+    links = [seen.link for seen in last.links_to(other.name) if seen.at >= (fleet.session_at or 0.0)]
     is_unanswered = bool(links) and all(link.state is LinkState.DOWN and link.pinged_s is None for link in links)
     if is_unanswered and (not other.stopped_cleanly or has_tried_pings(fleet, last.name, other.name, links)):
         return True
