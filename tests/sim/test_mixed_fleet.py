@@ -71,11 +71,16 @@ def test_cluster_still_moves_and_alerts_after_all_monitored_nodes_lose_power(fle
     assert [(each.cause.kind, each.cause.target) for _, each in fleet.delivered] == [("link", "pi-001")]
 
 
-def test_controller_suspects_its_own_line_if_the_cluster_falls_silent_too(fleet: ModelledFleet) -> None:
+@pytest.mark.parametrize(("site", "state"), [("site-00", "connected"), ("elsewhere", "blind")])
+def test_controller_suspects_its_own_line_if_the_cluster_falls_silent_in_several_homes(
+    fleet: ModelledFleet, site: str, state: str
+) -> None:
+    fleet.join("far", site, monitor_only=False)
+    fleet.run(50)
     for name in fleet.agents.keys() - {"hub"}:
         fleet.agents[name].has_power = False
     fleet.run(120)
-    assert fleet.engine.observer.state == "blind"
+    assert fleet.engine.observer.state == state
 
 
 def test_outage_is_notified_although_moves_that_never_finish_keep_interrupting_it(fleet: ModelledFleet) -> None:
