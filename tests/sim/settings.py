@@ -18,8 +18,8 @@ PATHS = ("overlay", "backup")
 # The name of the metered third path, which only some schedules have.
 METERED_PATH = "lte"
 NODES = ("a", "b", "c", "d", "e")
-# All names that have addresses, including those of `layouts.py`.
-_NUMBERED = (*NODES, "vps", "pi1", "pi2", "pi3", "pi4")
+# The nodes of `layouts.py`.
+_LAYOUT_NODES = ("vps", "pi1", "pi2", "pi3", "pi4")
 CONTROLLERS = ("north", "south")
 
 FAILBACK_HOLD_S = 4.0
@@ -63,8 +63,12 @@ def key(node: str) -> bytes:
     return node_key(FLEET_KEY, node)
 
 
+def _number(node: str) -> int:
+    return (*NODES, *_LAYOUT_NODES).index(node) + 1
+
+
 def address(node: str) -> str:
-    return f"10.99.0.{_NUMBERED.index(node) + 1}"
+    return f"10.99.0.{_number(node)}"
 
 
 _INTERFACES = {"overlay": "tailscale0", "backup": "wg0", METERED_PATH: "wwan0"}
@@ -72,7 +76,7 @@ _NETWORKS = {"backup": "10.8.0", METERED_PATH: "10.9.0"}
 
 
 def lan(node: str) -> str:
-    return f"192.168.{_NUMBERED.index(node) + 1}.0/24"
+    return f"192.168.{_number(node)}.0/24"
 
 
 @cache
@@ -105,7 +109,7 @@ def agent_config(
                 name=peer,
                 addresses=(ip_address(address(peer)),),
                 prefixes=(ip_network(lan(peer)),),
-                via={path: (ip_address(f"{_NETWORKS[path]}.{_NUMBERED.index(peer) + 1}"),) for path in paths[1:]},
+                via={path: (ip_address(f"{_NETWORKS[path]}.{_number(peer)}"),) for path in paths[1:]},
                 paths=()
                 if without is None or without[0] != peer
                 else tuple(path for path in paths if path != without[1]),
