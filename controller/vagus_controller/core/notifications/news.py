@@ -118,9 +118,10 @@ class ChannelNews:
         channel, previous = settings.name, sent.faults or {}
         is_first = sent.over and kind != "update"
         listed = {} if is_first else {key: view.faults[key] for key in reported_faults(view)}
-        known = filterfalse(self._incidents.is_in_doubt, previous)
+        known = previous if kind == "over" else filterfalse(self._incidents.is_in_doubt, previous)
         recovered = tuple(key for key in known if not self._sent.is_still_active(channel, key, closing=kind == "over"))
-        inherited = sent.inherited.difference(view.faults, self._incidents.active_faults)
+        earlier = sent.inherited.difference(view.faults, self._incidents.active_faults)
+        inherited = set(filterfalse(self._incidents.is_in_doubt, earlier))
         return IncidentChanges(
             new=tuple(fault for key, fault in listed.items() if previous.get(key) != fault.grade),
             recovered=recovered,
