@@ -400,12 +400,17 @@ class Scopes:
             return None
         best = candidates[-1]
         same = [candidate for candidate in candidates if candidate[:3] == best[:3]]
-        if best[3].scope == "site" and len(same) > 1:
-            # The sites at both ends of the link explain the problem equally well. Choose the whole fleet as the cause,
-            # instead of picking one of the two sites.
+        if best[3].scope == "site" and (len(same) > 1 or self._is_everywhere(best[3])):
+            # Nothing singles the site out: the site at the other end explains the problem equally well, or no link
+            # works anywhere. Choose the whole fleet as the cause.
             wider = [candidate for candidate in candidates if candidate[0] == best[0] and candidate[3].scope == "fleet"]
             return max(wider, default=best)[3]
         return best[3]
+
+    def _is_everywhere(self, scope: IncidentCause) -> bool:
+        """Return whether the scope's kind of problem affects all that is measured in the fleet."""
+        fleet = scope._replace(scope="fleet", target="")
+        return self._counts[fleet] >= self._measured_size(fleet)
 
     def completed_by(self, explained: Iterable[Trouble]) -> Iterator[IncidentCause]:
         """Yield each site or wider scope that counts as down now that the `explained` links have failed too.
