@@ -116,6 +116,12 @@ CASES |= {
     "controller's home loses its line": (0, "line-down:pi1,pi2:0:240", "two-homes:named:pi1,pi3,pi4"),
     "other home loses its line": (0, "line-down:pi3,pi4:0:170", "two-homes:unnamed:pi1,pi3,pi4"),
     "VPS loses its line": (0, "uplink-down:vps:0:240", "reference:named:pi1,pi3,pi4"),
+    "overlay fails everywhere in one home beside a VPS": (0, f"overlay-cut:{HOME},vps:0:170", "home-vps:named:"),
+    "controller loses its cable beside one other node": (
+        31216,
+        "power-shutdown:pi3:100:90 uplink-down:pi1:110:150",
+        f"home:unnamed:{HOME}",
+    ),
     "Tailscale fails beside a dark home": (
         0,
         "power-cut:pi1,pi2:0:200 overlay-cut:pi3:60:140",

@@ -107,9 +107,10 @@ class ContactDetector:
         names, total = self._find_mass_silence(fleet, list(filter(_is_online, late)), now) or ([], 0)
         is_offline = now - fleet.offline_at < _RECONNECT_S
         recent = [state for state in late if is_offline or now - missing_since(fleet, state) < _RECENT_S]
-        if not names and recent:
-            # A node beside one that still reports is not silent because of the controller's line.
-            heard = set(map(fleet.homes.of, _reporting(fleet, now))) - {""}
+        if not names and recent and len(reporting := _reporting(fleet, now)) > 1:
+            # A node beside one that still reports is not silent because of the controller's line. A single report
+            # proves nothing, because it may come from the controller's own machine.
+            heard = set(map(fleet.homes.of, reporting)) - {""}
             recent = [state for state in recent if fleet.homes.of(state.name) not in heard]
         silent = [fleet.nodes[name] for name in names] or recent
         if not silent or fleet.homes.hears_outside(since := max(missing_since(fleet, state) for state in silent)):
