@@ -546,8 +546,8 @@ class Incidents:
             if kind in ("link", "stuck"):
                 nodes.update(parse_link(subject)[0], trouble.relays)
             elif kind == "liveness":
-                site = self._fleet.nodes[subject].site if subject in self._fleet.nodes else ""
-                nodes.update(name for name in self._late if site and self._fleet.nodes[name].site == site)
+                home = self._fleet.homes.of(subject)
+                nodes.update(name for name in self._late if home and self._fleet.homes.of(name) == home)
             elif kind == "quorum":
                 nodes.update(self._late & self._members())
         for node in nodes:
