@@ -32,6 +32,7 @@ def test_large_disk_is_notified_before_the_eviction(unit: str, harmless: float, 
     [sent] = harness.live(600, node(unit, {"/": used}))
     assert "disk / is filling up on a" in sent.title
     assert f"evicts pods at {limit}" in sent.text
+    assert "logs, volumes and images, run `sudo du -xh -d1 /var/log/pods /var/lib/" in sent.text
     assert harness.live(600, node("ssh.service", {"/": used})) == []
     assert [each.what for each in harness.live(600, node(unit, {"/": harmless}))] == ["over"]
 

@@ -115,7 +115,11 @@ def _find_large_files(disk: LowSpace | FullDisk | NearEviction) -> str:
 
 def _find_container_data(seen: Observation, mount: str) -> str:
     problems = seen.report.workloads.problems if seen.report.workloads is not None else ()
-    return space_remedy(mount, [disk.mount for disk in seen.disks], seen.trends.workloads.listed or (), problems)
+    parts = [space_remedy(mount, [disk.mount for disk in seen.disks], seen.trends.workloads.listed or (), problems)]
+    if (kubelet := find_kubelet(seen)) is not None and any(disk.mount == mount for disk in disks_of(kubelet, seen)):
+        folders = " ".join(("/var/log/pods", *kubelet.directories))
+        parts.append(f"For the pods' logs, volumes and images, run `sudo du -xh -d1 {folders} | sort -h | tail`")
+    return ". ".join(filter(None, parts))
 
 
 def _find_small_files(disk: LowInodes) -> str:
