@@ -15,6 +15,7 @@ from browser.reference_fleet import ONE_HOME, THREE, SimulatedFleet
 from sources import REPOSITORY
 from vagus_agent.uplink.report import stopped_presence
 from vagus_controller.api.metrics import render_metrics
+from vagus_controller.core.detect.liveness.evidence import OFFLINE_S
 from vagus_protocol import topics
 from vagus_protocol.codec import encode
 
@@ -93,7 +94,7 @@ def test_promtool_accepts_the_rules_and_the_metrics() -> None:
 def test_fault_fires_its_alerts(fault: Callable[[SimulatedFleet], None], expected: set[str], tmp_path: Path) -> None:
     fleet = SimulatedFleet(ONE_HOME)
     fault(fleet)
-    fleet.run(120)
+    fleet.run(OFFLINE_S + 5)
     assert_alerts(fleet, expected, tmp_path)
 
 
