@@ -26,7 +26,6 @@ from vagus_controller.joining.progress import JoinProgress
 from vagus_controller.joining.provision import build_archive, keys_file
 from vagus_controller.joining.registry import LINE_LIFETIME_S, JoinLine, RegistryEntry
 from vagus_controller.joining.settings import agent_toml, tunnel_port
-from vagus_controller.models.phrases import printable
 from vagus_controller.models.records import Refused
 from vagus_controller.models.views import AddedView, JoiningView, LineView
 from vagus_controller.storage.state_file import DamagedFile
@@ -190,7 +189,7 @@ class Joiner:
 
     def new_line(self, site: str) -> tuple[str, str]:
         """Return a new secret, and the command that a machine runs to use it. Raises `Refused`."""
-        if printable(site) != site:
+        if not site.isprintable():
             raise Refused(f"site {site!r} has a character that cannot be shown: type it with plain spaces")
         pin = self._read_pin(self.settings.certificate_file)
         self._offered_digest()
