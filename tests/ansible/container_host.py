@@ -33,6 +33,7 @@ for option, bundle in zip(sys.argv, sys.argv[1:]):
 os.execv("/usr/sbin/runc", ["runc", "--rootless=true", *(word for word in sys.argv[1:] if word != "--systemd-cgroup")])
 """
 _RUNC: Final = "usr/local/bin/nested-runc"
+_BOOT_ID: Final = "/proc/sys/kernel/random/boot_id"
 _FILES: Final = {
     _RUNC: _NESTED_RUNC,
     "etc/docker/daemon.json": (
@@ -44,6 +45,11 @@ _FILES: Final = {
     ),
     "etc/containers/storage.conf": (
         '[storage]\ndriver = "vfs"\nrunroot = "/run/containers/storage"\ngraphroot = "/var/lib/containers/storage"\n'
+    ),
+    # The agent's sandbox would hide the host's boot ID behind the kernel's, which no reboot of a container changes.
+    "etc/systemd/system/vagus-agent.service.d/nested.conf": (
+        f"[Service]\nExecStartPre=+sh -c 'umask 022; cat {_BOOT_ID} > /run/boot_id'\n"
+        f"BindReadOnlyPaths=-/run/boot_id:{_BOOT_ID}\n"
     ),
     # PAM cannot set a session's limits in a container.
     "etc/systemd/system/user@.service.d/nested.conf": "[Service]\nPAMName=\nEnvironment=XDG_RUNTIME_DIR=/run/user/%i\n",

@@ -111,6 +111,8 @@ def test_hanging_dockerd_and_unwatched_podman_are_reported_and_delay_nothing_els
 
 def test_after_a_reboot_only_the_containers_that_ran_and_stay_down_are_reported(vps: MonitoredHost) -> None:
     vps.run("vagusctl health reset user:kiosk/music.service")
+    # The advice for an earlier fault has enabled this unit.
+    vps.run(f"{AS_KIOSK} systemctl --user disable podman-restart")
     vps.owner.cause(())
     vps.host.reboot()
     vps.owner.follow_advice(AFTER_REBOOT)
