@@ -76,6 +76,10 @@ CASES: dict[str, tuple[int, str] | tuple[int, str, str]] = {
         "overlay-cut:c:90:240 uplink-down:c:104:150 backup-cut:b:257:90",
     ),
     UNSEEN_REPAIR: (0, "overlay-pair:c,d:0:90 mqtt-cut:c:75:70 mqtt-cut:d:75:70"),
+    "lost quorum passes through other incidents": (
+        42055,
+        "agent-stop:c:90:10 etcd-stop:c:93:240 overlay-cut:c:96:45 etcd-stop:d:101:240",
+    ),
     "lost quorum": (1, "etcd-stop:c:0:160 etcd-stop:d:0:160"),
 }
 

@@ -257,7 +257,8 @@ class SentLog:
             fault = self._incidents.by_id[other].faults[key]
             if fault.is_evidence and (view.cause.scope == "node" or not fault.isolated):
                 continue
-            is_known_there = self.is_still_active(channel, key, closing=True)
+            # An alert about etcd alone has nothing else that could have recovered.
+            is_known_there = fault.kind != "quorum" and self.is_still_active(channel, key, closing=True)
             is_same_outage = (
                 key in reported and not is_known_there and own_cause((fault.kind, fault.subject)).kind == sent.cause
             )
