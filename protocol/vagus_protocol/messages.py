@@ -135,6 +135,8 @@ class Presence(Payload, frozen=True, kw_only=True):
     report_interval_s: Seconds | None = None
     # The start of the SHA-256 of the board's serial number, or "" if it has none. It outlasts a new card.
     board: Text = ""
+    # Whether the agent runs checks that the controller orders. None if its release is older than 0.9.
+    accepts_checks: bool | None = None
 
     @property
     def is_last_will(self) -> bool:
@@ -625,12 +627,52 @@ class Repair(Message, frozen=True, kw_only=True):
     carries_nothing: bool = False
 
 
+class CheckFailure(StrEnum):
+    """Why a check has failed. Sent as text, because later releases may add more values."""
+
+    REFUSED = "refused"
+    RESET = "reset"
+    TIMEOUT = "timeout"
+    NO_ROUTE = "no-route"
+    # The lookup of the name has failed or timed out.
+    NO_ADDRESS = "no-address"
+    STATUS = "status"
+    NOT_HTTP = "not-http"
+    NOT_TLS = "not-tls"
+    # The certificate is self-signed, has an unknown issuer, or is for another name.
+    UNTRUSTED_CERTIFICATE = "untrusted-certificate"
+    EXPIRED_CERTIFICATE = "expired-certificate"
+    # There are too many redirects, or one has an unusable destination.
+    BAD_REDIRECT = "bad-redirect"
+    # The target, its address or a redirect is link-local, so the agent has not connected to it.
+    LINK_LOCAL = "link-local"
+    # The order breaks another rule in `checks.py`.
+    INVALID = "invalid"
+    OTHER = "other"
+
+
 class Service(Message, frozen=True, kw_only=True):
+    """The latest result of a check. It never includes any content of the response."""
+
     name: Text
     ok: bool
     peer: Text = ""
     latency_s: Seconds | None = None
     reason: Text = ""
+    # Agents before release 0.9 send none of the following fields.
+    # The `checks.revision` of a `CheckOrder`, or the ID of a `CheckTrial`. It is "" for a check from agent.toml.
+    order: Text = ""
+    # The target of a check from agent.toml, without a URL's query.
+    target: Text = ""
+    # A `CheckFailure` value, unless the check is `ok`.
+    failure: Text = ""
+    # The HTTP status of the last response.
+    status: Count | None = None
+    # The IP address and the port that a failing check has tried.
+    address: Text = ""
+    port: Count = 0
+    # The time until the HTTPS certificate expires, by the node's clock.
+    certificate_expires_s: Number | None = None
 
 
 MAX_BROKEN_UNITS: Final = 32
@@ -1020,6 +1062,8 @@ class Report(Payload, frozen=True, kw_only=True):
     repair: Repair | None = None
     # The `UpgradeStepCode` values of the steps that only the node's own files show.
     steps: Annotated[tuple[Text, ...], Meta(max_length=32)] = ()
+    # The results of the trials in the last `Desired` message.
+    check_trials: tuple[Service, ...] = ()
 
 
 class Compressed(Payload, frozen=True, kw_only=True):
@@ -1121,6 +1165,27 @@ class RestartOrder(Message, frozen=True, kw_only=True):
     id: Text
 
 
+class CheckOrder(Message, frozen=True, kw_only=True):
+    """A check that the owner has added on the controller. `checks.py` has the rules that it must meet.
+
+    `target` is a URL or HOST:PORT. Without an expected `status`, redirects are followed, and any status below 400
+    passes. With `accept_self_signed`, the certificate's issuer and names are not verified, but its expiry still is.
+    """
+
+    name: str
+    target: str
+    accept_self_signed: bool = False
+    status: int | None = None
+
+
+class CheckTrial(Message, frozen=True, kw_only=True):
+    """An order to run a check once. It is valid only for the agent process with this `session`."""
+
+    id: Text
+    session: Text
+    check: CheckOrder
+
+
 class Desired(Payload, frozen=True, kw_only=True):
     """The controller's path assignments for one node. The controller signs this message.
 
@@ -1142,6 +1207,9 @@ class Desired(Payload, frozen=True, kw_only=True):
     confirm_within_s: Seconds = 10.0
     report: ReportSettings | None = None
     restart_tailscaled: RestartOrder | None = None
+    # None while the controller has not read its list of checks. The node then keeps the checks that it has.
+    checks: tuple[CheckOrder, ...] | None = ()
+    check_trials: tuple[CheckTrial, ...] = ()
 
 
 class ObservedState(StrEnum):
@@ -1329,6 +1397,8 @@ class NodeList(Payload, frozen=True, kw_only=True):
     lines: str = ""
     # A copy of `node-profiles.json`. It is "" if there are no profiles, and in releases before 0.8.
     profiles: str = ""
+    # A copy of `checks.json`. It is "" if there is no such file, and in releases before 0.9.
+    checks: str = ""
 
 
 # --- state for a standby controller ----------------------------------------------------------------------------------
