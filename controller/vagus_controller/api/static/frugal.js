@@ -4,7 +4,7 @@ import { call } from './api.js';
 import { ask } from './dialog.js';
 import { h } from './dom.js';
 
-const PRICE = 'vagus does not check its connections to other nodes, and reports its faults up to two minutes later. If it goes silent, you get a warning that cannot name the cause.';
+const PRICE = 'vagus does not check its connections to other nodes, and reports most of its faults up to a minute later. If it goes silent, you get a warning that cannot name the cause.';
 
 export function frugalChoice() {
   const box = /** @type {HTMLInputElement} */ (h('input', { type: 'checkbox' }));
