@@ -135,6 +135,10 @@ class Presence(Payload, frozen=True, kw_only=True):
     report_interval_s: Seconds | None = None
     # The start of the SHA-256 of the board's serial number, or "" if it has none. It outlasts a new card.
     board: Text = ""
+    # The names of the board and the operating system, and the kernel's release. Each is "" if it is unknown.
+    model: Text = ""
+    os: Text = ""
+    kernel: Text = ""
     # Whether the agent runs checks that the controller orders. None if its release is older than 0.9.
     accepts_checks: bool | None = None
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+import os
 from collections.abc import Callable
 from dataclasses import dataclass
 from time import monotonic
@@ -18,6 +19,7 @@ from vagus_agent.collectors.clock_jumps import ClockJumpDetector
 from vagus_agent.collectors.dns import DnsProbe
 from vagus_agent.collectors.etcd import EtcdProbe
 from vagus_agent.collectors.kubernetes import KubernetesProbe
+from vagus_agent.collectors.platform_names import board_model, os_name
 from vagus_agent.collectors.services import ServiceChecks
 from vagus_agent.collectors.system import SystemProbe, board_hash, boot_id, machine_hash
 from vagus_agent.collectors.units import UnitProbe
@@ -106,6 +108,7 @@ class Reporter:
             self._core.config, self._session, self._boot_id, __version__, machine_hash(), self._sources.membership.card
         )
         presence = replace(presence, refused=self._sources.claims.refused, board=board_hash())
+        presence = replace(presence, model=board_model(), os=os_name(), kernel=os.uname().release)
         if self._sources.membership.is_frugal:
             interval_s = max(self._base_interval_s(), periods.FRUGAL_REPORT.calm_s)
             presence = replace(presence, report_interval_s=interval_s)

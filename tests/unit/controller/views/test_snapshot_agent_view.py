@@ -21,6 +21,9 @@ PRESENCE = Presence(
     reflex="always",
     automatic=False,
     etcd_member=True,
+    model="Raspberry Pi 5",
+    os="Debian 13",
+    kernel="6.12.25",
 )
 
 
@@ -37,6 +40,7 @@ def fleet_with(*messages: Presence | Observed) -> Fleet:
 def test_agent_view_shows_the_settings_that_the_agent_announced() -> None:
     view = agent_view(fleet_with(PRESENCE), "a")
     assert (view.boot_id, view.version, view.reflex) == ("boot-1", "0.4.0", "always")
+    assert (view.model, view.os, view.kernel) == ("Raspberry Pi 5", "Debian 13", "6.12.25")
     assert not view.automatic
     assert view.etcd_member
     assert [(path.name, path.metered, path.idle_interval_s) for path in view.paths] == [

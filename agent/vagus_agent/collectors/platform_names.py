@@ -1,0 +1,46 @@
+"""Reads the names of the machine's board and operating system, which the node's page shows."""
+
+from __future__ import annotations
+
+import shlex
+from pathlib import Path
+from typing import Final
+
+_MAX_LENGTH: Final = 100
+# What firmware says if the board's maker has not filled in a name.
+_PLACEHOLDERS: Final = frozenset(
+    {"to be filled by o.e.m.", "system manufacturer", "system product name", "default string", "not specified"}
+)
+
+
+def board_model(root: Path = Path("/")) -> str:
+    """Return the board's name from the device tree, or else from a PC's firmware. Return "" if neither has one."""
+    if model := _one_line(_read(root / "sys/firmware/devicetree/base/model")):
+        return model
+    names = (_one_line(_read(root / "sys/class/dmi/id" / file)) for file in ("sys_vendor", "product_name"))
+    vendor, product = ("" if name.lower() in _PLACEHOLDERS else name for name in names)
+    return product if product.startswith(vendor) else _one_line(f"{vendor} {product}")
+
+
+def os_name(root: Path = Path("/")) -> str:
+    """Return `PRETTY_NAME` from os-release(5), or "" if there is none."""
+    for line in (_read(root / "etc/os-release") or _read(root / "usr/lib/os-release")).splitlines():
+        key, _, value = line.partition("=")
+        if key == "PRETTY_NAME":
+            try:
+                return _one_line(" ".join(shlex.split(value)))
+            except ValueError:
+                return _one_line(value)
+    return ""
+
+
+def _read(path: Path) -> str:
+    try:
+        return path.read_text(encoding="utf-8", errors="replace")
+    except OSError:
+        return ""
+
+
+def _one_line(text: str) -> str:
+    """Drop control characters, such as the zero byte that ends a string of the device tree, and limit the length."""
+    return "".join(filter(str.isprintable, text)).strip()[:_MAX_LENGTH]
