@@ -89,7 +89,7 @@ from vagus_controller.core.outbox import Outbox
 from vagus_controller.core.repair.restarts import Restarts
 from vagus_controller.models.labels import use_labels
 from vagus_controller.models.profiles import NodeProfile
-from vagus_controller.models.records import LastDrill, LedgerEntry, RestartView, Severity
+from vagus_controller.models.records import DrillView, LastDrill, LedgerEntry, RestartView, Severity
 from vagus_controller.models.row_facts import EventFacts
 from vagus_protocol import topics
 from vagus_protocol.codec import Rejected, decode, encode
@@ -147,6 +147,7 @@ class _EngineState(msgspec.Struct):
     orders: Orders | None = None
     memory: PolicyState = PolicyState()
     drills: dict[str, LastDrill] = {}
+    finished_drills: tuple[DrillView, ...] = ()
     plans: dict[int, PlanRecord] = {}
     nodes: dict[str, KnownNode] = {}
 
@@ -328,7 +329,8 @@ class Engine:
         if state.orders is not None:
             self.handover.adopt(state.orders, now)
         self.failover.restore(state.memory, now)
-        self.drills.restore({pair: last for name, last in state.drills.items() if (pair := parse_pair(name))})
+        last_drills = {pair: last for name, last in state.drills.items() if (pair := parse_pair(name))}
+        self.drills.restore(last_drills, state.finished_drills, now)
         self.plans.records = state.plans
         self._memory.restore({name: known for name, known in state.nodes.items() if name not in self.removed})
         return ""
@@ -345,6 +347,7 @@ class Engine:
             orders=self.handover.orders(now),
             memory=self.failover.snapshot(now),
             drills=self.drills.snapshot(),
+            finished_drills=self.drills.finished(now),
             plans=self.plans.records,
             nodes=self._memory.snapshot(now, knows_all_nodes=self._settled),
         )

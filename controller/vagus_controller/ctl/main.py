@@ -498,10 +498,10 @@ def drills(context: typer.Context, json: Json = False) -> None:
     client = _client(context)
 
     def render(console: Console, views: tuple[DrillView, ...]) -> None:
-        if not views and decode(client.request("GET", "/fleet"), FleetView).monitor_only:
-            print_wrapped(console, "This fleet only monitors, so it has no failover to test.")
-        else:
+        if views:
             moves.print_drills(console, views)
+        else:
+            moves.print_last_drills(console, decode(client.request("GET", "/fleet"), FleetView))
 
     show(json, client.request("GET", "/drills"), tuple[DrillView, ...], render)
 

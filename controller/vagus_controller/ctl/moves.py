@@ -14,6 +14,7 @@ from vagus_controller.ctl.styles import text
 from vagus_controller.ctl.tables import ABSENT, duration, table
 from vagus_controller.models.phrases import count, path_label, path_name, sentence
 from vagus_controller.models.records import DrillView, LedgerEntry, PlanView, Severity
+from vagus_controller.models.views import FleetView
 
 # The label and colour for each state of a plan, of one of its moves, or of a pair in a drill.
 _STATES: Final[dict[str, tuple[str, Severity | None]]] = {
@@ -127,15 +128,35 @@ def _print_plan_state(console: Console, view: PlanView) -> None:
         print_wrapped(console, with_stop(f"{name} stopped {view.outcome}".rstrip()), severity)
 
 
-def print_drills(console: Console, views: Sequence[DrillView]) -> None:
-    """Print the state of the newest drill, and a table of all drills."""
-    if not views:
+def print_last_drills(console: Console, fleet: FleetView) -> None:
+    """Print each pair's last result, which is all that release 0.8 and earlier ones have saved of their drills."""
+    results = [(pair.name, pair.drill) for pair in fleet.pairs if pair.drill is not None]
+    if fleet.monitor_only:
+        print_wrapped(console, "This fleet only monitors, so it has no failover to test.")
+    elif not results:
         print_wrapped(
             console,
-            "There has been no drill since this controller started. A drill moves a pair to its backup and back, as a "
-            "test. To start one, run `sudo vagusctl drill PAIR`.",
+            "There has been no drill yet. A drill moves a pair to its backup and back, as a test. To start one, run "
+            "`sudo vagusctl drill PAIR`.",
         )
-        return
+    else:
+        print_wrapped(console, "The last drill of each pair:")
+        columns = (*map(TableColumn, ("pair", "ended", "state", "longest gap")), TableColumn("note", wraps=True))
+        rows = [
+            (
+                name,
+                f"{duration(max(fleet.at - last.at, 0.0))} ago" if last.at else ABSENT,
+                _state("ok" if last.ok else "aborted"),
+                _format_gap(last.gap_s),
+                "" if last.ok else last.words,
+            )
+            for name, last in results
+        ]
+        table(console, columns, rows, "")
+
+
+def print_drills(console: Console, views: Sequence[DrillView]) -> None:
+    """Print the state of the newest drill, and a table of all drills. `views` must not be empty."""
     print_drill_state(console, views[0])
     console.print()
     columns = (

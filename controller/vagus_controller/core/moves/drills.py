@@ -17,6 +17,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
+from itertools import accumulate
 from typing import Final, Literal
 
 from msgspec.structs import replace
@@ -52,6 +53,8 @@ from vagus_controller.models.records import DrillPairView, DrillView, LastDrill,
 from vagus_protocol.messages import DrillOrder, Origin
 
 _MAX_DRILLS: Final = 20
+# The saved state is rewritten often, so it holds older drills only up to this many pairs in all.
+_MAX_SAVED_PAIRS: Final = 500
 _BAD: Final = (Severity.WARNING, Severity.CRITICAL)
 
 PairState = Literal["waits", "out", "back", "ok", "aborted", "skipped", "not begun"]
@@ -128,6 +131,9 @@ class Drills:
         self._situation = situation
         self._liveness = liveness
         self._drills: deque[_DrillRun] = deque(maxlen=_MAX_DRILLS)
+        # The drills from before this run of the controller, newest first. Their ages are those at `_restored_at`.
+        self._restored: list[DrillView] = []
+        self._restored_at = 0.0
         self._next_id = 1
         plans.on_drill = self.on_action
 
@@ -435,7 +441,8 @@ class Drills:
         self._outbox.event("controller", "drill", name, text.ended(state, progress.reason), severity)
         if state == "aborted" or len(drill.pairs) == 1:
             self._finish(drill, text.stopped(progress.reason, ("with", pair)) if state == "aborted" else "")
-        self._outbox.save()
+        else:
+            self._outbox.save()
 
     def _record_result(
         self, pair: Pair, *, ok: bool, message: str, gap_s: float | None, now: float, unfit: bool = False
@@ -460,12 +467,19 @@ class Drills:
         if drill.entry is not None:
             self._outbox.outcome(drill.entry, text.finished(done, len(drill.pairs), stopped))
         self._outbox.changed()
+        self._outbox.save()
 
     # --- views -------------------------------------------------------------------------------------------------------
 
     def views(self, now: float) -> tuple[DrillView, ...]:
         """Return the running drill and the recent ones, newest first."""
-        return tuple(self._view(drill, now) for drill in self._drills)
+        views = [self._view(drill, now) for drill in self._drills]
+        wall = self._situation(now).wall if self._restored else None
+        for drill in self._restored:
+            # Only the wall clock knows for how long the controller was stopped.
+            least_age_s = drill.age_s + now - self._restored_at
+            views.append(replace(drill, age_s=max(least_age_s, wall - drill.at if wall and drill.at else 0.0)))
+        return tuple(views[:_MAX_DRILLS])
 
     def _view(self, drill: _DrillRun, now: float) -> DrillView:
         state: Literal["under way", "done", "stopped"] = "under way"
@@ -501,9 +515,20 @@ class Drills:
         for pair, last in self.last.items():
             if last.at >= since:
                 self.last[pair] = replace(last, at=last.at + by_s)
+        for drill in self._drills:
+            if drill.at >= since:
+                drill.at += by_s
 
     def snapshot(self) -> dict[str, LastDrill]:
         return {"--".join(pair): last for pair, last in self.last.items()}
 
-    def restore(self, last: dict[Pair, LastDrill]) -> None:
+    def finished(self, now: float) -> tuple[DrillView, ...]:
+        """Return the finished drills to save: the newest, and as many older ones as fit."""
+        views = [view for view in self.views(now) if view.state != "under way"]
+        fitting = sum(total <= _MAX_SAVED_PAIRS for total in accumulate(len(view.pairs) for view in views))
+        return tuple(views[: max(fitting, 1)])
+
+    def restore(self, last: dict[Pair, LastDrill], finished: Sequence[DrillView], now: float) -> None:
         self.last = dict(last)
+        self._restored, self._restored_at = list(finished), now
+        self._next_id = max((drill.id for drill in finished), default=0) + 1

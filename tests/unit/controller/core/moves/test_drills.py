@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+import io
+import re
 from datetime import UTC, datetime
 from typing import Any
 
 import msgspec
 import pytest
+from rich.console import Console
 
 import wording
 from unit.controller.core.engine_harness import NODES, ControllerHarness
@@ -14,6 +17,7 @@ from vagus_controller.clock.drill_schedule import DrillSchedule
 from vagus_controller.core.engine import TICK_S
 from vagus_controller.core.fleet.fleet import Pair
 from vagus_controller.core.moves.transaction import HOLD_S, MAX_DRILL_S
+from vagus_controller.ctl.moves import print_last_drills
 from vagus_controller.models.records import DrillRequest, DrillView, Refused
 from vagus_controller.views.snapshot import EngineSnapshot
 from vagus_protocol.messages import Observed
@@ -386,3 +390,34 @@ def test_scheduled_drill_is_skipped_during_a_pause_and_the_skip_is_recorded(harn
     assert (
         "scheduled drill skipped: cannot start a drill, because eva paused automatic moves for the fleet" in line.reason
     )
+
+
+def finish_drill(harness: DrillHarness) -> None:
+    harness.drill()
+    for _ in range(40):
+        harness.answer()
+        harness.run(0.5)
+
+
+def test_list_of_drills_survives_restarts_and_keeps_counting(harness: DrillHarness) -> None:
+    finish_drill(harness)
+    first = harness.latest_drill()
+    for session in ("s2", "s3"):
+        harness.start(harness.engine.dump_state(harness.now), session=session)
+        harness.run(30)
+    finish_drill(harness)
+    second, restored = harness.engine.drills.views(harness.now)
+    assert (first.state, second.id) == ("done", first.id + 1)
+    assert restored == msgspec.structs.replace(first, age_s=restored.age_s)
+    assert restored.age_s >= first.age_s + 80
+
+
+def test_state_without_a_list_of_drills_still_shows_the_last_results(harness: DrillHarness) -> None:
+    finish_drill(harness)
+    saved = msgspec.json.decode(harness.engine.dump_state(harness.now))
+    del saved["finished_drills"]
+    harness.start(msgspec.json.encode(saved), session="s2")
+    harness.run(6)
+    console = Console(width=100, record=True, file=io.StringIO())
+    print_last_drills(console, EngineSnapshot(harness.engine, harness.now).full_view())
+    assert re.search(r"a--b .* passed +40 ms", console.export_text())
