@@ -789,6 +789,9 @@ def agent(fleet: FleetView, name: str) -> AgentView:
         boot_id="3f1c9a52-7a7e-4c0e-9d53-1f8e1c2d7b60",
         version=node.version,
         reflex=node.reflex,
+        model="" if name == VPS else "Raspberry Pi 4 Model B Rev 1.4",
+        os="Debian GNU/Linux 12 (bookworm)",
+        kernel="6.6.51+rpt-rpi-v8",
         automatic=True,
         etcd_member=any(member.node == name for member in fleet.quorum.members),
         paths=(

@@ -148,7 +148,7 @@ def _path_label(path: PathView, room: int) -> str:
 def _status_cell(pair: PairView, age: float, symbols: Symbols) -> Text:
     severity = status_severity(pair)
     if pair.status == "settled" and pair.cut_off:
-        return text(f"{symbols.severity[severity]} cut off", severity)
+        return text(f"{symbols.severity[severity]} {'node down' if pair.unreachable else 'cut off'}", severity)
     if pair.status == "settled" and pair.assigned == primary_path(pair):
         return text(f"on {path_label(pair.assigned)}" if not is_moved(pair) else "failing back")
     label = {

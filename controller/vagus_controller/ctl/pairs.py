@@ -107,18 +107,26 @@ def _describe_paths(pairs: Sequence[PairView]) -> str:
     """Say how many pairs use each path, and how many of them have a proven standby."""
     if all(path.verdict.state == "unknown" for pair in pairs for path in pair.paths):
         return f"The state of all {len(pairs)} pairs is unknown."
-    total, used = len(pairs), Counter(pair.assigned for pair in pairs if pair.assigned and not pair.cut_off)
+    total, used = len(pairs), Counter(pair.assigned for pair in _connected(pairs) if pair.assigned)
     parts = [f"{number} {verb(number, 'is', 'are')} on {path_name(path)}" for path, number in used.most_common()]
-    if cut_off := total - used.total():
+    if cut_off := sum(pair.counts_as_cut_off for pair in pairs):
         parts.append(f"{cut_off} {verb(cut_off, 'is', 'are')} cut off")
+    if unreachable := sum(bool(pair.unreachable) for pair in pairs):
+        parts.append(f"{unreachable} {verb(unreachable, 'has', 'have')} an unreachable node")
+    if pathless := total - used.total() - cut_off - unreachable:
+        parts.append(f"{pathless} {verb(pathless, 'has', 'have')} no path in common")
     where = f"Of {total} pairs, {join_and(parts)}."
-    if len(used) == 1 and not cut_off:
+    if len(used) == 1 and used.total() == total:
         where = f"All {total} pairs are on {path_name(next(iter(used)))}."
     return f"{where} {_describe_spare_paths(pairs)}"
 
 
+def _connected(pairs: Sequence[PairView]) -> list[PairView]:
+    return [pair for pair in pairs if not pair.cut_off and not pair.unreachable]
+
+
 def _describe_spare_paths(pairs: Sequence[PairView]) -> str:
-    connected = [pair for pair in pairs if not pair.cut_off]
+    connected = _connected(pairs)
     ready = [pair.name for pair in connected if any(path.proven and path.path != pair.assigned for path in pair.paths)]
     noun = "pair" if len(connected) == len(pairs) else "connected pair"
     if not ready:

@@ -166,7 +166,7 @@ def _link_row(pair: PairView, path: PathView) -> tuple[Text | str, ...]:
 def _role(pair: PairView, path: PathView) -> Text:
     if senders := pair.observed.count(path.path):
         if pair.cut_off:
-            return text("cut off", Severity.CRITICAL)
+            return text("node down" if pair.unreachable else "cut off", Severity.CRITICAL)
         return text("in use" if senders == 2 else "used by one end")
     if path.proven:
         is_lossy = path.verdict.state in ("degraded", "one-way-loss")

@@ -217,6 +217,10 @@ class AgentView(View, frozen=True, kw_only=True):
     services: ActiveServices | None = None
     # The containers and user services, or None if they are unknown.
     workloads: tuple[Workload, ...] | None = None
+    # The names of the board and the operating system, and the kernel's release. Agents up to release 0.8 send none.
+    model: str = ""
+    os: str = ""
+    kernel: str = ""
 
 
 class LinkEnd(View, frozen=True, kw_only=True):
@@ -349,6 +353,8 @@ class PairView(View, frozen=True, kw_only=True):
     move_warnings: tuple[MoveWarning, ...] = ()
     # Whether the pair's traffic uses a dead path, and is not just moving to another one.
     cut_off: bool = False
+    # The pair's nodes that are unreachable altogether. Their pairs are counted apart from those that are cut off.
+    unreachable: tuple[str, ...] = ()
     # `status_severity` rates only two things: which path the traffic uses, and whether the traffic can move. `severity`
     # also includes the health of each path. Controllers before release 0.4 leave both None.
     severity: Severity | None = None
@@ -361,6 +367,10 @@ class PairView(View, frozen=True, kw_only=True):
     # Controllers before release 0.4 leave this None.
     summary: SummaryView | None = None
     drawn_s: float = 0.0
+
+    @property
+    def counts_as_cut_off(self) -> bool:
+        return self.cut_off and not self.unreachable
 
 
 class MemberView(View, frozen=True, kw_only=True):

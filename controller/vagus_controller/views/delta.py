@@ -270,7 +270,7 @@ def _pair_state_changed(sent: PairView, view: PairView, elapsed_s: float) -> boo
     return (
         sent.status != view.status
         or (sent.severity, sent.status_severity, sent.cut_off) != (view.severity, view.status_severity, view.cut_off)
-        or sent.network_severity != view.network_severity
+        or (sent.network_severity, sent.unreachable) != (view.network_severity, view.unreachable)
         or sent.assigned != view.assigned
         or sent.observed != view.observed
         or sent.origin != view.origin

@@ -8,6 +8,7 @@ from functools import cached_property
 from msgspec.structs import replace
 
 from vagus_controller.core.detect.link.status import UNUSABLE
+from vagus_controller.core.detect.liveness.facts import LivenessState
 from vagus_controller.core.detect.machine import text as machine_text
 from vagus_controller.core.detect.machine.fault import MachineFault
 from vagus_controller.core.detect.machine.variants import rule_name
@@ -306,6 +307,9 @@ def agent_view(
         boot_id=state.boot_id or (presence.boot_id if presence is not None else ""),
         version=presence.version if presence is not None else "",
         reflex=presence.reflex if presence is not None else "",
+        model=presence.model if presence is not None else "",
+        os=presence.os if presence is not None else "",
+        kernel=presence.kernel if presence is not None else "",
         automatic=presence is None or presence.automatic,
         etcd_member=presence is not None and presence.etcd_member,
         paths=tuple(
@@ -357,9 +361,16 @@ def _pair_view(engine: Engine, situation: Situation, pair: Pair, now: float, at:
             if each.finding.code not in unprotected.TAILSCALE_ONLY or each.finding.peer
         ),
         cut_off=pair in engine.assessment.cut_off,
+        unreachable=_unreachable_nodes(engine, pair),
         copies=copies_view(engine, pair, now, at),
         summary=summarize(engine, situation, pair, paths, now),
     )
+
+
+def _unreachable_nodes(engine: Engine, pair: Pair) -> tuple[str, ...]:
+    """Return the pair's nodes that are down. A node that said goodbye counts only if the pair's traffic is lost."""
+    states = (LivenessState.DOWN, LivenessState.OFFLINE) if pair in engine.assessment.cut_off else (LivenessState.DOWN,)
+    return tuple(node for node in pair if (verdict := engine.liveness.verdicts.get(node)) and verdict.state in states)
 
 
 def _path_view(engine: Engine, candidate: Candidate, now: float) -> PathView:
