@@ -279,7 +279,7 @@ class Agent:
             ),
             self._poller.run(),
             self._wireguard.run(),
-            self._cluster.run(self._links.carriers),
+            self._cluster.run(self._links.carriers, self._links.is_resting),
             self._unprotected.run(),
             self._access.run(),
             watch_firewall(
@@ -388,6 +388,7 @@ class Agent:
         self._tailscale = TailscaleWatch(
             config,
             blocked=lambda: self._cluster.kept_out,
+            sleeping=lambda: self._links.without_status(monotonic()),
             on_peers=self._on_tailscale_peers,
             on_listings=self._sockets.set_listings,
             on_devices=self._claims.set_devices,
@@ -413,7 +414,7 @@ class Agent:
             pod_networks=self._cluster.pod_networks,
             open_connections=lambda: self._ports.open_connections,
             reachable=self._links.reachable_peers,
-            send=lambda peer, message: self._sockets.enclose(peer, self._links.carriers().get(peer, ""), message),
+            send=lambda peer, message: self._sockets.enclose(peer, self._links.message_path(peer), message),
             on_error=partial(self._events.warn_rate_limited, "unprotected", EventKind.STEERING),
             devices=lambda: self._claims.devices,
             refused_peers=lambda: self._access.refused_peers,

@@ -314,6 +314,8 @@ class FailoverConfig(Section, frozen=True, kw_only=True):
     # Whether the controller keeps a move that an agent made by itself (a reflex), as if it had ordered that move. If
     # False, it moves the pair back as soon as the primary path is known to work.
     adopt_reflex: bool = True
+    # Whether every pair is probed on Tailscale all the time. Otherwise idle pairs sleep in a fleet of six or more.
+    keep_awake: bool = False
     damping: DampingConfig = DampingConfig()
     quality: QualityConfig = QualityConfig()
     # Maintenance windows, during which automatic moves are blocked.

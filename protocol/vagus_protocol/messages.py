@@ -239,6 +239,9 @@ class Link(Message, frozen=True, kw_only=True):
     # For a failing link of a monitored pair: whether the pair has had application traffic since shortly before the
     # failure. A working link of such a pair says only True. None otherwise, and from agents before release 0.8.
     has_traffic: bool | None = None
+    # True if the pair is idle and this link is checked only every `every_s`. The other fields describe the last check,
+    # whose age is `proven_s`. A link that is waking up counts as asleep until it has answered.
+    asleep: bool = False
 
     @property
     def hidden(self) -> bool:
@@ -1140,6 +1143,9 @@ class Assignment(Message, frozen=True, kw_only=True):
     If `copy` is True, the agent may send copies of packets over a standby path. Unlike `permit`, this stays True
     during a trial.
 
+    If `may_sleep` is True, the agent may check the primary path only rarely while the pair is idle. If `witness` is
+    True, the pair is one of the few that stay awake to find faults of the node or its site.
+
     `origin` records what caused the assignment. A standby controller needs this information when it takes over.
     """
 
@@ -1150,6 +1156,8 @@ class Assignment(Message, frozen=True, kw_only=True):
     drill: bool = False
     permit: bool = False
     copy: bool = False
+    may_sleep: bool = False
+    witness: bool = False
 
 
 class ReportSettings(Message, frozen=True, kw_only=True):

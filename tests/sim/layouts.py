@@ -23,6 +23,16 @@ _SHAPES: Final[dict[str, tuple[Mapping[str, tuple[str, ...]], Sequence[str]]]] =
     # The smallest part of the reference fleet that has every kind of pair.
     "reference": (_CLOUD | _TWO_HOMES | {"austin": ("pi3",), "berlin": ("pi4",)}, ("pi1,pi3,pi4", "pi1,pi2,pi3")),
 }
+# In these fleets, idle pairs sleep. They need the real probers, which are slow, so the shape "any" leaves them out.
+_EIGHT_PIS: Final = tuple(f"pi{number}" for number in range(1, 9))
+_LARGE_SHAPES: Final[dict[str, tuple[Mapping[str, tuple[str, ...]], Sequence[str]]]] = {
+    "large-home": ({"tokyo": _EIGHT_PIS[:7]}, ("", "pi1,pi2,pi3")),
+    "large-two-homes": (_CLOUD | {"tokyo": _EIGHT_PIS[:4], "austin": _EIGHT_PIS[4:7]}, ("", "pi1,pi5,vps")),
+    "large": (
+        _CLOUD | {"tokyo": _EIGHT_PIS[:3], "austin": _EIGHT_PIS[3:6], "berlin": _EIGHT_PIS[6:]},
+        ("", "pi1,pi4,pi7"),
+    ),
+}
 
 
 class Layout(NamedTuple):
@@ -46,6 +56,10 @@ class Layout(NamedTuple):
     @property
     def nodes(self) -> tuple[str, ...]:
         return tuple(sorted(self.sites))
+
+    @property
+    def sleeps(self) -> bool:
+        return self.shape in _LARGE_SHAPES
 
     def nodes_at(self, site: str) -> tuple[str, ...]:
         return tuple(node for node in self.nodes if self.sites[node] == site)
@@ -88,9 +102,10 @@ def choose(seed: int, text: str = FOUR_NODES) -> Layout:
     drawn_shape, drawn_names = rng.choice(list(_SHAPES)), rng.choice(("named", "unnamed"))
     shape, *given = text.split(":", 2)
     shape = drawn_shape if shape == ANY else shape
-    if shape not in _SHAPES:
-        raise ValueError(f"{text}: the shapes are {', '.join((ANY, *_SHAPES))}, and {FOUR_NODES} without any colon")
-    nodes_by_site, clusters = _SHAPES[shape]
+    shapes = _SHAPES | _LARGE_SHAPES
+    if shape not in shapes:
+        raise ValueError(f"{text}: the shapes are {', '.join((ANY, *shapes))}, and {FOUR_NODES} without any colon")
+    nodes_by_site, clusters = shapes[shape]
     names, members = (*given, *(drawn_names, rng.choice(clusters))[len(given) :])
     sites = {node: site for site, nodes in nodes_by_site.items() for node in nodes}
     etcd = tuple(filter(None, members.split(",")))

@@ -410,9 +410,12 @@ class ProbedLinks(LinkModel):
     def protected(self, node: str) -> Collection[str]:
         return [peer for peer in self._owners[node].core.links.by_peer if self._is_protected(node, peer)]
 
+    def _can_copy(self, node: str) -> bool:
+        return can_copy(node, int(self._scheduler.now / _TRAFFIC_S))
+
     def _is_protected(self, node: str, peer: str) -> bool:
         owner = self._owners[node]
-        if not owner.may_copy(peer) or not can_copy(node, int(self._scheduler.now / _TRAFFIC_S)):
+        if not owner.may_copy(peer) or not self._can_copy(node):
             return False
         standbys = {path.name for path in owner.config.paths if not path.metered} - {owner.paths()[peer]}
         links = owner.core.links.by_peer[peer]

@@ -19,7 +19,7 @@ PATHS = ("overlay", "backup")
 METERED_PATH = "lte"
 NODES = ("a", "b", "c", "d", "e")
 # The nodes of `layouts.py`.
-_LAYOUT_NODES = ("vps", "pi1", "pi2", "pi3", "pi4")
+_LAYOUT_NODES = ("vps", "pi1", "pi2", "pi3", "pi4", "pi5", "pi6", "pi7", "pi8")
 CONTROLLERS = ("north", "south")
 
 FAILBACK_HOLD_S = 4.0

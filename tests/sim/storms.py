@@ -28,6 +28,7 @@ from sim.layouts import Layout
 from sim.links import CoarseLinks
 from sim.network import SimNetwork
 from sim.scheduler import Scheduler
+from sim.sessions import SessionLinks
 from vagus_agent.overlay.checks import TailscaleConnection
 from vagus_controller import config
 from vagus_controller.core.notifications.notification import Notification
@@ -39,29 +40,40 @@ from vagus_protocol.messages import Relay, Report, Tailscale, Transport
 
 # The faults start once the agents are calm. The run ends once the last fault's notification would have been sent.
 _WARM_UP_S: Final = 45.0
+# By this time, the idle pairs of a large fleet sleep, and their keys have expired.
+_ASLEEP_S: Final = 270.0
 _AFTERMATH_S: Final = 80.0
 _SCHEDULE_S: Final = 360
 _FAST_TICK_S: Final = 2.0
 # Seconds without the internet until an agent's next lookup has failed, and until tailscaled misses its server.
 _NO_DNS_S: Final = (10.0, 70.0)
 _NO_COORDINATION_S: Final = 120.0
+# The one-way delays in a large fleet, within a home and between two sites.
+_LAN_S, _WAN_S = 0.0005, 0.05
 
 
 class StormFleet(Faults):
     """A fleet in a layout, by default the four nodes. If it `is_fast`, the controller ticks less often."""
 
     def __init__(
-        self, seed: int, layout: Layout | None = None, *, is_fast: bool = False, show_trace: bool = False
+        self,
+        seed: int,
+        layout: Layout | None = None,
+        *,
+        is_fast: bool = False,
+        show_trace: bool = False,
+        keep_awake: bool = False,
     ) -> None:
         super().__init__()
         rng = random.Random(seed)
         self.layout = layout = layout or layouts.choose(seed)
+        self.warm_up_s = _ASLEEP_S + rng.uniform(0.0, 54.0) if layout.sleeps else _WARM_UP_S
         self.scheduler = Scheduler()
         self.trace = lambda source, text: print(f"{self._now:8.2f} {source:<7} {text}") if show_trace else None
         self.network = SimNetwork(layout.nodes, settings.PATHS, rng)
         self.broker = SimBroker(self.scheduler, rng, self.trace)
         self.etcd = SimEtcd(self.scheduler, self.network, layout.etcd, self._route, rng)
-        links = CoarseLinks(self.scheduler, self.network, rng)
+        links = self.links = (SessionLinks if layout.sleeps else CoarseLinks)(self.scheduler, self.network, rng)
         observer: Any = NullObserver()
         observer.incident, observer.notification = self._record_incident, self._record_notification
         observer.notification_lost = partial(self._record_notification, is_delivered=False)
@@ -71,13 +83,15 @@ class StormFleet(Faults):
             if layout.host:
                 mqtt = replace(agent.mqtt, brokers=(replace(agent.mqtt.brokers[0], peer=self._broker_peer(node)),))
                 agent = replace(agent, site=layout.sites[node] * layout.is_named, mqtt=mqtt)
+            if layout.sleeps:
+                agent = replace(agent, checks=())
             self.agents[node] = SimAgent(
                 self.scheduler, self.broker, links, agent, self.etcd.facts, rng, observer, self.trace
             )
             SimHost(self.agents[node], self.network, rng)
         defaults = replace(
             settings.controller_config(layout.host or "north"),
-            failover=config.FailoverConfig(),
+            failover=config.FailoverConfig(keep_awake=keep_awake),
             notify=config.NotifyConfig(channel=(config.Channel(name="owner"),)),
         )
         self.controller = SimController("north", self.scheduler, self.broker, defaults, rng, observer, self.trace)
@@ -96,11 +110,11 @@ class StormFleet(Faults):
 
     def play(self, faults: Sequence[TimedFault]) -> RunRecord:
         self._apply_faults()
-        self.scheduler.at(_WARM_UP_S - 0.5, self._record_state)
+        self.scheduler.at(self.warm_up_s - 0.5, self._record_state)
         for fault in faults:
-            self.scheduler.at(_WARM_UP_S + fault.start, self._inject, fault)
-            self.scheduler.at(_WARM_UP_S + fault.end, self._repair, fault)
-        self.scheduler.run(_WARM_UP_S + max((fault.end for fault in faults), default=0) + _AFTERMATH_S)
+            self.scheduler.at(self.warm_up_s + fault.start, self._inject, fault)
+            self.scheduler.at(self.warm_up_s + fault.end, self._repair, fault)
+        self.scheduler.run(self.warm_up_s + max((fault.end for fault in faults), default=0) + _AFTERMATH_S)
         sent = sorted(self._sent, key=lambda each: each.at)
         return RunRecord(self.layout.sites, self._states, sent, self.etcd.members, self.layout.host)
 
@@ -115,6 +129,11 @@ class StormFleet(Faults):
             transport = Transport.LAN if sites[node] == sites[peer] else Transport.DIRECT
             self.agents[node].relays[peer, "overlay"] = TailscaleConnection(Relay.DIRECT, transport)
             self.agents[node].relays[peer, "backup"] = TailscaleConnection(None, transport)
+            if self.layout.sleeps:
+                for path in settings.PATHS:
+                    self.network.wires[node, peer, path].delay = _LAN_S if transport is Transport.LAN else _WAN_S
+                if {node, peer} <= set(self.layout.etcd):
+                    self.links.busy.add(frozenset((node, peer)))
         for agent in self.agents.values():
             agent.complete_report = partial(self._with_internet, rng.uniform(*_NO_DNS_S))
 
@@ -185,7 +204,7 @@ class StormFleet(Faults):
 
     @property
     def _now(self) -> float:
-        return self.scheduler.now - _WARM_UP_S
+        return self.scheduler.now - self.warm_up_s
 
     def _from_wall(self, wall: float) -> float:
         return self._now + wall - self.controller.clocks[1]

@@ -25,7 +25,10 @@ class PingState:
     replied_at: float | None = None
     unanswered: int = 0
 
-    def is_due(self, path: str, now: float) -> bool:
+    def is_due(self, path: str, now: float, *, is_resting: bool = False) -> bool:
+        """A subnet that works is not pinged while its pair sleeps."""
+        if is_resting and path == self.path and not self.unanswered:
+            return False
         if not self.routed or 0 < self.unanswered <= _MAX_MISSES:
             wait_s = _RETRY_S
         else:

@@ -145,17 +145,18 @@ class ClusterService:
             for network in self._networks
         )
 
-    async def run(self, carriers: Callable[[], Mapping[str, str]]) -> None:
+    async def run(self, carriers: Callable[[], Mapping[str, str]], is_resting: Callable[[str, float], bool]) -> None:
         """Keep the `[cluster]` settings applied and ping the peers' pods, until cancelled.
 
         `carriers` returns, for each peer, the name of the path that currently carries the peer's traffic.
+        `is_resting(peer, now)` returns whether a ping would wake a sleeping pair.
         """
         async with asyncio.TaskGroup() as tasks:
             for loop in (self._firewall_loop(), self._survey_loop(), self._save_loop()):
                 tasks.create_task(loop)
             try:
                 while True:
-                    self._ping(carriers() if self._networks else {}, monotonic())
+                    self._ping(carriers() if self._networks else {}, is_resting, monotonic())
                     if any(ping.unanswered for ping in self._pings.values()):
                         await asyncio.sleep(periods.POD_PINGS.active_s)
                     else:
@@ -250,14 +251,14 @@ class ClusterService:
 
     # --- pinging the peers' pod subnets ------------------------------------------------------------------------------
 
-    def _ping(self, carriers: Mapping[str, str], now: float) -> None:
+    def _ping(self, carriers: Mapping[str, str], is_resting: Callable[[str, float], bool], now: float) -> None:
         self._pings = {subnet: self._pings.get(subnet) or PingState() for subnet in self._owners}
         for stale_address in self._pingers.keys() - {pod_network.address for pod_network in self._networks}:
             self._pingers.pop(stale_address).close()
         for network in self._networks:
             for subnet, owner in pods.subnets_of(network, self._owners).items():
                 ping, path = self._pings[subnet], carriers.get(owner.peer, "")
-                if not ping.is_due(path, now):
+                if not ping.is_due(path, now, is_resting=is_resting(owner.peer, now)):
                     continue
                 # Without a flannel tunnel, ping the peer's pod bridge (the subnet's second address). Otherwise, ping
                 # the peer's end of the tunnel (the first address).

@@ -27,7 +27,7 @@ from vagus_agent.uplink.channel import BrokerSession
 from vagus_agent.uplink.controllers import ControllerTracker
 from vagus_agent.uplink.report import LinkEventFilter
 from vagus_protocol.codec import Rejected
-from vagus_protocol.messages import ControllerPresence, Etcd, Report, System
+from vagus_protocol.messages import Assignment, ControllerPresence, Etcd, Report, System
 from vagus_protocol.signing import open_sealed
 
 
@@ -136,8 +136,17 @@ class AgentCore:
             self.selector.on_desired(desired, now)
             if (desired.epoch, desired.generation) >= self.selector.term:
                 self.outbox.on_accepted(desired)
+                self._allow_sleep(desired.assignments, now)
             self.wake(wakeups.DECISION_RECEIVED, now)
         self._apply_decisions(now)
+
+    def _allow_sleep(self, assignments: Mapping[str, Assignment], now: float) -> None:
+        sleepers = self.prober.sleepers
+        allowed = frozenset(peer for peer, each in assignments.items() if each.may_sleep)
+        witnesses = tuple(peer for peer, each in assignments.items() if each.witness)
+        if (allowed, witnesses) != (sleepers.allowed, sleepers.witnesses):
+            sleepers.allowed, sleepers.witnesses = allowed, witnesses
+            self._set_pace(now)
 
     # --- probes and pings --------------------------------------------------------------------------------------------
 
@@ -153,6 +162,9 @@ class AgentCore:
             self._apply_decisions(now)
             self.wake(wakeups.LINK_CHANGED, now)
             self.wake(wakeups.DNS_IN_DOUBT, now)
+        if prober.has_checked:
+            prober.has_checked = False
+            self.wake(wakeups.PAIR_CHECKED, now)
         while prober.proofs:
             self.selector.on_proof(prober.proofs.pop(0))
             self._apply_decisions(now)

@@ -33,6 +33,8 @@ class _Outstanding(Struct):
     # True if this probe is repeated once before its loss starts a burst.
     patient: bool
     missed: bool = False
+    # True for a probe of a cold link, whose loss proves nothing; see `sleep.py`.
+    is_knock: bool = False
     # True once the timeout has been extended because this node's event loop was late, or its line was congested.
     extended: bool = False
 
@@ -47,6 +49,10 @@ class ProbesInFlight:
         if patient := idle and not (alarm or hurried) and link.may_retry(now):
             deadline += _PATIENCE_S if link.in_use and link.carries else _IDLE_PATIENCE_S
         self.by_seq[seq] = _Outstanding(link, now, int(now * 1e6), deadline, idle, alarm, patient)
+
+    def add_knock(self, link: LinkMonitor, seq: int, now: float) -> None:
+        knock = _Outstanding(link, now, int(now * 1e6), now + _FORGET_S, False, False, False, True, True)
+        self.by_seq[seq] = knock
 
     def pop_answered(self, link: LinkMonitor, echo: Packet) -> _Outstanding | None:
         probe = self.by_seq.get(echo.seq)

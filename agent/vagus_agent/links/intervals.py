@@ -6,16 +6,19 @@ from collections.abc import Collection, Mapping
 from math import inf
 
 from vagus_agent.config import IDLE_INTERVAL_S, Config
-from vagus_agent.links import pace
+from vagus_agent.links import pace, sleep
 from vagus_agent.links.budget import ProbeBudget
 from vagus_agent.links.link import DEGRADED, DOWN, SUSPECT, LinkMonitor
 from vagus_agent.links.loss import LossSurvey
 from vagus_agent.links.probed_peer import ProbedPeer
+from vagus_agent.links.sleepers import Sleepers
 
 
 class IntervalTuner:
-    def __init__(self, config: Config, peers: Mapping[str, ProbedPeer], budget: ProbeBudget) -> None:
-        self._peers, self._budget = peers, budget
+    def __init__(
+        self, config: Config, peers: Mapping[str, ProbedPeer], budget: ProbeBudget, sleepers: Sleepers
+    ) -> None:
+        self._peers, self._budget, self._sleepers = peers, budget, sleepers
         self.reconfigure(config)
         self.set_groups(None, {}, (), ())
 
@@ -60,6 +63,15 @@ class IntervalTuner:
             if plain < calm and (stranded or not (link.is_steady(now) and carrier.is_steady(now))):
                 link.losses.slight_loss = not (stranded or link.is_troubled(now) or carrier.is_troubled(now))
                 interval = min(self._measuring_interval(link, plain, now), calm)
+        # A user who has asked for more probes wants to know of every idle pair's faults.
+        may_sleep = watched is not None and quiet >= pace.LISTENS_FROM_S
+        is_idle = may_sleep and not (busy or doubted or link.peer in (watched or ()))
+        self._sleepers.update(link, now, is_idle=is_idle)
+        if link.sleep.asleep:
+            interval = calm = sleep.CHECK_S
+        elif may_sleep and quiet == pace.LISTENS_FROM_S and self._sleepers.is_witness(link) and link.state is not DOWN:
+            witness_s = max(sleep.WITNESS_S, self.base[link.path])
+            interval, calm, plain = min(interval, witness_s), min(calm, witness_s), min(plain, witness_s)
         link.schedule.calm_interval = calm
         if changed := interval != link.schedule.idle_interval or plain != link.schedule.plain_interval:
             link.retune(interval, self.settings, now, plain_interval=plain)

@@ -28,7 +28,8 @@ from vagus_agent.links.early_burst import MIN_RTT_S
 from vagus_agent.links.loss import WINDOW_S, LossRecord, LossSurvey
 from vagus_agent.links.pings import PingRecord
 from vagus_agent.links.probe_schedule import SETTLE_S, ProbeSchedule
-from vagus_agent.links.round_trip import RoundTrip
+from vagus_agent.links.round_trip import FIRST_WAIT_S, RoundTrip
+from vagus_agent.links.sleep import Sleep
 from vagus_agent.links.wide import WideProbes
 from vagus_agent.overlay.peer_list import Listing
 from vagus_protocol.messages import LinkState
@@ -112,6 +113,7 @@ class LinkMonitor:
         self.survey: LossSurvey | None = None
         self.wide = WideProbes(start, start, start)
         self.pings = PingRecord()
+        self.sleep = Sleep()
         self.state, self.since, self.reason = UNKNOWN, start, "not probed yet"
         self._previous_state, self._previous_reason = UP, ""
         self.last_reply: float | None = None
@@ -169,7 +171,7 @@ class LinkMonitor:
             self._on_burst_lost(now)
         if not self.is_due(now, early):
             return False
-        if schedule.idle_interval > schedule.plain_interval and self.state is UP:
+        if schedule.idle_interval > schedule.plain_interval and self.state is UP and not self.sleep.has_slept:
             self.losses.on_skipped(schedule.skipped_probes(now), now)
         if burst.left:
             burst.on_sent(now)
@@ -235,6 +237,7 @@ class LinkMonitor:
         """Start an early burst if it is worthwhile, and return whether it is. `asked` means that the peer began."""
         if (
             self.state not in ALIVE
+            or self.sleep.is_cold(now)
             or self.losses.is_heavy
             or self.round_trip.smoothed is None
             or self.round_trip.smoothed < MIN_RTT_S
@@ -309,9 +312,12 @@ class LinkMonitor:
         if idle_interval == schedule.idle_interval:
             return
         slower, schedule.idle_interval = idle_interval > schedule.idle_interval, idle_interval
+        if self.sleep.has_slept and not self.sleep.asleep:
+            # The link is waking up, and its knocks have their own times.
+            return
         if not self.burst.running and slower and self.state is not UNKNOWN and not schedule.hurried:
             schedule.resume(now)
-        elif not self.burst.left:
+        elif not self.burst.left and not self.sleep.has_slept:
             schedule.send_by(schedule.after_gap(idle_interval, now))
         if self.state in ALIVE:
             self.schedule.settle(self.round_trip.variation, now)
@@ -322,7 +328,7 @@ class LinkMonitor:
         """Record the reply to a probe. `rtt` is the round trip in seconds, without the time the peer took to answer."""
         self.round_trip.record(rtt, sent)
         self.last_reply = now if self.last_reply is None else max(self.last_reply, now)
-        self._sendable = True
+        self._sendable, self.sleep.confirmed_at = True, now
         if idle:
             self.losses.on_answered(sent)
             if self.survey is not None:
@@ -380,6 +386,14 @@ class LinkMonitor:
             self._suspect(LinkSignal.MISS, now, f"no reply within {_format_ms(self.round_trip.timeout)}")
         elif self.state is UNKNOWN and not self.burst.running:
             self._start_burst(now)
+
+    def on_knocks_lost(self, waited_s: float, now: float, *, is_peer_gone: bool) -> None:
+        """Record that a cold link has not answered for `waited_s` seconds; see `sleep.py`."""
+        self._streak, self.misses = 0, self.misses + 1
+        self._suspect(LinkSignal.MISS, now, f"no reply for {waited_s:.1f} s after sleeping")
+        if is_peer_gone and waited_s >= FIRST_WAIT_S:
+            self._end_burst()
+            self._apply(LinkSignal.SILENCE, now, f"{self.peer} answers on no path")
 
     def on_other_path_reply(self, sent: float, now: float, late_s: float = 0.0) -> bool:
         """Record that another path to the peer answered a probe that was sent at the time `sent`.
@@ -628,6 +642,9 @@ class LinkMonitor:
             if new is DEGRADED:
                 reason = self._previous_reason
         old, self.state, self.since, self.reason = self.state, new, now, reason
+        if self.sleep.has_slept:
+            self.sleep.reset()
+            self.schedule.end_checks(now)
         if old in (DOWN, UNKNOWN):
             self.losses.up_since = now
             self.wide.restart(now)

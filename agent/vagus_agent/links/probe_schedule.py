@@ -45,6 +45,15 @@ class ProbeSchedule:
         self._scheduled_slot: float | None = None
         # Equal to `next_send` unless something has changed the time of the next routine probe.
         self._routine_at = inf
+        # While the link sleeps, the time of its next check and the seconds from a probe to the next check.
+        self._checks: tuple[float, float] | None = None
+
+    def start_checks(self, first: float, every_s: float) -> None:
+        self._checks = first, every_s
+
+    def end_checks(self, next_probe: float) -> None:
+        self._checks = None
+        self.send_by(next_probe)
 
     def send_at(self, when: float) -> None:
         self.next_send = when
@@ -54,10 +63,11 @@ class ProbeSchedule:
 
     def resume(self, after: float) -> None:
         """Return to routine probes, at most one interval after the time `after`."""
-        self.send_at(self._next_slot(after, self.idle_interval))
+        self.send_at(self._checks[0] if self._checks else self._next_slot(after, self.idle_interval))
 
     def on_routine_probe(self, now: float) -> None:
-        self._routine_at = self._next_slot(now + _EARLY_S, self.idle_interval)
+        self._checks = self._checks and (now + self._checks[1], self._checks[1])
+        self._routine_at = self._checks[0] if self._checks else self._next_slot(now + _EARLY_S, self.idle_interval)
         self.send_at(self._routine_at)
 
     def postpone(self, until: float, now: float) -> None:
@@ -75,7 +85,7 @@ class ProbeSchedule:
 
     def settle(self, jitter_s: float, now: float) -> None:
         useful = jitter_s > _JITTER_S and self.idle_interval > SETTLE_S and self.next_send > now + SETTLE_S
-        if useful and self._settle_paid_at - now < _SETTLE_PROBES * _SETTLE_COST_S:
+        if useful and not self._checks and self._settle_paid_at - now < _SETTLE_PROBES * _SETTLE_COST_S:
             self.send_by(now + SETTLE_S)
             self._settle_paid_at = max(self._settle_paid_at, now) + _SETTLE_COST_S
 

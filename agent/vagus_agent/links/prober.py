@@ -26,7 +26,7 @@ from typing import Final
 import msgspec
 
 from vagus_agent.config import Config, PathConfig, Peer
-from vagus_agent.links import pace, rationing
+from vagus_agent.links import pace, rationing, sleep
 from vagus_agent.links.budget import Priority, ProbeBudget
 from vagus_agent.links.in_flight import ProbesInFlight
 from vagus_agent.links.intervals import IntervalTuner
@@ -38,6 +38,7 @@ from vagus_agent.links.packets import ProbeDatagram as ProbeDatagram
 from vagus_agent.links.probe_schedule import COALESCE_S
 from vagus_agent.links.probed_peer import ProbedPeer, is_newer
 from vagus_agent.links.route_check import RouteChecks
+from vagus_agent.links.sleepers import Sleepers
 from vagus_agent.links.stalls import StallLog
 from vagus_agent.overlay.peer_list import Listing
 from vagus_protocol.codec import Rejected
@@ -94,6 +95,8 @@ class Prober:
         self.routes = RouteChecks()
         # Set to True when a peer reports a new state for a link, or its `listing` changes. The caller resets it.
         self.peer_changed = False
+        # Set to True when a cold link has answered, so that the pair's other tests may run. The caller resets it.
+        self.has_checked = False
         self.rejected = 0
         self._stalls = StallLog()
         # Set when an event has changed the schedule, so that `poll` must recompute `due`.
@@ -117,7 +120,8 @@ class Prober:
         self._moves = MoveChecks(self.proofs, self.gaps, self.budget)
         self._packets = PacketWriter(config, key, boot, self._lag)
         self._in_flight = ProbesInFlight(self._peers, self.budget)
-        self._intervals = IntervalTuner(config, self._peers, self.budget)
+        self.sleepers = Sleepers(self._own_hash, self._peers)
+        self._intervals = IntervalTuner(config, self._peers, self.budget, self.sleepers)
         self._path_names = {path_hash(path.name): path.name for path in config.paths}
         for peer in config.peers:
             self.add_peer(peer, config.paths_to(peer), now, phase)
@@ -231,6 +235,8 @@ class Prober:
             if needs_answer and link.burst.early.note_report(now):
                 self._start_early_burst(link, now, asked=False)
             link.on_doubt(self._intervals.base[path], now)
+            if link.sleep.asleep:
+                self._intervals.retune(link, now)
             self._hurry_failover(link, now)
             self.stale = True
 
@@ -314,6 +320,8 @@ class Prober:
             if change.new is DOWN and change.at == now:
                 sends += self._notify_peer(change.link, now)
                 self._probe_same_path(change.link, now)
+            elif change.at == now and self.sleepers.is_witness(change.link):
+                self._wake_after_witnesses(change.link.path, now)
         # The review or the budget may have moved a deadline, although nothing is sent.
         self._due = self._due if sends else self.deadline
         return sends
@@ -335,6 +343,8 @@ class Prober:
         self._review_due = min(self._review_due, now + _REVIEW_S)
 
     def _poll_link(self, link: LinkMonitor, now: float) -> list[ProbeDatagram]:
+        if (since := link.sleep.knocking_since) is not None and now + COALESCE_S >= self.sleepers.gives_up_at(link):
+            link.on_knocks_lost(now - since, now, is_peer_gone=self.sleepers.is_peer_gone(link))
         if link.is_due(now, COALESCE_S):
             rationing.pay_or_postpone(link, self.links, self.budget, now)
         hurried, early_left = link.schedule.hurried, link.burst.early.probes_left
@@ -347,9 +357,28 @@ class Prober:
             sends += self._notify_peer(link, now)
         elif starts_early:
             sends += self._announce_early_burst(link, now)
-        if now >= link.wide.due and link.state in ALIVE:
+        if link.sleep.knocking_since is not None:
+            sends += self._ask_witnesses(link, now) if link.in_use and not link.sleep.has_asked else []
+        elif now >= link.wide.due and link.state in ALIVE:
             sends += self._wide_probe(link, now)
         return sends
+
+    def _ask_witnesses(self, link: LinkMonitor, now: float) -> list[ProbeDatagram]:
+        """Make both ends probe their witnesses, because traffic waits for a cold link that may be part of an outage."""
+        link.sleep.has_asked = True
+        self._probe_witnesses(now)
+        return self._announce_early_burst(link, now)
+
+    def _probe_witnesses(self, now: float) -> None:
+        for witness in self.sleepers.witness_links():
+            witness.probe_after(sleep.KNOCK_S / 4, now)
+        self.stale = True
+
+    def _wake_after_witnesses(self, path: str, now: float) -> None:
+        for link in self.links if self.sleepers.have_witnesses_failed() else ():
+            if link.path == path and link.sleep.has_slept:
+                link.hurry(0.0, now)
+                self.stale = True
 
     def _track_lag(self, now: float) -> None:
         # Measure how late the event loop is. The timer was set for `_due`, but `deadline` may have become earlier since
@@ -492,8 +521,15 @@ class Prober:
         """Act on a probe from the peer that cannot be a replay."""
         if packet.hold_us == ASKS_FOR_BURST:
             for other in peer.links.values():
-                if other is not link:
+                if other is not link and other.sleep.is_cold(now):
+                    other.probe_soon(now)
+                    self._probe_witnesses(now)
+                elif other is not link:
                     self._start_early_burst(other, now, asked=True)
+        elif link.sleep.has_slept:
+            if packet.interval_ms and now - link.schedule.last_sent >= sleep.JOIN_AFTER_S:
+                link.probe_soon(now)
+                self.stale = True
         elif (
             packet.interval_ms
             and link.carries
@@ -553,9 +589,12 @@ class Prober:
             peer.set_boot(packet.boot)
         rtt = max(arrived - probe.sent - packet.hold_us / 1e6, 0.0)
         peer.delay.record(now - probe.sent - rtt, now)
+        if probe.is_knock and not self._on_knock_answered(peer, probe.link, rtt, probe.sent, now):
+            self._apply_peer_views(peer, packet, now)
+            return
         self._stalls.on_echo(probe.link, peer.links.values(), rtt, packet.lag_ms / 1000, now)
         probe.link.schedule.peer_wants_s = packet.interval_ms / 1000
-        probe.link.on_reply(rtt, probe.sent, now, idle=probe.idle)
+        probe.link.on_reply(rtt, probe.sent, now, idle=probe.idle or probe.is_knock)
         late_s = max(rtt - probe.link.round_trip.floor, 0.0)
         if late_s > _QUEUED_S:
             self.budget.on_late_echo(peer.name, now)
@@ -563,6 +602,25 @@ class Prober:
             if link is not probe.link:
                 self.stale |= link.on_other_path_reply(probe.sent, now, late_s)
         self._apply_peer_views(peer, packet, now)
+
+    def _on_knock_answered(self, peer: ProbedPeer, link: LinkMonitor, rtt: float, sent: float, now: float) -> bool:
+        """Return whether the answer counts like that of an ordinary probe."""
+        self.stale, is_slow = True, rtt > link.round_trip.timeout
+        if link.sleep.on_answer(sent, now, is_slow=is_slow):
+            if is_slow:
+                link.round_trip.relearn(sent)
+            link.schedule.resume(now)
+            if now >= link.wide.due:
+                link.probe_soon(now)
+            self.has_checked = True
+            return True
+        link.last_reply = now
+        if link.sleep.knocking_since is not None:
+            link.schedule.send_by(link.schedule.after_gap(sleep.KNOCK_S / 4, now))
+        for other in peer.links.values():
+            if other is not link:
+                other.on_other_path_reply(sent, now)
+        return False
 
     def stalls(self, now: float) -> tuple[Stalls, ...]:
         return self._stalls.recent(now)
@@ -584,7 +642,12 @@ class Prober:
         flags: int = ANSWERS_WIDE,
     ) -> ProbeDatagram:
         probe_id, idle = self._packets.next_id(now), routine and not link.burst.running
-        self._in_flight.add(link, probe_id[0], now, idle=idle, alarm=alarm, hurried=hurried)
+        if link.sleep.is_cold(now):
+            self._in_flight.add_knock(link, probe_id[0], now)
+            link.sleep.on_knock(now)
+            link.schedule.send_by(max(min(now + sleep.KNOCK_S, self.sleepers.gives_up_at(link)), now + 2 * COALESCE_S))
+        else:
+            self._in_flight.add(link, probe_id[0], now, idle=idle, alarm=alarm, hurried=hurried)
         link.sent += 1
         return self._packets.probe(self._peers[link.peer], link.path, probe_id, flags, link.schedule.idle_interval)
 
@@ -608,10 +671,14 @@ class Prober:
         return [self._packets.probe(peer, link.path, link.wide.in_flight, 0, link.schedule.idle_interval, size)]
 
     def _probe_same_path(self, link: LinkMonitor, now: float) -> None:
-        """Probe all other links on the path of the failed `link` at once. The path may have failed for every peer."""
+        """Probe all other links on the path of the failed `link` at once. The path may have failed for every peer.
+
+        Links that have slept are probed only if the witnesses confirm that.
+        """
         for other in self.links:
-            if other.path == link.path and other.state in ALIVE:
+            if other.path == link.path and other.state in ALIVE and not other.sleep.has_slept:
                 other.probe_soon(now)
+        self._wake_after_witnesses(link.path, now)
 
     def _notify_peer(self, link: LinkMonitor, now: float) -> list[ProbeDatagram]:
         """Return a probe for every other path to the peer, to report this link's state and test those paths."""

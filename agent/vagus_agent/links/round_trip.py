@@ -55,6 +55,10 @@ class RoundTrip:
             self._relearn_from = self.floor = inf
         self.floor = min(rtt, (1 - _FLOOR_ALPHA) * self.floor + _FLOOR_ALPHA * rtt)
 
+    def relearn(self, now: float) -> None:
+        """Let the reply to the first probe from `now` on replace the estimate."""
+        self._relearn_from = now
+
     def set_transport(self, transport: tuple[str, str], now: float) -> bool:
         if not transport[0] or transport == self._transport:
             return False

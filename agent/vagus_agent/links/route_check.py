@@ -91,6 +91,8 @@ class RouteChecks:
         for peer, link in carriers.items():
             route = self._routes[peer]
             route.path = link.path
+            if link.sleep.is_resting(now) and not route.attempts:
+                continue
             if now >= route.due(link):
                 # Send the normally routed probe first, and the probe that is forced through the interface second. A
                 # full queue drops the later packet. In the opposite order, a full queue would make the route look

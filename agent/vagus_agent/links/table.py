@@ -40,6 +40,20 @@ class LinkTable:
         paths = self._current_paths()
         return {peer: paths.get(peer, links[0].path) for peer, links in self.by_peer.items() if links}
 
+    def is_resting(self, peer: str, now: float) -> bool:
+        """Return whether the pair sleeps, and routine tests must wait for its next check."""
+        return any(link.sleep.is_resting(now) for link in self.by_peer.get(peer, ()))
+
+    def without_status(self, now: float) -> set[str]:
+        """Return the peers whose connection Tailscale's status does not show, because the pair sleeps or wakes up."""
+        return {link.peer for link in self.all if link.sleep.hides_status(now)}
+
+    def message_path(self, peer: str) -> str:
+        """Return the path for a message to the peer's agent. A sleeping pair uses its backup, and so stays asleep."""
+        links = self.by_peer.get(peer, [])
+        standbys = (link.path for link in links[1:] if links[0].sleep.has_slept and link.state in ALIVE)
+        return next(standbys, "") or self.carriers().get(peer, "")
+
     def reachable_peers(self) -> set[str]:
         """Return the peers whose current path works."""
         carriers = self.carriers()

@@ -276,7 +276,7 @@ class ProbeSockets:
             return
         self._backlog.clear()
         datagrams = prober.poll(now)
-        if datagrams or prober.changes or prober.peer_changed or prober.proofs or prober.gaps:
+        if datagrams or prober.changes or prober.peer_changed or prober.has_checked or prober.proofs or prober.gaps:
             self._send(datagrams)
             self._on_results(self._now())
             due = prober.deadline

@@ -7,7 +7,8 @@ instead, unless the user has set that interval.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+import dataclasses
+from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from math import inf
 from time import monotonic
 from typing import Final
@@ -37,7 +38,8 @@ class TailscaleWatch:
     `blocked()` returns the networks into which vagus does not let Tailscale send. `on_peers` is awaited after each
     poll. `warn` receives a message when tailscaled's state changes, and `on_change` is called after any change that can
     affect which paths work. `on_devices` receives the tailnet's devices after each poll of a running Tailscale.
-    `on_listings` receives the name of Tailscale's path, and whether Tailscale lists each peer.
+    `on_listings` receives the name of Tailscale's path, and whether Tailscale lists each peer. The peers in
+    `sleeping()` keep their last known connection, because Tailscale shows them as idle, or as relayed while they wake.
     """
 
     def __init__(
@@ -50,9 +52,10 @@ class TailscaleWatch:
         on_listings: Callable[[str, Mapping[str, Listing]], None],
         warn: Callable[[str, EventDetails], None],
         on_change: Callable[[], None],
+        sleeping: Callable[[], Collection[str]] = tuple,
     ) -> None:
         self._config = config
-        self._blocked = blocked
+        self._blocked, self._sleeping = blocked, sleeping
         self._on_peers = on_peers
         self._on_devices = on_devices
         self._on_listings = on_listings
@@ -133,6 +136,9 @@ class TailscaleWatch:
             listings = self._peer_list.update(config, self.status, connections, monotonic())
             self._on_listings(settings.path, listings)
             subnets = {peer: connection.subnets for peer, connection in connections.items()}
+            for peer in connections.keys() & self._sleeping():
+                known = self.connections.get((peer, settings.path), connections[peer])
+                connections[peer] = dataclasses.replace(known, subnets=subnets[peer])
             self.connections = {(peer, settings.path): connection for peer, connection in connections.items()}
             self._track_relays(connections)
             await self._on_peers(settings.path, carried, subnets)

@@ -91,6 +91,8 @@ class PeerPathHealth(NamedTuple):
 
     health: Mapping[str, PathHealth]
     current: str
+    # True while the pair sleeps. Every reply would wake Tailscale, so routine tests wait for the pair's next check.
+    is_resting: bool = False
 
     def is_alive(self, path: str) -> bool:
         return path in self.health and self.health[path].alive
@@ -208,6 +210,8 @@ class PortVerifier:
         if (inquiry := self._inquiry) is not None:
             untried = [path for path in testable if path != inquiry.syn.path and path not in inquiry.others]
             return Syn(inquiry.syn.target, untried[0]) if untried else inquiry.syn
+        if paths.is_resting and not any(port.blocked for port in self._ports.values()):
+            return None
         candidates = (Syn(target, path) for path in testable for target in self._ports)
         first = min(candidates, key=lambda syn: self._due_at(syn, paths), default=None)
         return first if first is not None and self._due_at(first, paths) <= now else None

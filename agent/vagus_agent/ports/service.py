@@ -252,7 +252,8 @@ class PortService:
             link.path: PathHealth(_is_alive(link), link.last_reply or 0.0, bool(link.loss(now, 60)), metered[link.path])
             for link in self._links.get(peer, ())
         }
-        return PeerPathHealth(health, self._carriers().get(peer, ""))
+        is_resting = any(link.sleep.is_resting(now) for link in self._links.get(peer, ()))
+        return PeerPathHealth(health, self._carriers().get(peer, ""), is_resting)
 
     def _interface(self, path: str) -> str:
         return next(candidate.interface for candidate in self._config.paths if candidate.name == path)

@@ -161,6 +161,7 @@ def _link_state(link: LinkMonitor, now: float) -> tuple[object, ...]:
         link.state,
         link.peer_state is LinkState.DOWN if link.is_monitored else link.peer_state,
         link.listing,
+        link.sleep.has_slept,
         link.has_traffic and link.state is LinkState.DOWN,
         link.blocked_ports,
         None if link.is_monitored else link.schedule.idle_interval,

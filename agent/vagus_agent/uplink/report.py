@@ -12,6 +12,7 @@ from msgspec.structs import replace
 from vagus_agent.config import Config
 from vagus_agent.links.link import LinkMonitor
 from vagus_agent.links.obstacle import Obstacle, format_obstacles
+from vagus_agent.links.sleep import CHECK_S
 from vagus_agent.overlay.checks import TailscaleConnection
 from vagus_agent.wireguard import peers
 from vagus_protocol import messages
@@ -142,7 +143,8 @@ def describe_link(
         heard=link.heard,
         reordered=link.reordered,
         large_lost_s=_rounded(link.large_lost_s(now)),
-        every_s=link.schedule.idle_interval,
+        every_s=CHECK_S if link.sleep.has_slept else link.schedule.idle_interval,
+        asleep=link.sleep.has_slept,
         blocked_ports=link.blocked_ports,
         unlisted=link.listing.is_missing,
         pinged_s=link.pings.answered_s,

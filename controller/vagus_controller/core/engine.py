@@ -57,6 +57,7 @@ from vagus_controller.core.detect.verdict import Verdict
 from vagus_controller.core.failover import guards_text, pauses_text, policy_text
 from vagus_controller.core.failover.pauses import Pauses
 from vagus_controller.core.failover.policy import Decision, FailoverPolicy, Intent, Pair, PolicyState, Situation
+from vagus_controller.core.failover.wakefulness import Wakefulness
 from vagus_controller.core.fleet import monitoring, restricted
 from vagus_controller.core.fleet.cards import public_ports
 from vagus_controller.core.fleet.displaced_sessions import DisplacedSessions
@@ -193,6 +194,7 @@ class Engine:
         self.liveness = LivenessDetector(config, self._is_in_window)
         self.links = LinkDetector(config, self._thresholds)
         self.failover = FailoverPolicy(config.failover, self.links)
+        self._wakefulness = Wakefulness(self.fleet, self.liveness, self.links)
         self.quorum = QuorumDetector(config)
         self.load = LoadDetector(config, self._thresholds)
         self.machines = MachineDetector(self._thresholds, config.health, self.fleet.site_of)
@@ -733,6 +735,7 @@ class Engine:
         self._predecessor.clear()
         self._assignments.start_epoch()
         self.rosters.start_epoch()
+        self._wakefulness.plan.start_term(now)
         self.restarts.start_term(self.session, self.leadership.epoch)
         self.failover.renew_permits(self.fleet, self.situation(now), now)
         self.plans.executor.restart_timeouts(now)
@@ -808,6 +811,8 @@ class Engine:
                 self.outbox.save()
             self.handover.tick(now)
             self.renew_permits(now)
+            for node in self._wakefulness.tick(self.drills.unfinished_pairs, now):
+                self._publish_desired(node)
             for node, roster in self.rosters.due(self.leadership.epoch):
                 self._send_roster(node, roster)
         self.machines.set_refusals(self.fleet.refusals(), now)
@@ -987,7 +992,9 @@ class Engine:
         has applied the assignments.
         """
         epoch, orders, restart = self.leadership.epoch, self.handover.generation, self.restarts.order_for(node)
-        renewed = self._assignments.renew(node, self.fleet, self.failover, epoch, orders, force=force, restart=restart)
+        renewed = self._assignments.renew(
+            node, self.fleet, self.failover, epoch, orders, force=force, restart=restart, sleep=self._wakefulness.plan
+        )
         if renewed is None:
             return None
         sent, is_new = renewed

@@ -346,7 +346,7 @@ PURE_MODULES = (
     *within(f"{AGENT}.schedule", "job periods"),
     f"{AGENT}.core",
     *within(f"{AGENT}.links", "burst loss probe_schedule round_trip wide"),
-    *within(f"{AGENT}.links", "in_flight intervals packets probed_peer rationing"),
+    *within(f"{AGENT}.links", "in_flight intervals packets probed_peer rationing sleep sleepers"),
     *within(
         f"{AGENT}.links", "budget early_burst lag link move_checks prober pace pings route_check obstacle stalls table"
     ),

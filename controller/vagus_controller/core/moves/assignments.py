@@ -7,13 +7,14 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
-from msgspec.structs import asdict
+from msgspec.structs import asdict, replace
 
 from vagus_controller.config import ReportConfig
 from vagus_controller.core.failover.policy import FailoverPolicy
 from vagus_controller.core.fleet.fleet import Fleet
 from vagus_controller.core.fleet.pair import ordered
-from vagus_protocol.messages import Assignment, Desired, Observed, Origin, ReportSettings, RestartOrder
+from vagus_controller.core.fleet.sleep import SleepPlan
+from vagus_protocol.messages import Assignment, Desired, Observed, ReportSettings, RestartOrder
 from vagus_protocol.signing import node_key, seal
 
 Term = tuple[int, int]
@@ -22,13 +23,12 @@ Term = tuple[int, int]
 class SentDesired(NamedTuple):
     """The latest `Desired` message sent to a node.
 
-    `assignments` maps each peer to five values: the path, who chose the path, whether the move is still being verified,
-    whether the agent may fail over by itself, and whether it may copy packets. `term` is the message's (epoch,
+    `assignments` has no reasons, because a new reason needs no new message. `term` is the message's (epoch,
     generation). `restart` is the ID of the message's order to restart tailscaled, or "".
     """
 
     payload: bytes
-    assignments: dict[str, tuple[str, Origin, bool, bool, bool]]
+    assignments: dict[str, Assignment]
     term: Term
     report: ReportSettings | None = None
     restart: str = ""
@@ -68,6 +68,7 @@ class Assignments:
         *,
         force: bool = False,
         restart: str = "",
+        sleep: SleepPlan | None = None,
     ) -> tuple[SentDesired, bool] | None:
         """Build the node's `Desired` message from the paths assigned to its pairs.
 
@@ -102,11 +103,10 @@ class Assignments:
                 drill=trial and intent.drill,
                 permit=not trial and failover.permits.covers(pair),
                 copy=failover.permits.allows_copies(pair),
+                may_sleep=sleep is not None and pair in sleep.sleeping,
+                witness=sleep is not None and pair in sleep.witnesses,
             )
-        summary = {
-            peer: (assignment.path, assignment.origin, assignment.trial, assignment.permit, assignment.copy)
-            for peer, assignment in assignments.items()
-        }
+        summary = {peer: replace(assignment, reason="", drill=False) for peer, assignment in assignments.items()}
         content = summary, self._report, restart
         if previous is not None and (previous.assignments, previous.report, previous.restart) == content and not force:
             return previous, False

@@ -55,6 +55,8 @@ from vagus_protocol.messages import DrillOrder, Origin
 _MAX_DRILLS: Final = 20
 # The saved state is rewritten often, so it holds older drills only up to this many pairs in all.
 _MAX_SAVED_PAIRS: Final = 500
+# A drill waits at most this many seconds for sleeping pairs to wake up. The move back would fail during a handshake.
+_WAKE_S: Final = 25.0
 _BAD: Final = (Severity.WARNING, Severity.CRITICAL)
 
 PairState = Literal["waits", "out", "back", "ok", "aborted", "skipped", "not begun"]
@@ -179,6 +181,12 @@ class Drills:
             self._outbox.decision("schedule", "refuse", "fleet", text.skipped(refused), outcome="")
 
     @property
+    def unfinished_pairs(self) -> set[Pair]:
+        """The pairs that the running drill has yet to finish, and which must therefore be awake."""
+        pairs = self._running.pairs if self._running is not None else {}
+        return {pair for pair, progress in pairs.items() if progress.state in ("waits", "out", "back")}
+
+    @property
     def _running(self) -> _DrillRun | None:
         drill = self._drills[0] if self._drills else None
         return drill if drill is not None and not drill.finished else None
@@ -193,11 +201,17 @@ class Drills:
                 self._finish(drill, text.stopped(text.describe(refusal), ("before", pair)))
                 return
             skip_reason = self._skip_reason(pair, drill.automatic, now)
+            if not skip_reason and self._is_asleep(pair) and now - drill.started_at < _WAKE_S:
+                return
             if not skip_reason:
                 self._start_pair(drill, pair, progress, now)
                 return
             progress.state, progress.reason = "skipped", text.describe(skip_reason)
         self._finish(drill, "")
+
+    def _is_asleep(self, pair: Pair) -> bool:
+        ends = (self._fleet.link(*end, path) for path in self._fleet.paths_of(pair) for end in (pair, pair[::-1]))
+        return any(seen is not None and seen.link.asleep for seen in ends)
 
     def _start_pair(self, drill: _DrillRun, pair: Pair, progress: _PairProgress, now: float) -> None:
         intent = self._failover.intent(self._fleet, pair)

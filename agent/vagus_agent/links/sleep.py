@@ -1,0 +1,109 @@
+"""Lets an idle pair's Tailscale session expire, and opens it again without mistaking the handshake for a cut.
+
+Tailscale pings a peer every 3 s until 45 s after its last packet, which costs far more than the probes that cause it. A
+*sleeping* link is therefore checked only every `CHECK_S`. The controller says which pairs may sleep, and which are the
+node's *witnesses*. These stay awake, and find a fault of the node, its site or the whole network.
+
+A link that has slept is *cold* until it answers. Its probes are then called *knocks*: a missed knock is no evidence,
+because it may be waiting for a handshake, and neither is a slow one, which may have taken Tailscale's relay. The link
+becomes suspect only when `Sleep.patience` has run out.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from math import inf
+from typing import Final
+
+from vagus_agent.links.round_trip import FIRST_WAIT_S
+
+CHECK_S: Final = 600.0
+# One end starts each check, and the other joins in, because two handshakes that cross both fail. The other end starts a
+# check only when it is this late.
+OVERDUE_S: Final = 30.0
+# When both ends are told to wake up, the other end waits this long for the same reason.
+STAGGER_S: Final = 0.6
+# The other end joins a check if its own last probe is this old. With an older agent, which never sleeps, that is also
+# the time between checks.
+JOIN_AFTER_S: Final = 60.0
+# A link may sleep once its state has lasted this long.
+SETTLE_S: Final = 60.0
+# Seconds between probes of a witness. Two witnesses then notice a fault about as soon as all peers of a large fleet.
+WITNESS_S: Final = 6.0
+KNOCK_S: Final = 1.0
+# A link that has answered within this many seconds needs no handshake, and Tailscale still knows the way.
+_WARM_S: Final = 40.0
+# vagus's other tests of a sleeping pair run only for this many seconds after a check, while Tailscale is active anyway.
+_TESTS_S: Final = 12.0
+# After the first answer, Tailscale gets this many seconds to leave its relay. A slow answer then counts.
+_DETOUR_S: Final = 3.0
+# Tailscale's status describes a sleeping pair only in this span of seconds after a check. It is "idle" or shows the
+# relay before and afterwards.
+_STATUS_FROM_S, _STATUS_UNTIL_S = 5.0, 38.0
+# A handshake that is not repeated takes this many seconds, plus a round trip.
+_HANDSHAKE_S: Final = 0.3
+
+
+@dataclass(slots=True)
+class Sleep:
+    asleep: bool = False
+    # True from falling asleep until the link is awake and has answered.
+    has_slept: bool = False
+    # When the link last answered an ordinary probe, or ended a series of knocks.
+    confirmed_at: float = -inf
+    # When the current series of knocks began, and when it got its first answer.
+    knocking_since: float | None = None
+    answered_at: float = inf
+    # When the last series of knocks succeeded.
+    checked_at: float = -inf
+    # True once this series has asked the witnesses of both ends whether more than this link has failed.
+    has_asked: bool = False
+
+    def is_cold(self, now: float) -> bool:
+        return self.has_slept and (self.knocking_since is not None or now - self.confirmed_at > _WARM_S)
+
+    def is_resting(self, now: float) -> bool:
+        """Return whether routine tests of the pair must wait, because they would wake Tailscale or get no answer."""
+        return self.is_cold(now) or (self.asleep and now - self.checked_at > _TESTS_S)
+
+    def hides_status(self, now: float) -> bool:
+        """Return whether Tailscale's status says nothing about how the pair is connected."""
+        since_s = now - self.checked_at
+        return since_s < _STATUS_FROM_S or self.is_cold(now) or (self.asleep and since_s > _STATUS_UNTIL_S)
+
+    def fall_asleep(self) -> None:
+        self.asleep = self.has_slept = True
+
+    def wake(self, now: float) -> None:
+        self.asleep, self.has_slept = False, self.is_cold(now)
+
+    def reset(self) -> None:
+        """Return to ordinary probes, whether or not the link has answered."""
+        self.asleep = self.has_slept = False
+        self._end_knocks()
+
+    def on_knock(self, now: float) -> None:
+        if self.knocking_since is None:
+            self.knocking_since = now
+
+    def on_answer(self, sent: float, now: float, *, is_slow: bool) -> bool:
+        """Record the answer to a knock, and return whether it ends the knocking and measures the round trip."""
+        if self.knocking_since is None:
+            return False
+        self.answered_at = min(self.answered_at, now)
+        if is_slow and sent < self.answered_at + _DETOUR_S:
+            return False
+        self.has_slept, self.checked_at = self.asleep, now
+        self._end_knocks()
+        return True
+
+    def patience(self, rtt_s: float, retries: int) -> float:
+        """Return when to stop knocking, if the handshake may be repeated `retries` times."""
+        if self.knocking_since is None:
+            return inf
+        if self.answered_at < inf:
+            return self.answered_at + _DETOUR_S + 2 * KNOCK_S + rtt_s
+        return self.knocking_since + _HANDSHAKE_S + 2 * rtt_s + retries * FIRST_WAIT_S
+
+    def _end_knocks(self) -> None:
+        self.knocking_since, self.answered_at, self.has_asked = None, inf, False

@@ -1,0 +1,64 @@
+"""Tells the `SleepPlan` which nodes are in doubt and which pairs are healthy, from the detectors' verdicts."""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+
+from vagus_controller.core.detect.link.detector import LinkDetector
+from vagus_controller.core.detect.liveness.detector import LivenessDetector
+from vagus_controller.core.detect.liveness.facts import LivenessState
+from vagus_controller.core.fleet import sleep
+from vagus_controller.core.fleet.fleet import Fleet, Pair
+from vagus_controller.models.records import Severity
+
+
+class Wakefulness:
+    def __init__(self, fleet: Fleet, liveness: LivenessDetector, links: LinkDetector) -> None:
+        self._fleet, self._liveness, self._links = fleet, liveness, links
+        self.plan = sleep.SleepPlan(fleet)
+        # The pairs whose primary link has a fault. Only the start of a fault puts their nodes in doubt.
+        self._failing: set[Pair] = set()
+
+    def tick(self, drilled: Collection[Pair], now: float) -> list[str]:
+        """Call this after the detectors. Return the nodes that need new assignments."""
+        plan = self.plan
+        for verdict in self._liveness.updates:
+            if verdict.state != LivenessState.FRESH:
+                plan.doubt(verdict.subject, now)
+        for pair in self._links.checked:
+            self._note_link(pair, now)
+        plan.wake(drilled)
+        if plan.is_review_due(now):
+            for node in self._fleet.nodes:
+                if not self._is_fresh(node):
+                    plan.doubt(node, now)
+            self._failing = {pair for pair in self._failing if self._fleet.has(pair)}
+            plan.review(self._healthy_pairs(), self._links.members, drilled, now)
+        return plan.pop_changed()
+
+    def _note_link(self, pair: Pair, now: float) -> None:
+        if self._severity(pair) not in (Severity.WARNING, Severity.CRITICAL):
+            self._failing.discard(pair)
+        elif pair not in self._failing:
+            self._failing.add(pair)
+            # A silent node explains its links.
+            for node in [node for node in pair if not self._is_fresh(node)] or pair:
+                self.plan.doubt(node, now)
+
+    def _healthy_pairs(self) -> list[Pair]:
+        fleet = self._fleet
+        is_large = len({node for pair in fleet.pairs() for node in pair}) >= sleep.MIN_NODES
+        if fleet.config.failover.keep_awake or not is_large or not fleet.overlay_is_tailscale():
+            return []
+        return [
+            pair for pair in fleet.pairs() if self._severity(pair) is Severity.OK and all(map(self._is_fresh, pair))
+        ]
+
+    def _severity(self, pair: Pair) -> Severity | None:
+        paths = self._fleet.paths_of(pair)
+        verdict = self._links.verdicts.get((pair, paths[0])) if paths else None
+        return None if verdict is None else verdict.severity
+
+    def _is_fresh(self, node: str) -> bool:
+        verdict = self._liveness.verdicts.get(node)
+        return verdict is not None and verdict.state == LivenessState.FRESH
