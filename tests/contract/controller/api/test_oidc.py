@@ -244,6 +244,28 @@ def test_role_can_come_from_groups_in_userinfo(provider: FakeOidcProvider, tmp_p
         assert client.get("/api/v1/me").json()["role"] == "viewer"
 
 
+def test_oidc_user_can_reuse_the_token_name_of_a_password_user_with_the_same_name(
+    provider: FakeOidcProvider, tmp_path: Path
+) -> None:
+    provider.claims = {"sub": "1", "preferred_username": "operator", "groups": ["users"]}
+    http = oidc_settings(provider, tmp_path, claim="groups", viewers=("*",))
+    with (
+        ApiServer(tmp_path / "vagus.db", **http) as api_server,
+        anonymous_client(api_server) as operator,
+        anonymous_client(api_server) as viewer,
+    ):
+        signed_in(operator)
+        follow_sign_in(api_server, viewer)
+        for client in (operator, viewer):
+            created = client.post("/api/v1/tokens", json={"name": "ci"}, headers=PAGE_HEADERS)
+            assert created.status_code == 201, created.text
+        assert viewer.post("/api/v1/tokens", json={"name": "ci"}, headers=PAGE_HEADERS).status_code == 409
+        oidc_name = viewer.get("/api/v1/me").json()["name"]
+        assert oidc_name.startswith("operator@")
+        for client, owners in ((operator, ["operator", oidc_name]), (viewer, [oidc_name])):
+            assert [each["owner"] for each in client.get("/api/v1/tokens").json()] == owners
+
+
 def test_changing_the_oidc_settings_revokes_the_sessions_and_tokens_of_oidc_users(
     provider: FakeOidcProvider, tmp_path: Path
 ) -> None:
