@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from vagus_controller.core.detect.link.status import Condition
+from vagus_controller.core.detect.machine.checks.memory import OUT_OF_MEMORY
 from vagus_controller.core.detect.machine.fault import ACCEPTED, EASED, IGNORED, REPLACED
 from vagus_controller.core.detect.verdict import AcceptedLoad, LinkFacts, Verdict
 from vagus_controller.core.incidents.report import Ending
@@ -28,4 +29,7 @@ def reason(state: str, verdict: Verdict) -> Ending | None:
         return Ending.ACCEPTED if continues else None
     if isinstance(facts, AcceptedLoad):
         return Ending.ACCEPTED
-    return _FAULT_ENDINGS.get(verdict.state) if verdict.kind == "machine" else None
+    if verdict.kind != "machine":
+        return None
+    # An OOM kill is an event, so no report can show that it is gone.
+    return _FAULT_ENDINGS.get(verdict.state, Ending.QUIET if state == OUT_OF_MEMORY else None)

@@ -22,7 +22,7 @@ from vagus_controller.core.incidents import incident_text as text
 from vagus_controller.core.incidents import machine_causes, recurrence_text, spikes
 from vagus_controller.core.incidents import timeline_text as timeline
 from vagus_controller.core.incidents.occurrences import NO_SERIES, Occurrence, OccurrenceSeries, Repeat
-from vagus_controller.core.incidents.report import IncidentEvent, IncidentFault, IncidentReport, RestartNote
+from vagus_controller.core.incidents.report import Ending, IncidentEvent, IncidentFault, IncidentReport, RestartNote
 from vagus_controller.core.incidents.scopes import IncidentCause, Scopes, Trouble, grade, own_cause, without_witnesses
 from vagus_controller.models.records import (
     SEVERITY_ORDER,
@@ -695,7 +695,8 @@ class Incident:
             lost=tuple(dict.fromkeys(cut for trouble in active for cut in trouble.rated.cut_by_move)),
             traffic_flows=traffic_flows,
             critical_at=self.critical_at,
-            recovered=not (self._ended_quietly or any(each.ending for each in causes)),
+            recovered=self._has_recovered(causes),
+            went_quiet=_went_quiet(causes),
             moved_out=tuple(sorted(map(":".join, self.moved_out))),
             can_be_blip=not self.record.crashed and all(trouble.can_be_blip for trouble in self.troubles.values()),
             repeat=self.repeat(),
@@ -793,6 +794,12 @@ class Incident:
         """Whether the incident has ended only because its recurring fault has stayed away."""
         return self.record.recurring and self.record.state == "over"
 
+    def _has_recovered(self, causes: list[Trouble]) -> bool:
+        if _went_quiet(causes) and not self._ended_quietly:
+            # Only a consequence, such as a killed etcd member, can be seen to recover.
+            return any(each.ended_at is not None and each.ending is None for each in self.troubles.values())
+        return not self._ended_quietly and all(each.ending in (None, Ending.QUIET) for each in causes)
+
     def _ending(self, now: float) -> str:
         if self._ended_quietly:
             return recurrence_text.quiet(self._shown_title(), self.idle_s(now))
@@ -826,3 +833,7 @@ def _reported_grade(trouble: Trouble) -> str:
         # Operators are then notified of the new title, even if the state and the severity stay the same.
         parts.add("finding-leads")
     return "+".join(sorted(parts))
+
+
+def _went_quiet(causes: list[Trouble]) -> bool:
+    return {each.ending for each in causes} == {Ending.QUIET}

@@ -61,7 +61,7 @@ class Recurrences:
             self._identify(incident, active)
             self._recall(incident, self._occurrence(incident, active, now), now)
         elif incident.occurrence is not None:
-            if causes and all(trouble.ending not in (None, Ending.EASED) for trouble in causes):
+            if causes and all(trouble.ending not in (None, Ending.EASED, Ending.QUIET) for trouble in causes):
                 self.forget(incident)
             elif occurrence := self._occurrence(incident, causes, now):
                 self.memory.add(incident.record.series, occurrence)

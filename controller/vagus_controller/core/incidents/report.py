@@ -98,6 +98,8 @@ class IncidentReport(IncidentView, frozen=True, kw_only=True):
     critical_at: float | None = None
     # False if the incident ends without evidence of a recovery, for example because a threshold was removed.
     recovered: bool = True
+    # Whether the cause was an event, such as an OOM kill, that has ended only by not happening again.
+    went_quiet: bool = False
     # The keys of the problems that have moved to other incidents.
     moved_out: tuple[str, ...] = ()
     # Whether all of the incident's problems, including the ended ones, may have been blips.
@@ -214,6 +216,7 @@ class Ending(Enum):
     REPLACED = auto()
     ACCEPTED = auto()
     HIDDEN = auto()
+    QUIET = auto()
 
 
 class IncidentEvent(Enum):

@@ -15,7 +15,6 @@ from vagus_controller.core.assessment import advice_text as advice
 from vagus_controller.core.assessment.problem import NODE_CONDITIONS, parse_link
 from vagus_controller.core.detect.link.status import DEAD, UNUSABLE, Condition
 from vagus_controller.core.detect.machine import text as fault_text
-from vagus_controller.core.detect.machine.checks.memory import OUT_OF_MEMORY
 from vagus_controller.core.detect.machine.fault import MachineFault, parse_fault
 from vagus_controller.core.detect.verdict import (
     LoadFacts,
@@ -149,7 +148,7 @@ def _recovery(
         outcome, lines = f"resolved by {view.resolved_by}", []
     elif not view.recovered:
         outcome, lines = "closed", [not_recovered(view)]
-    elif view.cause.state == OUT_OF_MEMORY:
+    elif view.went_quiet:
         lines = [repeats_text.stayed_away(EPISODE_S)]
     elif view.crashed:
         node = view.crashed[0]
@@ -171,7 +170,9 @@ def _recovery(
 
 
 def not_recovered(view: IncidentReport) -> str:
-    return repeats_text.stayed_away(view.idle_s) if view.recurring else _NOT_SEEN_TO_RECOVER
+    if view.recurring:
+        return repeats_text.stayed_away(view.idle_s)
+    return repeats_text.stayed_away(EPISODE_S) if view.went_quiet else _NOT_SEEN_TO_RECOVER
 
 
 def list_open(views: Iterable[IncidentReport]) -> str:

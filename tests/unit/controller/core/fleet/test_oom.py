@@ -75,8 +75,11 @@ def test_incident_about_an_oom_kill_ends_by_itself(cluster: EtcdHarness) -> None
     )
     assert "The kernel killed 2 processes" in opened
     assert "journalctl -k" in opened
-    assert len(cluster.collect_notifications(330)) == 1
+    [ended] = cluster.collect_notifications(330)
     assert cluster.notifications[-1].what == "over"
+    # Nothing was seen to recover.
+    assert ended.startswith("[test] closed after")
+    assert "vagus cannot tell whether its cause is fixed" in ended
 
 
 @pytest.mark.parametrize("low_before", [False, True])
@@ -113,7 +116,8 @@ def test_oom_kill_stays_the_cause_until_etcd_member_recovers(cluster: EtcdHarnes
     assert len(cluster.collect_notifications(400)) == 1
     assert cluster.engine.quorum_verdict.facts.oom_killed == ("a",)
     cluster.set("a")
-    assert len(cluster.collect_notifications(40)) == 1
+    [ended] = cluster.collect_notifications(40)
+    assert ended.startswith("[test] resolved after")
     assert cluster.notifications[-1].what == "over"
     cluster.stop_etcd("a")
     cluster.run(10)
