@@ -8,6 +8,9 @@ The overlay is cut for one pair at a time, by silently dropping packets. The pac
 delivered them, so that Tailscale's relay (DERP) cannot bypass the cut. A cut lasts until both ends have moved their
 route, and at least 1.8 s. Frozen agents move no route, so their cuts last 3 s.
 
+The rows `asleep` and `awake` use nine nodes without etcd instead. They cut an idle pair, and time its first TCP
+connection. The fleet needs about four minutes until its idle pairs sleep.
+
 The baseline is FRR (BGP, BFD 100 ms × 3) on the same tunnels. The first run builds Tailscale, which needs Go.
 
 To measure a single cell quickly: bench/blackout --only vagus frr --rtt 160 --cuts 2 --warm-up 0
@@ -30,8 +33,10 @@ from functools import partial
 from pathlib import Path
 from typing import Any, Final, Literal, NamedTuple
 
+import first_connection
 import frr
 import table
+from first_connection import FirstConnection
 from priority import unit_priority
 from route_watch import watch_routes
 from vagus_lab.copies import copies_match, copy_reports, count_datagrams, reload_copy_settings
@@ -114,8 +119,8 @@ RowResults = dict[str, list[CutResult]]
 
 
 class BlackoutLab(ReferenceLab):
-    def __init__(self, etcd_timers: Sequence[str]) -> None:
-        super().__init__(homes=_HOMES, controller=_CONTROLLER)
+    def __init__(self, etcd_timers: Sequence[str], **options: Any) -> None:
+        super().__init__(homes=_HOMES, controller=_CONTROLLER, **options)
         self._etcd_timers = etcd_timers
 
     def start_etcd(self, *_flags: str, wait_s: float = DEFAULT_TIMEOUT_S) -> float:
@@ -144,6 +149,26 @@ class BlackoutLab(ReferenceLab):
 
 
 # --- Measuring -------------------------------------------------------------------------------------------------------
+
+
+def measure_busy_pairs(
+    rows: Mapping[str, Row], options: argparse.Namespace, rng: random.Random
+) -> dict[str, RowResults]:
+    peers = [peer for peer, rtt_ms in PEERS.items() if rtt_ms in (options.rtt or PEERS.values())]
+    measured: dict[str, RowResults] = {}
+    with BlackoutLab(_ETCD_TIMERS[options.etcd_timers]) as lab:
+        lab.hide_pressure()
+        lab.start()
+        wait_until_protected(lab)
+        time.sleep(options.warm_up)
+        copies: Settings | None = {}
+        for name, row in rows.items():
+            if row.copies != copies:
+                copies = row.copies
+                switch_contender(lab, copies)
+            cuts = options.cuts if row.condition == "calm" else (options.cuts + 1) // 2
+            measured[name] = measure_row(lab, row, peers, cuts, rng)
+    return measured
 
 
 def switch_contender(lab: Lab, copies: Settings | None) -> None:
@@ -312,6 +337,15 @@ def show(measured: Mapping[str, RowResults], etcd_timers: str) -> None:
     show_table(f"etcd elections in all cuts, with {etcd_timers} timers", _elections)
 
 
+def show_first_connections(measured: Mapping[str, Sequence[FirstConnection]]) -> None:
+    rows = []
+    for name, cuts in measured.items():
+        seconds = [cut.connected_s for cut in cuts if cut.connected_s is not None]
+        cells = [_times(seconds) if seconds else "-", len(cuts), len(cuts) - len(seconds)]
+        rows.append([first_connection.ROWS[name], *cells])
+    table.show("first connection right after a cut", ["", "median (worst)", "cuts", "timed out"], rows)
+
+
 def _times(seconds: Sequence[float]) -> str:
     return f"{table.milliseconds(statistics.median(seconds))} ({table.milliseconds(max(seconds))})"
 
@@ -350,10 +384,13 @@ def main() -> None:
     parser = argparse.ArgumentParser(
         prog="bench/blackout", description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )
-    parser.add_argument("--cuts", type=int, default=10, help="cuts per pair; half as many with a second fault")
+    names = [*ROWS, *first_connection.ROWS]
+    parser.add_argument(
+        "--cuts", type=int, default=10, help="cuts per pair; half as many with a second fault, and of idle pairs"
+    )
     parser.add_argument("--seed", type=int, default=None, help="seed for the timing of the cuts; random by default")
     parser.add_argument(
-        "--only", choices=ROWS, action="extend", nargs="+", metavar="ROW", help=f"measure only: {', '.join(ROWS)}"
+        "--only", choices=names, action="extend", nargs="+", metavar="ROW", help=f"measure only: {', '.join(names)}"
     )
     parser.add_argument(
         "--rtt", type=int, choices=PEERS.values(), action="extend", nargs="+", help="measure only these round trips"
@@ -377,30 +414,21 @@ def main() -> None:
         parser.error(f"--cuts {options.cuts}: at least one cut is needed")
     if options.warm_up < 0:
         parser.error(f"--warm-up {options.warm_up:g}: the time cannot be negative")
-    rows = {name: row for name, row in ROWS.items() if name in (options.only or ROWS)}
-    peers = [peer for peer, rtt_ms in PEERS.items() if rtt_ms in (options.rtt or PEERS.values())]
+    chosen = options.only or names
     rng = random.Random(options.seed)
-    measured: dict[str, RowResults] = {}
-    with BlackoutLab(_ETCD_TIMERS[options.etcd_timers]) as lab:
-        lab.hide_pressure()
-        lab.start()
-        wait_until_protected(lab)
-        time.sleep(options.warm_up)
-        copies: Settings | None = {}
-        for name, row in rows.items():
-            if row.copies != copies:
-                copies = row.copies
-                switch_contender(lab, copies)
-            cuts = options.cuts if row.condition == "calm" else (options.cuts + 1) // 2
-            measured[name] = measure_row(lab, row, peers, cuts, rng)
-    show(measured, options.etcd_timers)
-    table.write(
-        options.json,
-        {
-            name: {peer: [cut._asdict() for cut in cuts] for peer, cuts in results.items()}
-            for name, results in measured.items()
-        },
-    )
+    figures: dict[str, Any] = {}
+    if rows := {name: row for name, row in ROWS.items() if name in chosen}:
+        measured = measure_busy_pairs(rows, options, rng)
+        show(measured, options.etcd_timers)
+        for name, results in measured.items():
+            figures[name] = {peer: [cut._asdict() for cut in cuts] for peer, cuts in results.items()}
+        table.write(options.json, figures)
+    if idle_rows := [name for name in first_connection.ROWS if name in chosen]:
+        with BlackoutLab((), size=first_connection.NODES, etcd=False) as lab:
+            connections = first_connection.measure(lab, idle_rows, (options.cuts + 1) // 2, rng)
+        show_first_connections(connections)
+        figures |= {name: [cut._asdict() for cut in cuts] for name, cuts in connections.items()}
+        table.write(options.json, figures)
 
 
 if __name__ == "__main__":

@@ -1,52 +1,47 @@
-"""Measure what vagus costs in an idle fleet: CPU time, wake-ups, memory and traffic.
+"""Measure what an idle node costs in all: every process of vagus, and every byte on its uplink.
 
-Every node runs a real agent with the settings of the join line, and reports to a real controller over TLS. Only load
-alerts are turned off, because all hosts see the load of this machine. Keep the machine otherwise idle.
+Each fleet has a VPS and nodes in up to four homes. Its hosts boot systemd and run real Tailscale. The controller's
+setup and the join lines install a release of this clone, with the default settings. Only the alerts about load and
+disks are off, because all hosts share this machine. The fleets run side by side. Keep the machine otherwise idle.
 
-  large   18 nodes, so each agent has 17 peers. wireguard-go stands in for Tailscale. One node runs etcd.
-  three   a VPS and two homes on Tailscale itself. Traffic is also counted before vagus starts, to show what it adds.
+  large   18 nodes, of which one runs etcd
+  small   9 nodes; the difference between the two gives the cost of each further peer
+  three   3 nodes; not measured by default
 
-The baseline is prometheus-node-exporter, scraped every 15 s in the same run. Figures are medians over the nodes in
-homes. A wake-up is a voluntary context switch. Traffic counts both directions, with tunnel and Ethernet headers.
-wireguard-go runs only on nodes whose kernel has no WireGuard. The controller has a webhook channel, which has delivered
-a notification. Its memory is read again after the web page has been used.
+Figures are means over the nodes in homes. Traffic counts both directions, with Ethernet headers. One more host of each
+tailnet runs no vagus, and shows what Tailscale costs alone. The baseline for CPU time is prometheus-node-exporter,
+scraped every 15 s.
+
+The default window holds one check of every sleeping pair. Each timer's job is timed afterwards, and spread over the
+timer's period. Every node gets a local TCP connection every 2 s during one half of the window. The other half gives
+its idle CPU time.
 
 `bench/footprint containers` measures what it costs to watch 30 containers instead, and has its own options.
 """
 
+# This module holds the options, the arithmetic and the output. tests/ansible/measure_footprint.py runs the fleets.
+
 from __future__ import annotations
 
 import argparse
-import os
-import statistics
-import sys
-import time
 from collections.abc import Iterable, Mapping, Sequence
-from contextlib import closing
-from http.client import HTTPConnection
+from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Any, Final
+from statistics import fmean
+from typing import Any, Final, Literal, NamedTuple
 
 import table
-from page_visit import visit_page
-from usage import DAY_S, KINDS, WIRE, Usage, backup_daemon, count_traffic, read_traffic, read_usage
-from vagus_lab.fleet import SHARED_KERNEL, fleet, until
-from vagus_lab.harness import HostSpec
-from vagus_lab.harness.homes import HomesLab
-from vagus_lab.harness.hosts import HERE, LabHost
-from vagus_lab.harness.namespaces import LabProcess
-from vagus_lab.tailscale.cluster import ClusterLab
-from vagus_lab.tailscale.reference import HOMES, K3S_TIMERS
+from local_clients import SCRAPE_S
+from usage import WIRE, Usage, cost, daily_mb
 
-SCRAPE_S: Final = 15.0
-EXPORTER_PORT: Final = 9100
-_WEBHOOK_PORT: Final = 8300
-_START_S: Final = 240.0
-# Tailscale pings a peer for 45 s after the last packet, so a new tailnet is quiet only after that time.
-_TAILSCALE_QUIET_S: Final = 50.0
-_EXPORTER, _OWN, _ADDED = "node_exporter", "the agent's own traffic", "all that vagus adds"
+AGENT, CONTROLLER, BROKER = "vagus-agent", "vagus-controller", "vagus-broker"
+EXPORTER: Final = "node_exporter"
+# This unit runs wireguard-go, but only on a kernel without WireGuard. It is left out of a node's sum.
+_TUNNEL: Final = "vagus-tunnel"
+_ALL: Final = "all of vagus"
+_MOST_PEERS: Final = 80
 _COLUMNS: Final = {
-    "cpu_percent": ("% of a core", 2),
+    "cpu_percent": ("% of a core", 3),
     "cpu_ratio": ("× node_exporter", 1),
     "wakeups_per_s": ("wake-ups a second", 1),
     "resident_mb": ("resident MB", 1),
@@ -54,178 +49,177 @@ _COLUMNS: Final = {
 }
 
 Figures = dict[str, Any]
+Costs = dict[str, dict[str, float]]
 
 
-class TrafficWindow:
-    """Measures the hosts' traffic from its creation."""
+class Sample(NamedTuple):
+    """A host's totals at one moment: the usage of each unit, and the bytes of each kind of traffic."""
 
-    def __init__(self, hosts: Sequence[LabHost]) -> None:
-        self._before = [(host, read_traffic(host), time.monotonic()) for host in hosts]
-
-    def mb_per_day(self) -> dict[str, float]:
-        rows = []
-        for host, before, since in self._before:
-            after, days = read_traffic(host), (time.monotonic() - since) / DAY_S
-            row = {name: (after[name] - before[name]) / 1e6 / days for name in after}
-            rows.append({_OWN: sum(row[name] for name in {kind.name for kind in KINDS if kind.own}), **row})
-        return _medians(rows)
+    at: float
+    units: dict[str, Usage]
+    traffic: dict[str, int]
 
 
-def measure_large(options: argparse.Namespace) -> Figures:
-    sites = "abd"
-    specs = [HostSpec("vps", "cloud", frozenset({"broker", "controller"})), HostSpec("a0", "a", frozenset({"etcd"}))]
-    specs += [HostSpec(f"{sites[number % 3]}{number}", sites[number % 3]) for number in range(1, options.peers)]
-    with HomesLab(specs, {site: HOMES[site] for site in sites}, controller=SHARED_KERNEL) as lab:
-        lab.start_etcd(*K3S_TIMERS)
-        return _measure_vagus(lab, _prepare(lab), options)
+@dataclass
+class HostRecord:
+    """What was measured on one host. The role "bare" marks the host without vagus."""
+
+    role: Literal["node", "etcd", "controller", "bare"]
+    # The half of the window, 0 or 1, in which the host gets local connections.
+    busy_half: int | None = None
+    # Taken at the start, in the middle and at the end of the window.
+    samples: list[Sample] = field(default_factory=list)
+    # The percent of a core that each timer's job needs, by unit.
+    timer_percent: dict[str, float] = field(default_factory=dict)
+
+    def costs(self, first: int, last: int) -> Costs:
+        """Return each unit's costs between two samples, including its timer."""
+        before, after = self.samples[first], self.samples[last]
+        unused = Usage(before.at, 0.0, {}, 0.0, 0.0)
+        costs = {unit: cost(before.units.get(unit, unused), usage) for unit, usage in after.units.items()}
+        for unit, percent in self.timer_percent.items():
+            costs.setdefault(unit, cost(unused, unused._replace(at=after.at)))["cpu_percent"] += percent
+        return costs
+
+    def idle_costs(self) -> Costs:
+        return self.costs(0, 2) if self.busy_half is None else self.costs(1 - self.busy_half, 2 - self.busy_half)
+
+    def mb_per_day(self, first: int = 0, last: int = 2) -> dict[str, float]:
+        before, after = self.samples[first], self.samples[last]
+        return daily_mb(before.traffic, after.traffic, after.at - before.at)
 
 
-def measure_three(options: argparse.Namespace) -> Figures:
-    with ClusterLab(kinds=(), size=3, etcd=False, homes={"a": HOMES["a"], "c": HOMES["b"]}) as lab:
-        workers = _prepare(lab)
-        _echo("counting the traffic without vagus")
-        time.sleep(min(options.settle, _TAILSCALE_QUIET_S))
-        window = TrafficWindow(workers)
-        time.sleep(options.seconds / 2)
-        without = window.mb_per_day()[WIRE]
-        figures = _measure_vagus(lab, workers, options)
-    figures["mb_per_day"][_ADDED] = figures["mb_per_day"][WIRE] - without
-    return figures
-
-
-def _prepare(lab: HomesLab) -> list[LabHost]:
-    """Start counting the traffic of the hosts that have no special role, and return them."""
-    for host in lab.hosts.values():
-        # A Raspberry Pi has no pressure stall information, and a lab host would see that of the whole machine.
-        host.run(["sh", "-c", "[ ! -d /proc/pressure ] || mount -t tmpfs none /proc/pressure"])
-    workers = [host for host in lab.hosts.values() if not host.roles]
-    for host in workers:
-        count_traffic(host)
-    return workers
-
-
-def start_exporter(host: LabHost) -> LabProcess:
-    argv = ["prometheus-node-exporter", f"--web.listen-address=127.0.0.1:{EXPORTER_PORT}", "--no-collector.systemd"]
-    return host.spawn(argv, name="node-exporter")
-
-
-def _measure_vagus(lab: HomesLab, workers: Sequence[LabHost], options: argparse.Namespace) -> Figures:
-    exporter = start_exporter(workers[0])
-    _echo(f"starting vagus on {len(lab.hosts)} nodes")
-    lab.start_broker()
-    lab.start_controller()
-    lab.start_agents()
-    until(lambda: _is_ready(lab), "both paths of every pair work", _START_S, every_s=3)
-    _deliver_notification(lab)
-    groups = {
-        "agent": [lab.process(host.name, "agent").pid for host in workers],
-        "agent with etcd": [lab.process(host.name, "agent").pid for host in lab.with_role("etcd")],
-        "vagus-names": [host.processes["names"].pid for host in workers if "names" in host.processes],
-        "wireguard-go": [backup_daemon(host).pid for host in workers],
-        "broker": [lab.process(host.name, "mosquitto").pid for host in lab.with_role("broker")],
-        "controller": [lab.process(host.name, "controller").pid for host in lab.with_role("controller")],
-        _EXPORTER: [exporter.pid],
-    }
-    address = lab.publish(workers[0], EXPORTER_PORT).removeprefix("http://")
-    with closing(HTTPConnection(address, timeout=30)) as connection:
-        _echo(f"settling for {options.settle:.0f} s, then measuring for {options.seconds:.0f} s")
-        scrape_for(options.settle, connection)
-        window = TrafficWindow(workers)
-        before = {pid: read_usage(pid) for pids in groups.values() for pid in pids}
-        scrape_for(options.seconds, connection)
-    costs = {pid: cost(usage, read_usage(pid)) for pid, usage in before.items()}
-    processes = {name: _medians(costs[pid] for pid in pids) for name, pids in groups.items() if pids}
+def summarize(records: Sequence[HostRecord]) -> Figures:
+    """Return the figures of one fleet."""
+    nodes = [record for record in records if record.role == "node"]
+    [vps] = (record for record in records if record.role == "controller")
+    [bare] = (record for record in records if record.role == "bare")
+    node = _mean_costs(record.idle_costs() for record in nodes)
+    node.pop(EXPORTER, None)
+    exporter = _means(costs[EXPORTER] for record in nodes if EXPORTER in (costs := record.costs(0, 2)))
+    busy = _mean_costs(record.costs(record.busy_half, record.busy_half + 1) for record in nodes)
+    processes = {_ALL: _node_total(node), **dict(sorted(node.items(), key=lambda item: not _is_counted(item[0])))}
+    processes |= {f"{unit} without vagus": row for unit, row in bare.idle_costs().items()}
+    processes |= {f"{_ALL}, beside etcd": _node_total(each.idle_costs()) for each in records if each.role == "etcd"}
+    processes |= {unit: vps.idle_costs()[unit] for unit in (CONTROLLER, BROKER)} | {EXPORTER: exporter}
     for row in processes.values():
-        row["cpu_ratio"] = row["cpu_percent"] / processes[_EXPORTER]["cpu_percent"]
-    mb_per_day = window.mb_per_day()
-    visit_page(lab.urls["controller"], lab.password, fleet(lab)["pairs"][0]["name"])
+        row["cpu_ratio"] = row["cpu_percent"] / exporter["cpu_percent"]
     return {
-        "peers": len(lab.hosts) - 1,
-        "seconds": options.seconds,
-        "load": os.getloadavg()[0],
+        "peers": len(records) - 2,
         "processes": processes,
-        "mb_per_day": mb_per_day,
-        "controller_mb_after_page": read_usage(groups["controller"][0]).resident_mb,
+        "mb_per_day": _means(record.mb_per_day() for record in nodes),
+        "highest_mb_per_day": max(record.mb_per_day()[WIRE] for record in nodes),
+        "halves_mb_per_day": [fmean(record.mb_per_day(half, half + 1)[WIRE] for record in nodes) for half in (0, 1)],
+        "vps_mb_per_day": vps.mb_per_day()[WIRE],
+        "bare_mb_per_day": bare.mb_per_day()[WIRE],
+        "connections_add_percent": 100 * (busy[AGENT]["cpu_percent"] / node[AGENT]["cpu_percent"] - 1),
     }
 
 
-def _deliver_notification(lab: HomesLab) -> None:
-    """Add and test a channel, as every owner does. The controller loads its notification library only then."""
-    [host] = lab.with_role("controller")
-    host.python(HERE / "webhook.py", _WEBHOOK_PORT, lab.dir / "webhook.jsonl", name="webhook")
-    lab.api("/api/v1/notifications", method="POST", body={"name": "phone", "url": f"json://127.0.0.1:{_WEBHOOK_PORT}"})
-    until(
-        lambda: lab.api("/api/v1/notifications/test", method="POST", body={"channel": "phone"})["delivered"],
-        "a test notification is delivered",
-        every_s=3,
-    )
+def _is_counted(unit: str) -> bool:
+    return unit.startswith("vagus-") and unit != _TUNNEL
 
 
-def _is_ready(lab: HomesLab) -> bool:
-    ready = sum(all(path["proven"] for path in pair["paths"]) for pair in fleet(lab)["pairs"])
-    return ready == len(lab.hosts) * (len(lab.hosts) - 1) // 2
+def _node_total(costs: Costs) -> dict[str, float]:
+    return {key: sum(row[key] for unit, row in costs.items() if _is_counted(unit)) for key in costs[AGENT]}
 
 
-def scrape_for(seconds: float, exporter: HTTPConnection) -> None:
-    end = time.monotonic() + seconds
-    while (now := time.monotonic()) < end:
-        exporter.request("GET", "/metrics", headers={"Accept-Encoding": "gzip"})
-        exporter.getresponse().read()
-        time.sleep(max(0.0, min(now + SCRAPE_S, end) - time.monotonic()))
-
-
-def cost(before: Usage, after: Usage) -> dict[str, float]:
-    seconds = after.at - before.at
-    wakeups = sum(count - before.wakeups.get(thread, 0) for thread, count in after.wakeups.items())
-    return {
-        "cpu_percent": 100 * (after.cpu_s - before.cpu_s) / seconds,
-        "wakeups_per_s": wakeups / seconds,
-        "resident_mb": after.resident_mb,
-        "private_mb": after.private_mb,
-    }
-
-
-def _medians(rows: Iterable[Mapping[str, float]]) -> dict[str, float]:
+def _means(rows: Iterable[Mapping[str, float]]) -> dict[str, float]:
     listed = list(rows)
-    return {key: statistics.median(row[key] for row in listed) for key in listed[0]}
+    return {key: fmean(row[key] for row in listed) for key in listed[0]}
 
 
-def _echo(text: str) -> None:
-    print(f"  {text}", file=sys.stderr, flush=True)
+def _mean_costs(hosts: Iterable[Costs]) -> Costs:
+    """Average each unit over all hosts. A unit that never ran on a host counts as zero there."""
+    listed = list(hosts)
+    unused = dict.fromkeys(listed[0][AGENT], 0.0)
+    units = sorted({unit for costs in listed for unit in costs})
+    return {unit: _means(costs.get(unit, unused) for costs in listed) for unit in units}
 
 
-def show(figures: Figures) -> None:
-    rows = [
-        [name, *(f"{row[key]:.{digits}f}" for key, (_, digits) in _COLUMNS.items())]
-        for name, row in figures["processes"].items()
-    ]
-    title = f"Idle with {figures['peers']} peers: {figures['seconds']:.0f} s, load average {figures['load']:.1f}"
-    table.show(title, ["", *(heading for heading, _ in _COLUMNS.values())], rows)
-    after_page = [["controller", f"{figures['controller_mb_after_page']:.1f}"]]
-    table.show("After the page has been used", ["", "resident MB"], after_page)
-    volumes = [[name, f"{mb:.0f}"] for name, mb in figures["mb_per_day"].items() if mb]
-    table.show("Traffic of a node without etcd", ["", "MB a day"], volumes)
+# --- Output ----------------------------------------------------------------------------------------------------------
 
 
-def main() -> None:
-    parts = {"large": measure_large, "three": measure_three}
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--parts", nargs="+", choices=parts, default=list(parts), help="default: both")
-    parser.add_argument("--seconds", type=float, default=120.0, help="how long to measure (default 120)")
-    parser.add_argument("--settle", type=float, default=120.0, help="seconds to wait before measuring (default 120)")
+def show(measured: Iterable[Figures]) -> None:
+    fleets = sorted(measured, key=lambda figures: figures["peers"])
+    columns = ["", *(f"{figures['peers'] + 1} nodes" for figures in fleets)]
+    for figures in fleets:
+        rows = [
+            [name, *(f"{row[key]:.{digits}f}" for key, (_, digits) in _COLUMNS.items())]
+            for name, row in figures["processes"].items()
+            if row["cpu_percent"] or row["resident_mb"]
+        ]
+        title = f"Processes with {figures['peers'] + 1} nodes. The sum leaves out {_TUNNEL}, which is wireguard-go"
+        table.show(title, ["", *(heading for heading, _ in _COLUMNS.values())], rows)
+    kinds = [kind for kind in fleets[0]["mb_per_day"] if any(figures["mb_per_day"][kind] for figures in fleets)]
+    rows = [[kind, *(f"{figures['mb_per_day'][kind]:.1f}" for figures in fleets)] for kind in kinds]
+    table.show("A node's traffic in MB a day", columns, rows)
+    _show_rows("Conditions", columns, [_conditions(figures) for figures in fleets])
+    smaller = [None, *fleets[:-1]]
+    _show_rows("An idle fleet", columns, [_headlines(*both) for both in zip(fleets, smaller, strict=True)])
+
+
+def _show_rows(title: str, columns: Sequence[str], fleets: Sequence[Mapping[str, str]]) -> None:
+    table.show(title, columns, [[name, *(cells[name] for cells in fleets)] for name in fleets[0]])
+
+
+def _conditions(figures: Figures) -> dict[str, str]:
+    def both(values: Iterable[float], digits: int = 0) -> str:
+        return ", ".join(f"{value:.{digits}f}" for value in values)
+
+    states = figures["states"]
+    return {
+        "seconds measured": f"{figures['seconds']:.0f}",
+        "load average at the end": f"{figures['load']:.1f}",
+        "MB a day in each half": both(figures["halves_mb_per_day"]),
+        "a node's active Tailscale peers: before, after": both((state["active_peers"] for state in states), 1),
+        "pairs without two proven paths: before, after": both(state["unproven"] for state in states),
+        "open incidents: before, after": both(len(state["incidents"]) for state in states),
+    }
+
+
+def _headlines(figures: Figures, smaller: Figures | None) -> dict[str, str]:
+    def cpu(name: str) -> str:
+        row = figures["processes"][name]
+        return f"{row['cpu_ratio']:.1f} × ({row['cpu_percent']:.2f} %)"
+
+    def memory(name: str) -> str:
+        return f"{figures['processes'][name]['resident_mb']:.1f} MB"
+
+    wire, per_peer = figures["mb_per_day"][WIRE], "-"
+    if smaller is not None and (more := figures["peers"] - smaller["peers"]):
+        per_peer = f"{(wire - smaller['mb_per_day'][WIRE]) / more:.1f} MB"
+    return {
+        "a node's traffic a day, with Tailscale's pings": f"{wire:.0f} MB",
+        "  of the node with the most": f"{figures['highest_mb_per_day']:.0f} MB",
+        "  of the VPS, with the broker and the relay": f"{figures['vps_mb_per_day']:.0f} MB",
+        "  of Tailscale without vagus": f"{figures['bare_mb_per_day']:.0f} MB",
+        "  for each further idle peer": per_peer,
+        "a node's CPU, against node_exporter": cpu(_ALL),
+        "added to the agent by a local connection every 2 s": f"{figures['connections_add_percent']:+.0f} %",
+        "the controller's CPU, against node_exporter": cpu(CONTROLLER),
+        "memory of the agent": memory(AGENT),
+        "memory of all of vagus on a node": memory(_ALL),
+        "memory of the controller": memory(CONTROLLER),
+    }
+
+
+def parse_options(arguments: Sequence[str] | None = None) -> argparse.Namespace:
+    """Parse the command line. The result's `sizes` maps each chosen fleet to its number of nodes."""
+    parser = argparse.ArgumentParser(
+        prog="bench/footprint", description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
+    )
+    parts = ("large", "small", "three")
+    parser.add_argument("--parts", nargs="+", choices=parts, default=parts[:2], help="default: large small")
+    parser.add_argument("--seconds", type=float, default=600.0, help="how long to measure (default 600)")
+    parser.add_argument("--settle", type=float, default=210.0, help="seconds for idle pairs to fall asleep (210)")
     parser.add_argument("--peers", type=int, default=17, help="of each agent in the large fleet (default 17)")
     parser.add_argument("--json", type=Path, metavar="FILE")
-    options = parser.parse_args()
+    options = parser.parse_args(arguments)
     if options.seconds <= 0 or options.seconds % SCRAPE_S:
         parser.error(f"--seconds must be a multiple of {SCRAPE_S:.0f}, the time between two scrapes")
-    if options.peers < 2 or options.settle < 0:
-        parser.error("--peers must be at least 2, and --settle at least 0")
-    figures = {}
-    for name in options.parts:
-        figures[name] = parts[name](options)
-        show(figures[name])
-    table.write(options.json, figures)
-
-
-if __name__ == "__main__":
-    main()
+    if not 2 <= options.peers <= _MOST_PEERS or options.settle < 0:
+        parser.error(f"--peers must be from 2 to {_MOST_PEERS}, and --settle at least 0")
+    sizes = {"large": options.peers + 1, "small": 9, "three": 3}
+    options.sizes = {part: sizes[part] for part in options.parts}
+    return options

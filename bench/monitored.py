@@ -19,20 +19,28 @@ from __future__ import annotations
 import argparse
 import time
 from collections.abc import Sequence
-from contextlib import closing
-from http.client import HTTPConnection
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
 
+import local_clients
 import table
-from footprint import EXPORTER_PORT, SCRAPE_S, Figures, TrafficWindow, cost, scrape_for, start_exporter
-from usage import WIRE, count_traffic, read_usage
+from local_clients import EXPORTER_COMMAND, SCRAPE_S
+from usage import WIRE, cost, count_traffic, daily_mb, read_traffic, read_usage
 from vagus_lab.fleet import fleet, until, verdict
+from vagus_lab.harness import LabHost
 from vagus_lab.tailscale.monitoring import MonitoringLab, UpgradableLab
 
 _NODE: Final = "a1"
 _LOSS: Final = {"clean": 0.0, "slight": 0.01, "heavy": 0.1, "dead": 0.0}
 _START_S: Final = 240.0
+
+Figures = dict[str, Any]
+
+
+def measure_traffic(host: LabHost, seconds: float) -> dict[str, float]:
+    before, since = read_traffic(host), time.monotonic()
+    time.sleep(seconds)
+    return daily_mb(before, read_traffic(host), time.monotonic() - since)
 
 
 def measure(peers: int, conditions: Sequence[str], settle_s: float, seconds: float) -> dict[str, dict[str, float]]:
@@ -54,9 +62,7 @@ def measure(peers: int, conditions: Sequence[str], settle_s: float, seconds: flo
             if condition == "dead":
                 lab.kill_host("c1")
             time.sleep(settle_s)
-            window = TrafficWindow([lab[_NODE]])
-            time.sleep(seconds)
-            figures[condition] = window.mb_per_day()
+            figures[condition] = measure_traffic(lab[_NODE], seconds)
     return figures
 
 
@@ -73,17 +79,14 @@ def measure_frugal(settle_s: float, seconds: float) -> Figures:
         processes = {
             "agent": lab.process(_NODE, "agent"),
             "upgrade service": lab.start_upgrader(host),
-            "node_exporter": start_exporter(host),
+            "node_exporter": host.spawn(EXPORTER_COMMAND, name="node-exporter"),
         }
         until(lambda: _is_frugal_and_upgradable(lab), "the node is frugal, and allows upgrades", _START_S, every_s=3)
-        address = lab.publish(host, EXPORTER_PORT).removeprefix("http://")
-        with closing(HTTPConnection(address, timeout=30)) as exporter:
-            scrape_for(settle_s, exporter)
-            window = TrafficWindow([host])
-            before = {name: read_usage(process.pid) for name, process in processes.items()}
-            scrape_for(seconds, exporter)
+        host.python(local_clients.__file__, "scrape", name="scraper")
+        time.sleep(settle_s)
+        before = {name: read_usage(process.pid) for name, process in processes.items()}
+        mb_per_day = measure_traffic(host, seconds)
         costs = {name: cost(before[name], read_usage(process.pid)) for name, process in processes.items()}
-        mb_per_day = window.mb_per_day()
         if not _is_frugal_and_upgradable(lab):
             raise SystemExit(f"{_NODE} has lost contact with the controller, so the figures would be too low")
     agent, upgrader, baseline = (row["cpu_percent"] for row in costs.values())

@@ -1,8 +1,11 @@
-"""Count automatic moves in the five-node reference fleet, under disturbances that should not cause any.
+"""Count automatic moves in the reference fleet, under disturbances that should not cause any.
 
 The disturbances are 5 % random loss each way on both paths, 25 busy processes on one node, and two broker restarts. For
 comparison, the output shows how often a single end reported a link as down, and roughly how many single probes were
 missed. Simpler failover rules would have acted on those.
+
+With nine nodes, the disturbances begin once the idle pairs sleep, which takes about four minutes. With five, no pair
+sleeps.
 """
 
 from __future__ import annotations
@@ -17,6 +20,7 @@ from typing import Any
 
 import table
 from priority import unit_priority
+from sleeping import sleeping_pairs, wait_for_sleep
 from vagus_lab.fleet import until
 from vagus_lab.harness import Lab, TcpStream
 from vagus_lab.tailscale.reference import ReferenceLab
@@ -24,22 +28,24 @@ from vagus_lab.tailscale.reference import ReferenceLab
 _LOADED_HOST = "b1"
 # Pairs that are far enough apart for early bursts. Their lost packets make the kernel report missing answers.
 _STREAMS = (("a1", "c1"), ("a2", "b1"))
-_PAIRS = 10
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--minutes", type=float, default=30.0)
+    parser.add_argument("--nodes", type=int, choices=(5, 9), default=9)
     parser.add_argument("--json", type=Path, metavar="FILE")
     options = parser.parse_args()
     seconds = options.minutes * 60
-    with ReferenceLab() as lab, ExitStack() as streams:
+    pairs = options.nodes * (options.nodes - 1) // 2
+    with ReferenceLab(options.nodes) as lab, ExitStack() as streams:
         lab.hide_pressure()
         lab.start()
-        until(lambda: len(lab.proven("overlay") & lab.proven("backup")) == _PAIRS, "both paths of every pair work")
+        until(lambda: len(lab.proven("overlay") & lab.proven("backup")) == pairs, "both paths of every pair work")
         for sender, receiver in _STREAMS:
             streams.enter_context(TcpStream(lab, sender, receiver, interval_s=0.1))
         time.sleep(10)
+        asleep = wait_for_sleep(lab) if options.nodes > 5 else set()
         started_at, started_wall = time.monotonic(), time.time()
         for path in ("overlay", "backup"):
             lab.loss(path, 0.05)
@@ -57,9 +63,12 @@ def main() -> None:
             time.sleep(5)
             loads.append(float(Path("/proc/loadavg").read_text().split()[0]))
         figures = _collect_figures(lab, started_wall, seconds, max(loads))
+        figures |= {"asleep_before": len(asleep), "asleep_after": len(sleeping_pairs(lab))}
     columns = ["minutes", "worst load1", "automatic moves", "down by one end", "pairs × paths", "suspicions, est."]
     keys = ["minutes", "load1", "moves", "downs", "links", "suspicions"]
     table.show("disturbances that should cause no move", columns, [[figures[key] for key in keys]])
+    sleepers = [[pairs, figures["asleep_before"], figures["asleep_after"]]]
+    table.show("sleeping pairs", ["all pairs", "asleep before the disturbances", "asleep at their end"], sleepers)
     table.write(options.json, figures)
     if figures["moves"]:
         raise SystemExit("moves:\n" + "\n".join(figures["why"]))

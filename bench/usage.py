@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import os
 import time
+from collections.abc import Mapping
 from contextlib import suppress
 from pathlib import Path
 from typing import Final, NamedTuple
@@ -52,6 +53,37 @@ def read_usage(pid: int) -> Usage:
     )
 
 
+def cost(before: Usage, after: Usage) -> dict[str, float]:
+    """Return the rates between two readings, and the memory at the second."""
+    seconds = after.at - before.at
+    wakeups = sum(count - before.wakeups.get(thread, 0) for thread, count in after.wakeups.items())
+    return {
+        "cpu_percent": 100 * (after.cpu_s - before.cpu_s) / seconds,
+        "wakeups_per_s": wakeups / seconds,
+        "resident_mb": after.resident_mb,
+        "private_mb": after.private_mb,
+    }
+
+
+def read_cgroup_usage(cgroup: Path) -> Usage:
+    """Return the totals of a cgroup and its children. The CPU time includes processes that have ended."""
+    processes = []
+    for folder, _, _ in os.walk(cgroup):
+        with suppress(OSError):
+            for pid in Path(folder, "cgroup.procs").read_text().split():
+                # A process that is exiting has no memory figures.
+                with suppress(OSError, StopIteration):
+                    processes.append(read_usage(int(pid)))
+    stat = dict(line.split() for line in (cgroup / "cpu.stat").read_text().splitlines())
+    return Usage(
+        at=time.monotonic(),
+        cpu_s=int(stat["usage_usec"]) / 1e6,
+        wakeups={thread: count for process in processes for thread, count in process.wakeups.items()},
+        resident_mb=sum(process.resident_mb for process in processes),
+        private_mb=sum(process.private_mb for process in processes),
+    )
+
+
 def backup_daemon(host: LabHost) -> psutil.Process:
     """Return the wireguard-go that `vagus-agent tunnel up` has started. Its parent is the host's first process."""
     (daemon,) = (child for child in psutil.Process(host.pid).children() if child.name() == "wireguard-go")
@@ -76,6 +108,7 @@ def _udp_with(magic: str) -> str:
 
 
 WIRE: Final = "everything on the wire"
+OWN: Final = "the agent's own traffic"
 KINDS: Final = (
     *(
         TrafficKind("reports and MQTT pings", f"tcp {side} {MQTT_TLS_PORT}", tunnel)
@@ -114,3 +147,9 @@ def read_traffic(host: LabHost) -> dict[str, int]:
         counter, overhead = counters[f"kind{number}"], _ETHERNET_BYTES + (_TUNNEL_BYTES if kind.tunnel else 0)
         totals[kind.name] += counter["bytes"] + overhead * counter["packets"]
     return totals
+
+
+def daily_mb(before: Mapping[str, int], after: Mapping[str, int], seconds: float) -> dict[str, float]:
+    """Convert two results of `read_traffic` into MB a day, and add the sum of the agent's own kinds."""
+    rates = {name: (after[name] - before[name]) / 1e6 * DAY_S / seconds for name in after}
+    return {OWN: sum(rates[name] for name in {kind.name for kind in KINDS if kind.own}), **rates}

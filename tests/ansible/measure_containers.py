@@ -18,6 +18,7 @@ import table
 from advice_table import container
 from container_host import PLACEMENTS, SET_UP
 from hosts import booted, cgroup_roots
+from local_clients import EXPORTER_COMMAND
 from monitored_host import MonitoredHost, build_release
 from usage import read_usage
 from vagus_agent.schedule import periods
@@ -68,8 +69,7 @@ def main() -> None:
         vps.host.write(f"/etc/systemd/system/{runtime}.service.d/slice.conf", "[Service]\nSlice=runtime.slice\n")
         vps.run(f"systemctl daemon-reload; systemctl restart {runtime}; {SET_UP}")
         vps.install()
-        argv = ["prometheus-node-exporter", "--web.listen-address=127.0.0.1:9100", "--no-collector.systemd"]
-        exporter = vps.host.spawn(argv, name="node-exporter").pid
+        exporter = vps.host.spawn(EXPORTER_COMMAND, name="node-exporter").pid
         vps.run(f"systemctl stop vagus-discover.timer; systemd-run sh -c '{_SCRAPE}'")
         without, mb_without = measure(vps, exporter, periods.CONTAINER_USAGE_S)
         for number in range(_CONTAINERS):

@@ -2,18 +2,13 @@
 
 from __future__ import annotations
 
-import re
-
 import pytest
 
 import blackout
+import first_connection
 from blackout import CutResult
-
-
-def cells(output: str, table_title: str, row_title: str) -> list[str]:
-    [table] = [part for part in output.split("\n\n") if part.lstrip().startswith(table_title)]
-    rows = (re.split(r"\s{2,}", line.strip()) for line in table.splitlines())
-    return next(row[1:] for row in rows if row[0] == row_title)
+from first_connection import FirstConnection
+from unit.bench.printed_tables import cells
 
 
 def test_tables_show_unmoved_routes_and_compare_with_frr_at_the_same_load(capsys: pytest.CaptureFixture[str]) -> None:
@@ -34,3 +29,11 @@ def test_tables_show_unmoved_routes_and_compare_with_frr_at_the_same_load(capsys
     assert cells(output, "time until", frozen) == ["not moved"]
     assert cells(output, "time until", load) == ["500 ms (500 ms), 1 not moved"]
     assert cells(output, "etcd elections", load) == ["1"]
+
+
+def test_first_connections_that_time_out_are_counted(capsys: pytest.CaptureFixture[str]) -> None:
+    asleep = [FirstConnection(("a1", peer), seconds) for peer, seconds in {"b1": 1.0, "c1": 3.0, "d1": None}.items()]
+    blackout.show_first_connections({"asleep": asleep, "awake": [FirstConnection(("a2", "b2"), None)]})
+    output = capsys.readouterr().out
+    assert cells(output, "first connection", first_connection.ROWS["asleep"]) == ["2000 ms (3000 ms)", "3", "1"]
+    assert cells(output, "first connection", first_connection.ROWS["awake"]) == ["-", "1", "1"]

@@ -1,0 +1,263 @@
+"""Runs the fleets of `bench/footprint` on booted hosts. bench/footprint.py describes the measurement."""
+
+from __future__ import annotations
+
+import json
+import os
+import re
+import secrets
+import subprocess
+import sys
+import tempfile
+import time
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, suppress
+from pathlib import Path
+from statistics import fmean
+from typing import Any, Final
+
+import etcd_cluster
+import footprint
+import local_clients
+import table
+from footprint import CONTROLLER, EXPORTER, HostRecord, Sample
+from hosts import BootedHost, HostPlacement, Hosts, LabError, booted, cgroup_roots
+from page_visit import visit_page
+from playbook_fleet import all_proven, build_release
+from usage import Usage, count_traffic, read_cgroup_usage, read_traffic
+from vagus_lab.harness.hosts import HERE
+from vagus_lab.harness.services import require_program
+from vagus_lab.polling import PollTimeout, until
+from vagus_lab.tailscale.reference import HOMES, K3S_TIMERS
+
+_VPS, _BARE, _ETCD = "vps", "bare", "a1"
+# A unit's cgroup vanishes when its process ends, but a slice keeps the CPU time. This gives each unit its own slice.
+_SLICES: Final = ("/etc/systemd/system/vagus-.service.d/slice.conf", "[Service]\nSlice=system-%p.slice\n")
+_OTHER_CGROUPS: Final = {
+    "tailscaled": "system.slice/tailscaled.service",
+    "systemd": "init.scope",
+    "dbus": "system.slice/dbus.service",
+    EXPORTER: "system.slice/node-exporter.service",
+}
+_APT: Final = "DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends"
+_SET_UP: Final = f"""
+{_APT} mosquitto openssl curl
+tar -xf release.tar && cd vagus-*/
+./install-release --release . --parts agent,etcd,controller --activate
+vagus-controller setup --auto --yes
+printf '\\n[load]\\nenter_per_core = 1000\\n' >>/etc/vagus/controller.toml
+systemctl restart vagus-controller
+"""
+# The CPU, memory and disks that a container sees belong to the machine that runs the benchmark.
+_IGNORE_SHARED: Final = "for name in cpu io memory oom '/dev/md*' /; do vagusctl health ignore \"$name\"; done"
+_START_S: Final = 240.0
+_STARTED_AT: Final = time.monotonic()
+
+
+def _echo(text: str) -> None:
+    minutes, seconds = divmod(round(time.monotonic() - _STARTED_AT), 60)
+    sys.stderr.write(f"  {minutes:2}:{seconds:02} {text} (load {os.getloadavg()[0]:.1f})\n")
+
+
+def _run(host: BootedHost, script: str) -> str:
+    result = host.ssh(f"set -e\n{script}", check=False, input="", timeout_s=900)
+    if result.returncode:
+        raise LabError(f"{host.name}: {script}\n{result.stdout[-3000:]}{result.stderr[-3000:]}")
+    return result.stdout
+
+
+def _boot(stack: ExitStack, size: int) -> Hosts:
+    """Boot a VPS, `size - 1` nodes that take turns in the homes, and the host without vagus."""
+    sites = list(HOMES)
+    names = [f"{sites[number % len(sites)]}{number // len(sites) + 1}" for number in range(size - 1)]
+    homes = {name: name[0] for name in names} | {_BARE: sites[0]}
+    placements = {name: HostPlacement("", "", home=home) for name, home in homes.items()}
+    routers = {site: HOMES[site] for site in sites if site in homes.values()}
+    return stack.enter_context(booted(_VPS, *homes, placements=placements, homes=routers, real_tailscale=True))
+
+
+class MeasuredFleet:
+    def __init__(self, hosts: Hosts, *, etcd: bool) -> None:
+        self.hosts, self.vps = hosts, hosts[_VPS]
+        self.members = [host for host in hosts.values() if host.name not in (_VPS, _BARE)]
+        self.nodes = [host for host in self.members if not (etcd and host.name == _ETCD)]
+        self.records = {_VPS: HostRecord("controller"), _BARE: HostRecord("bare")}
+        self.records |= {host.name: HostRecord("etcd") for host in self.members if host not in self.nodes}
+        # The nodes of a home differ in their busy half.
+        for number, host in enumerate(sorted(self.nodes, key=lambda node: node.name)):
+            self.records[host.name] = HostRecord("node", busy_half=number % 2)
+        self.states: list[dict[str, Any]] = []
+        # The period in seconds of each timer's unit.
+        self._periods: dict[str, float] = {}
+        self._cgroups = {name: self._find_cgroup(name) for name in hosts}
+
+    def _find_cgroup(self, name: str) -> Path:
+        found = (file for root in cgroup_roots() for file in (root / self.hosts.dir.name / name).rglob("cgroup.events"))
+        return next(file.parents[1] for file in found if file.parent.name == "init.scope")
+
+    def _ask(self, command: str) -> Any:
+        return json.loads(_run(self.vps, f"vagusctl {command} --json"))
+
+    # --- installation ------------------------------------------------------------------------------------------------
+
+    def set_up_controller(self, release: Path) -> None:
+        """Set the VPS up, with a channel that has delivered a notification. That loads the notification library."""
+        archive = self.hosts.dir / "release.tar"
+        subprocess.run(["tar", "-C", release.parent, "-cf", archive, release.name], check=True)
+        self.vps.copy(archive, "/root/release.tar")
+        self.vps.write(*_SLICES)
+        self.vps.python(HERE / "webhook.py", 8300, self.hosts.dir / "webhook.jsonl", name="webhook")
+        _run(self.vps, _SET_UP)
+        until(lambda: self._ask("nodes"), "the controller knows its own node", every_s=2, ignoring=(LabError,))
+        _run(self.vps, _IGNORE_SHARED)
+        _run(self.vps, "echo json://127.0.0.1:8300 | vagusctl notify add phone; vagusctl notify test phone")
+
+    def join(self, host: BootedHost) -> None:
+        host.write(*_SLICES)
+        line = _run(self.vps, f"vagusctl nodes add {host.name} --site {host.name[0]}").strip()
+        _run(host, f"{_APT} curl\n{line}")
+
+    def start_counting(self) -> None:
+        """Count the traffic, start node_exporter in each home, and stop the timers that `time_timers` covers."""
+        program = Path(require_program(local_clients.EXPORTER_COMMAND[0], "prometheus-node-exporter"))
+        for host in {node.router: node for node in self.nodes}.values():
+            host.copy(program, "/usr/bin")
+            host.ssh(["systemd-run", "--unit=node-exporter", *local_clients.EXPORTER_COMMAND])
+            host.python(local_clients.__file__, "scrape", name="scraper")
+        for host in self.hosts.values():
+            count_traffic(host)
+        timers = _run(self.nodes[0], "systemctl list-units --plain --no-legend 'vagus-*.timer' | cut -d' ' -f1").split()
+        for timer in timers:
+            settings = _run(self.nodes[0], f"systemctl show -p Unit -p TimersMonotonic {timer}")
+            if period := re.search(r"OnUnit(?:Ina|A)ctiveUSec=(.+?) ;", settings):
+                microseconds = _run(self.nodes[0], f"systemd-analyze timespan '{period[1]}'").splitlines()[1].split()[1]
+                self._periods[re.findall(r"^Unit=(.+)\.service", settings, re.M)[0]] = int(microseconds) / 1e6
+                for host in (self.vps, *self.members):
+                    _run(host, f"systemctl stop {timer}")
+
+    def count_unproven(self) -> int:
+        size = len(self.members) + 1
+        return size * (size - 1) // 2 - sum(all_proven([pair]) for pair in self._ask("links"))
+
+    # --- measuring ---------------------------------------------------------------------------------------------------
+
+    def _read_units(self, name: str) -> dict[str, Usage]:
+        root = self._cgroups[name]
+        slices = root.glob("system.slice/system-vagus.slice/*.slice")
+        cgroups = {path.stem.removeprefix("system-"): path for path in slices}
+        cgroups |= {unit: root / path for unit, path in _OTHER_CGROUPS.items()}
+        return {unit: read_cgroup_usage(path) for unit, path in cgroups.items() if path.exists()}
+
+    def take_samples(self) -> None:
+        """Read every host's totals from outside, because ssh would add to its traffic and wake its agent."""
+        for name, host in self.hosts.items():
+            self.records[name].samples.append(Sample(time.monotonic(), self._read_units(name), read_traffic(host)))
+
+    def connect_locally(self, half: int | None) -> None:
+        """Make local connections on the nodes whose busy half this is, and on no others."""
+        for host in self.nodes:
+            if (running := host.processes.pop("connections", None)) is not None:
+                if not running.alive:
+                    raise LabError(f"{host.name}: the local connections have stopped:\n{running.tail()}")
+                running.kill()
+            if self.records[host.name].busy_half == half:
+                host.python(local_clients.__file__, "connect", name="connections")
+
+    def note_state(self) -> None:
+        """Record what shows whether the fleet is idle."""
+        statuses = [json.loads(_run(host, "tailscale status --json")) for host in self.nodes]
+        incidents = [incident["title"] for incident in self._ask("incidents")]
+        for title in incidents:
+            _echo(f"open incident among {len(self.members) + 1} nodes: {title}")
+        active = fmean(sum(peer["Active"] for peer in status["Peer"].values()) for status in statuses)
+        self.states.append({"active_peers": active, "unproven": self.count_unproven(), "incidents": incidents})
+
+    def time_timers(self) -> None:
+        """Run each timer's job once on every node, and spread its CPU time over the timer's period."""
+        for host in self.members:
+            for unit, period_s in self._periods.items():
+                before = self._read_units(host.name).get(unit)
+                _run(host, f"systemctl start {unit}")
+                cpu_s = self._read_units(host.name)[unit].cpu_s - (before.cpu_s if before else 0.0)
+                self.records[host.name].timer_percent[unit] = 100 * cpu_s / period_s
+
+    def use_controller(self) -> dict[str, float]:
+        """Return the controller's resident MB after each of two features that load code on demand."""
+        password = secrets.token_hex(12)
+        _run(self.vps, f"echo {password} | vagus-controller users set-password operator")
+        visit_page("http://127.0.0.1:8118", password, self._ask("links")[0]["name"], network_of=self.vps.pid)
+        after_page = self._read_units(_VPS)[CONTROLLER].resident_mb
+        _run(self.vps, "echo http://127.0.0.1:8118/healthz | vagusctl heartbeat set; vagusctl heartbeat test")
+        after_heartbeat = self._read_units(_VPS)[CONTROLLER].resident_mb
+        return {"after the page has been used": after_page, "with a heartbeat too": after_heartbeat}
+
+
+def _install(stack: ExitStack, sizes: dict[str, int]) -> dict[str, MeasuredFleet]:
+    folder = Path(stack.enter_context(tempfile.TemporaryDirectory()))
+    # More installations at once would starve the agents that already run.
+    with ThreadPoolExecutor(os.cpu_count()) as pool:
+        _echo(f"building a release, and booting {sum(sizes.values()) + len(sizes)} hosts")
+        release = pool.submit(build_release, folder)
+        fleets = {part: MeasuredFleet(_boot(stack, size), etcd=part == "large") for part, size in sizes.items()}
+        if "large" in fleets:
+            member = fleets["large"].hosts[_ETCD]
+            member.service = member.ssh("tailscale ip -4").stdout.strip()
+            stack.enter_context(etcd_cluster.running_cluster(member, options=(*K3S_TIMERS, "--unsafe-no-fsync")))
+        _echo("setting up the controllers")
+        list(pool.map(lambda fleet: fleet.set_up_controller(release.result()), fleets.values()))
+        _echo("joining the nodes")
+        joins = [(fleet, host) for fleet in fleets.values() for host in fleet.members]
+        list(pool.map(lambda join: MeasuredFleet.join(*join), joins))
+    return fleets
+
+
+def _measure(fleets: list[MeasuredFleet], settle_s: float, seconds: float) -> None:
+    _echo("waiting until both paths of every pair are proven")
+    for fleet in fleets:
+        fleet.start_counting()
+    # The output counts the pairs that stay unproven, so the run can go on.
+    with suppress(PollTimeout):
+        until(lambda: not any(fleet.count_unproven() for fleet in fleets), "proven paths", _START_S, every_s=5)
+    _echo(f"settling for {settle_s:.0f} s")
+    # The queries come a while before the window, because a connection keeps an agent busy for half a minute.
+    quiet_s = min(settle_s, 40.0)
+    time.sleep(settle_s - quiet_s)
+    settled_at = time.monotonic() + quiet_s
+    for fleet in fleets:
+        fleet.note_state()
+    time.sleep(max(0.0, settled_at - time.monotonic()))
+    _echo(f"measuring for {seconds:.0f} s")
+    started_at = time.monotonic()
+    for number, half in enumerate((0, 1, None)):
+        time.sleep(max(0.0, started_at + number * seconds / 2 - time.monotonic()))
+        for fleet in fleets:
+            fleet.take_samples()
+        for fleet in fleets:
+            fleet.connect_locally(half)
+
+
+def main() -> None:
+    options = footprint.parse_options()
+    with ExitStack() as stack:
+        fleets = _install(stack, options.sizes)
+        _measure(list(fleets.values()), options.settle, options.seconds)
+        conditions = {"seconds": options.seconds, "load": os.getloadavg()[0]}
+        _echo("timing the timers' jobs")
+        figures = {}
+        for part, fleet in fleets.items():
+            fleet.note_state()
+            fleet.time_timers()
+            figures[part] = footprint.summarize(list(fleet.records.values())) | conditions | {"states": fleet.states}
+        footprint.show(figures.values())
+        sys.stdout.flush()
+        table.write(options.json, figures)
+        largest = max(options.sizes, key=options.sizes.get)
+        in_use = figures[largest]["controller_mb_in_use"] = fleets[largest].use_controller()
+        rows = [[when, f"{mb:.1f}"] for when, mb in in_use.items()]
+        table.show(f"The controller of {options.sizes[largest]} nodes", ["", "resident MB"], rows)
+        table.write(options.json, figures)
+    _echo("done")
+
+
+if __name__ == "__main__":
+    main()
