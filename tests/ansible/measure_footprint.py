@@ -93,7 +93,7 @@ class MeasuredFleet:
 
     def _find_cgroup(self, name: str) -> Path:
         found = (file for root in cgroup_roots() for file in (root / self.hosts.dir.name / name).rglob("cgroup.events"))
-        return next(file.parents[1] for file in found if file.parent.name == "init.scope")
+        return next(file.parents[1] for file in found if file.parent.name == "system.slice")
 
     def _ask(self, command: str) -> Any:
         return json.loads(_run(self.vps, f"vagusctl {command} --json"))

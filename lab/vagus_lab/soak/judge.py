@@ -1,7 +1,7 @@
 """Compares each notification with the true state of the fleet at the time it was sent. It does no I/O.
 
 The judge reads what the owner reads: the severity, the title and the text. It uses none of the controller's code.
-docs/contributing/benchmarks.md lists the checks.
+docs/contributing/long-checks.md lists the checks.
 
 A statement counts as false only if it was false throughout the last `LAG_S` seconds. `_knowable_outages` leaves out
 the outages that no controller could report. Not knowing never excuses a false statement, and a true statement fails
