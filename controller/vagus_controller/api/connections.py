@@ -15,6 +15,7 @@ import socket
 from collections import Counter
 from collections.abc import Callable, Sequence
 from contextlib import suppress
+from email.utils import formatdate
 from ipaddress import IPv4Network, IPv6Network, ip_address
 from ssl import SSLContext
 from time import monotonic
@@ -99,6 +100,7 @@ class _CountingProtocol(H11Protocol):
 
     def data_received(self, data: bytes) -> None:
         self.on_data(len(data))
+        self.server_state.default_headers = [(b"date", formatdate(usegmt=True).encode()), *self.config.encoded_headers]
         super().data_received(data)
 
 
@@ -109,6 +111,7 @@ class ConnectionAcceptor:
         self._server = server
         self._limit = limit
         self._open: list[HttpConnection] = []
+        self._has_clients = asyncio.Event()
 
     async def accept(self, listener: Listener) -> None:
         """Accept connections from `listener` until cancelled."""
@@ -127,6 +130,7 @@ class ConnectionAcceptor:
                     self._make_room(self._open_connections(), self._limit)
                     connection = HttpConnection(client, address[0])
                     self._open.append(connection)
+                    self._has_clients.set()
                     tasks.create_task(self._attach(connection, self._server.config.ssl))
                 else:
                     client.close()
@@ -142,6 +146,8 @@ class ConnectionAcceptor:
         # No cleanup is needed on an error, because asyncio closes the socket after a failed TLS handshake.
         with suppress(OSError):
             client.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, _STALL_TIMEOUT_MS)
+            # Without this, a response's body waits 40 ms for the client to acknowledge its headers.
+            client.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             await asyncio.get_running_loop().connect_accepted_socket(lambda: protocol, client, ssl=tls)
 
     def _on_data(self, connection: HttpConnection, size: int) -> None:
@@ -152,6 +158,9 @@ class ConnectionAcceptor:
 
     async def _drop_expired(self) -> None:
         while True:
+            if not self._open:
+                self._has_clients.clear()
+                await self._has_clients.wait()
             await asyncio.sleep(REQUEST_TIMEOUT_S / 10)
             for connection in self._open_connections():
                 if not connection.authenticated and monotonic() - connection.request_started_at > REQUEST_TIMEOUT_S:

@@ -32,11 +32,17 @@ class _EmbeddedServer(uvicorn.Server):
         super().__init__(config)
         self._listeners = listeners
         self._connections = ConnectionAcceptor(self, limit)
+        self._stopping = asyncio.Event()
+
+    def stop(self) -> None:
+        self.should_exit = True
+        self._stopping.set()
 
     async def main_loop(self) -> None:
         async with asyncio.TaskGroup() as tasks:
             accepting = [tasks.create_task(self._connections.accept(listener)) for listener in self._listeners]
-            await super().main_loop()
+            # uvicorn's own loop wakes up ten times a second, to read `should_exit` and to update the Date header.
+            await self._stopping.wait()
             for task in accepting:
                 task.cancel()
         for listener in self._listeners:
@@ -124,7 +130,7 @@ async def serve_until_cancelled(
         await asyncio.shield(serve_task)
     except asyncio.CancelledError:
         before_shutdown()
-        server.should_exit = True
+        server.stop()
         await asyncio.wait([serve_task], timeout=2 * _SHUTDOWN_TIMEOUT_S)
         raise
     finally:

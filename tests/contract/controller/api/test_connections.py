@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import time
 from contextlib import ExitStack
+from email.utils import parsedate_to_datetime
 from ipaddress import ip_network
 from pathlib import Path
 
@@ -41,6 +43,15 @@ def test_idle_connections_do_not_lock_out_other_clients(
         api_server.publish("event", api_server.record_event("pi-osaka", "still streaming"))
         assert any("still streaming" in line for line in stream.iter_lines())
     assert not [record.message for record in caplog.records if record.levelname == "ERROR"]
+
+
+def test_responses_on_a_kept_connection_are_dated_and_do_not_wait_for_an_acknowledgement(client: httpx.Client) -> None:
+    client.get("/healthz")
+    started = time.time()
+    responses = [client.get("/healthz") for _ in range(20)]
+    # Linux delays an acknowledgement by 40 ms. A busy machine delays only some of the responses.
+    assert min(response.elapsed.total_seconds() for response in responses) < 0.04
+    assert int(started) <= parsedate_to_datetime(responses[-1].headers["date"]).timestamp() <= time.time()
 
 
 def test_tailnet_listener_serves_only_clients_in_the_tailnet(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
