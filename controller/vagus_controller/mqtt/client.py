@@ -28,9 +28,10 @@ from typing import Any, Final
 import paho.mqtt.client as mqtt
 from paho.mqtt.enums import MQTTErrorCode
 from paho.mqtt.reasoncodes import ReasonCode
+from paho.mqtt.subscribeoptions import SubscribeOptions
 
 from vagus_controller import config
-from vagus_protocol.brokers import RETURN_SOON_S, Rotation
+from vagus_protocol.brokers import PING_AFTER_S, RETURN_SOON_S, Rotation
 from vagus_runtime.mqtt import BrokerUnreachable, MqttConnection
 from vagus_runtime.rate_limit import LogRateLimiter
 
@@ -40,6 +41,8 @@ DISCONNECT_TIMEOUT_S: Final = 1.0
 RECEIVE_BYTES: Final = 256 * 1024
 # Number of messages handled before yielding to the event loop; about 5 ms of work.
 BATCH_SIZE: Final = 100
+# Seconds between checks while the session is on a fallback broker, or while its keepalive ping is overdue.
+_POLL_S: Final = 0.5
 
 
 class _BufferedMqttClient(MqttConnection):
@@ -131,6 +134,18 @@ class _BufferedMqttClient(MqttConnection):
     @property
     def unconfirmed(self) -> bool:
         return bool(self._out_messages)
+
+    def ping_due_in(self, now: float) -> float:
+        """Return the seconds until the watchdog or MQTT's keepalive needs attention, if the connection stays idle."""
+        # The keepalive stays overdue while the socket accepts no data, which must not cause a busy loop.
+        return min(self.watchdog.deadline() - now, max(self._last_msg_out + self._keepalive_s - now, _POLL_S))
+
+    def subscribe_to(self, subscriptions: tuple[tuple[str, int], ...]) -> None:
+        """With MQTT 5, ask the broker not to send back the reports that this client publishes."""
+        if self._protocol != mqtt.MQTTv5:
+            self.subscribe(list(subscriptions))
+            return
+        self.subscribe([(name, SubscribeOptions(qos, noLocal=name.endswith("/report"))) for name, qos in subscriptions])
 
 
 class BrokerSession:
@@ -302,7 +317,7 @@ class BrokerSession:
         log.info("mqtt: session with %s", label)
         self._notify_session(self._on_session, True, f"session with {label}")
         while True:
-            ended = await self._tick(client)
+            ended = await self._tick(client, _POLL_S if index else PING_AFTER_S)
             if self._return_soon:
                 self._rotation.expedite_return(monotonic(), RETURN_SOON_S)
             if attempt is None and not ended and (preferred := self._rotation.preferred_due(monotonic())) is not None:
@@ -324,9 +339,9 @@ class BrokerSession:
         self._notify_session(self._on_session, False, f"{label}: {self._end_reason}")
         return index, None
 
-    async def _tick(self, client: _BufferedMqttClient) -> bool:
-        """Wait briefly for the session to end, then handle keepalive pings. Return True if the session has ended."""
-        wait_s = min(max(client.watchdog.deadline() - monotonic(), 0.001), 0.5)
+    async def _tick(self, client: _BufferedMqttClient, longest_s: float) -> bool:
+        """Wait until the session ends or a keepalive ping is due, and send it. Return True if the session has ended."""
+        wait_s = min(max(client.ping_due_in(monotonic()), 0.001), longest_s)
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(wait_s):
                 await self._ended.wait()
@@ -358,7 +373,7 @@ class BrokerSession:
         client.on_socket_close = on_close
         self._client = client
         loop.add_reader(fd, self._on_readable, client)
-        client.subscribe(list(self._subscriptions))
+        client.subscribe_to(self._subscriptions)
         if client.buffered:
             self._drain(client)
 

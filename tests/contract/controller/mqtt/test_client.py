@@ -22,6 +22,7 @@ from vagus_protocol.codec import MAX_ORDERS
 PRESENCE = topics.controller("lab", "brain")
 WILL = b'{"v":1,"controller":"brain","session":"s","online":false}'
 REPORT = topics.node("lab", "pi", "report")
+EVENT = topics.node("lab", "pi", "event")
 
 
 class SessionRecorder:
@@ -118,8 +119,8 @@ def test_broker_retains_the_leaders_state_message_even_at_its_maximum_size(
         async with broker_session(local_broker(broker.port), protocol=protocol) as (session, recorder):
             await asyncio.wait_for(session.barrier(), DEFAULT_TIMEOUT_S)
             assert session.publish(topic, orders, qos=1, retain=True)
-            assert session.publish(REPORT, b"after it", qos=1)
-            await recorder.until(lambda: (REPORT, b"after it", False) in recorder.messages, "message after the orders")
+            assert session.publish(EVENT, b"after it", qos=1)
+            await recorder.until(lambda: (EVENT, b"after it", False) in recorder.messages, "message after the orders")
             assert (topic, orders, False) in recorder.messages, "the session must receive its own orders"
         async with broker_session(local_broker(broker.port), protocol=protocol) as (session, recorder):
             await asyncio.wait_for(session.barrier(), DEFAULT_TIMEOUT_S)
@@ -127,6 +128,20 @@ def test_broker_retains_the_leaders_state_message_even_at_its_maximum_size(
 
     with Mosquitto() as broker:
         asyncio.run(run())
+
+
+def test_republished_report_reaches_other_programs_but_is_not_sent_back() -> None:
+    async def run() -> None:
+        async with broker_session(local_broker(broker.port)) as (session, recorder):
+            await asyncio.wait_for(session.barrier(), DEFAULT_TIMEOUT_S)
+            assert session.publish(REPORT, b"expanded", qos=0)
+            assert session.publish(EVENT, b"after it", qos=0)
+            await recorder.until(lambda: (EVENT, b"after it", False) in recorder.messages, "message after the report")
+            assert REPORT not in [topic for topic, _, _ in recorder.messages]
+
+    with Mosquitto() as broker, MqttRecorder(broker.port, REPORT) as other:
+        asyncio.run(run())
+        assert other.wait_for(lambda message: message.topic == REPORT, "report").payload == b"expanded"
 
 
 @pytest.mark.parametrize("protocol", ["5", "3.1.1"])
