@@ -282,6 +282,8 @@ class Config(Section, frozen=True, kw_only=True):
     tailscale: TailscaleConfig | None = None
     kubernetes: KubernetesConfig = KubernetesConfig()
     checks: tuple[CheckConfig, ...] = ()
+    # Whether the node runs the checks that operators add on the controller. Those in `checks` run in any case.
+    accept_checks: bool = True
     # If None, the node uses only the peers in its settings file, and the controller does not announce the node to other
     # nodes.
     roster: RosterConfig | None = None

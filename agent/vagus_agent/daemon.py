@@ -28,6 +28,7 @@ from vagus_agent.access.service import AccessService
 from vagus_agent.cluster.changes import clear_after_rollback
 from vagus_agent.cluster.lent_address import AddressLender
 from vagus_agent.cluster.service import ClusterService
+from vagus_agent.collectors.check_orders import CheckOrders
 from vagus_agent.collectors.dns import DnsProbe
 from vagus_agent.collectors.etcd import EtcdProbe
 from vagus_agent.collectors.kubernetes import KubernetesProbe
@@ -113,6 +114,7 @@ class Agent:
     _tailscale: TailscaleWatch
     _link_reporter: LinkReporter
     _sources: ReportSources
+    _reporter: Reporter
     _obstacles: ObstacleWatch
 
     def __init__(self, file: Path, config: Config, keys: AgentKeys) -> None:
@@ -181,6 +183,7 @@ class Agent:
             await self._access.start()
             await self._driver.adopt_routes()
             await self._copies.start()
+            await self._check_orders.start()
             self._health.on_restored(restored)
             # This call excludes all existing objects from garbage collection, and blocks for 0.1 s on a small machine.
             # It runs before probing starts, so that it cannot delay a probe.
@@ -316,6 +319,7 @@ class Agent:
         logs.set_level(config.log_level)
         self._core.reconfigure(config, monotonic(), random.random())
         self._checks.reconfigure(config.checks)
+        self._check_orders.reconfigure(config)
         self._obstacles.reconfigure(config)
         self._traffic.reconfigure(config)
         self._tailscale.reconfigure(config)
@@ -340,6 +344,9 @@ class Agent:
         interfaces = [path.interface for path in config.paths]
         self._system = SystemProbe(config.report, interfaces=interfaces, container_of=self._workloads.container_of)
         self._checks = ServiceChecks(config.checks, config.addresses, self._health.on_service_change)
+        self._check_orders = CheckOrders(
+            config, self._session, self._health.on_service_change, lambda: self._reporter.report_soon()
+        )
         self._units = UnitProbe(SystemdBus())
         self._dns = DnsProbe(config.state_dir)
         self._kubernetes = KubernetesProbe(config.kubernetes)
@@ -494,6 +501,7 @@ class Agent:
             workloads=self._workloads,
             dns=self._dns,
             checks=self._checks,
+            check_orders=self._check_orders,
             certificates=self._certificates,
             link_reporter=self._link_reporter,
             traffic=self._traffic,
@@ -531,6 +539,7 @@ class Agent:
             traffic=self._poller,
             ports=self._ports,
             checks=self._checks,
+            check_orders=self._check_orders,
             conntrack_flush=self._conntrack_flush,
             repair=self._repair,
             settings=self._settings,

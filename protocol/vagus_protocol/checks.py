@@ -43,7 +43,7 @@ class InvalidCheck(NamedTuple):
     is_link_local: bool = False
 
 
-class Endpoint(NamedTuple):
+class CheckTarget(NamedTuple):
     """A parsed target. `path` includes the query, and is "" for a TCP check."""
 
     scheme: str
@@ -75,7 +75,7 @@ def validate(order: CheckOrder) -> InvalidCheck | None:
     return None
 
 
-def parse_target(target: str) -> Endpoint | InvalidCheck:
+def parse_target(target: str) -> CheckTarget | InvalidCheck:
     """Parse an http or https URL, or HOST:PORT. The message never repeats the target, which may hold a password."""
     if not (target.isascii() and target.isprintable()) or " " in target or "\\" in target:
         return InvalidCheck("target", "The target must be ASCII without spaces. Percent-encode other characters")
@@ -93,7 +93,7 @@ def parse_target(target: str) -> Endpoint | InvalidCheck:
     if problem := _check_host(host):
         return problem
     path = f"{url.path or '/'}{'?' if url.query else ''}{url.query}" if is_url else ""
-    return Endpoint(url.scheme, host, port or (443 if url.scheme == "https" else 80), path)
+    return CheckTarget(url.scheme, host, port or (443 if url.scheme == "https" else 80), path)
 
 
 def _check_host(host: str) -> InvalidCheck | None:

@@ -141,6 +141,8 @@ class Presence(Payload, frozen=True, kw_only=True):
     kernel: Text = ""
     # Whether the agent runs checks that the controller orders. None if its release is older than 0.9.
     accepts_checks: bool | None = None
+    # The node's private IPv4 addresses. They show which node a check's target is on.
+    lan: Annotated[tuple[Text, ...], Meta(max_length=8)] = ()
 
     @property
     def is_last_will(self) -> bool:
@@ -675,11 +677,11 @@ class Service(Message, frozen=True, kw_only=True):
     failure: Text = ""
     # The HTTP status of the last response.
     status: Count | None = None
-    # The IP address and the port that a failing check has tried.
+    # The IP address that a failing check has tried.
     address: Text = ""
-    port: Count = 0
-    # The time until the HTTPS certificate expires, by the node's clock.
+    # The time until the HTTPS certificate expires, by the node's clock, and its whole period of validity.
     certificate_expires_s: Number | None = None
+    certificate_lifetime_s: Number | None = None
 
 
 MAX_BROKEN_UNITS: Final = 32
@@ -1181,7 +1183,7 @@ class CheckOrder(Message, frozen=True, kw_only=True):
     """A check that the owner has added on the controller. `checks.py` has the rules that it must meet.
 
     `target` is a URL or HOST:PORT. Without an expected `status`, redirects are followed, and any status below 400
-    passes. With `accept_self_signed`, the certificate's issuer and names are not verified, but its expiry still is.
+    passes. With `accept_self_signed`, any certificate passes, but its expiry is still reported.
     """
 
     name: str

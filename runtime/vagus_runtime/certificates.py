@@ -191,11 +191,23 @@ def _decode(pem: str) -> list[_CertificateFields]:
     certificates = []
     for block in _PEM.findall(pem):
         with suppress(ValueError, IndexError):
-            certificate = _der_elements(ssl.PEM_cert_to_DER_cert(block))[0][1]
-            fields = [value for tag, value in _der_elements(_der_elements(certificate)[0][1]) if tag != _VERSION_TAG]
-            _serial, _algorithm, issuer, validity, subject = fields[:5]
-            certificates.append(_CertificateFields(subject, issuer, _parse_time(*_der_elements(validity)[1])))
+            _serial, _algorithm, issuer, period, subject = _signed_fields(ssl.PEM_cert_to_DER_cert(block))[:5]
+            certificates.append(_CertificateFields(subject, issuer, _parse_time(*_der_elements(period)[1])))
     return certificates
+
+
+def validity(der: bytes) -> tuple[float, float] | None:
+    """Return the Unix times at which a certificate becomes valid and expires, or None if it is malformed."""
+    try:
+        begins, ends = _der_elements(_signed_fields(der)[3])
+        return _parse_time(*begins), _parse_time(*ends)
+    except (ValueError, IndexError):
+        return None
+
+
+def _signed_fields(der: bytes) -> list[bytes]:
+    certificate = _der_elements(der)[0][1]
+    return [value for tag, value in _der_elements(_der_elements(certificate)[0][1]) if tag != _VERSION_TAG]
 
 
 def _der_elements(der: bytes) -> list[tuple[int, bytes]]:

@@ -8,6 +8,9 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Iterator
 from contextlib import contextmanager
+from typing import Final
+
+_MAX_RESPONSES: Final = 8
 
 
 class HttpError(Exception):
@@ -39,9 +42,8 @@ async def get(
     bearer = f"Authorization: Bearer {token}\r\n" if token else ""
     headers = f"Host: {host}\r\n{bearer}User-Agent: vagus-agent\r\nConnection: close\r\n"
     writer.write(f"{method} {target} HTTP/1.1\r\n{headers}\r\n".encode("ascii"))
-    status = 100
     # Skip informational (1xx) responses, which precede the final one.
-    while status < 200:
+    for _ in range(_MAX_RESPONSES):
         try:
             head = (await reader.readuntil(b"\r\n\r\n")).decode("latin-1").split("\r\n")
         except asyncio.IncompleteReadError as error:
@@ -50,13 +52,14 @@ async def get(
             ) from None
         except asyncio.LimitOverrunError:
             raise HttpError("does not speak HTTP: the response headers never end") from None
-        version, _, rest = head[0].partition(" ")
+        version, rest = head[0].partition(" ")[::2]
         code = rest[:3]
         if not version.startswith("HTTP/1.") or not (code.isascii() and code.isdecimal() and len(code) == 3):
             raise HttpError("does not speak HTTP/1.1")
-        status = int(code)
-    fields = (line.partition(":") for line in head[1:])
-    return status, {name.strip().lower(): value.strip() for name, _, value in fields}
+        if int(code) >= 200:
+            fields = (line.partition(":") for line in head[1:])
+            return int(code), {name.strip().lower(): value.strip() for name, _, value in fields}
+    raise HttpError("sends only informational responses")
 
 
 async def read_body(

@@ -1,4 +1,4 @@
-"""Runs service checks, which test whether a service answers on its port.
+"""Runs the service checks from agent.toml, which test whether a service answers on its port.
 
 A working link does not prove that the service behind the link works. A check opens a TCP connection, or sends an
 HTTP(S) request and compares the status code. The check connects from this node's service address, so it takes the same
@@ -8,10 +8,6 @@ path as real traffic.
 from __future__ import annotations
 
 import asyncio
-import errno
-import functools
-import socket
-import ssl
 from collections.abc import Callable, Collection, Sequence
 from ipaddress import ip_address
 from typing import Final
@@ -21,12 +17,14 @@ from msgspec.structs import replace
 
 from vagus_agent import config
 from vagus_agent.collectors import http
+from vagus_agent.collectors.service_request import CheckFailed, CheckRun, tls_context
 from vagus_agent.config import Address
-from vagus_protocol.messages import Service
-from vagus_runtime import names, tls
-from vagus_runtime.text import UnusableFile
+from vagus_protocol.messages import CheckFailure, Service
+from vagus_runtime import names
 
-_REASON_LENGTH: Final = 300
+# Every check has started within this many seconds, so that the controller can tell when one has been removed.
+_MAX_STAGGER_S: Final = 60.0
+_MAX_SHOWN_LENGTH: Final = 300
 # After traffic moves to another path, the checks run at once to verify the move. This is their timeout in seconds. The
 # controller waits 5 s for the result, so the timeout must be shorter.
 _VERIFY_TIMEOUT_S: Final = 3.0
@@ -65,7 +63,7 @@ class ServiceChecks:
             running.cancel()
         checks = [check for check in self._checks if check.peer == peer]
         if checks:
-            excused = {check.name for check in checks if _CheckTarget(check).port in closed_ports}
+            excused = {check.name for check in checks if _FileTarget(check).port in closed_ports}
             self._verifying[peer] = asyncio.get_running_loop().create_task(self._verify(checks, excused, on_done))
 
     async def _verify(
@@ -94,7 +92,9 @@ class ServiceChecks:
             async with asyncio.TaskGroup() as group:
                 # Stagger the checks over the interval, so that they do not all start at once.
                 tasks = [
-                    group.create_task(self._repeat(check, check.interval_s * index / len(self._checks)))
+                    group.create_task(
+                        self._repeat(check, min(check.interval_s, _MAX_STAGGER_S) * index / len(self._checks))
+                    )
                     for index, check in enumerate(self._checks)
                 ]
                 await self._reconfigured.wait()
@@ -116,31 +116,17 @@ class ServiceChecks:
             self._on_change(service.name, service)
 
 
-class _CheckFailed(Exception):
-    """A service check failed. The message gives the reason."""
-
-
 async def run_check(check: config.CheckConfig, source: Sequence[Address]) -> Service:
     """Run one check from the address in `source` that matches the target's IP version.
 
     This never raises and returns within the check's timeout.
     """
-    target = _CheckTarget(check)
-    try:
-        async with asyncio.timeout(check.timeout_s):
-            latency_s = await _measure_latency(target, source, check)
-    except (_CheckFailed, http.HttpError) as error:
-        reason = str(error) if isinstance(error, _CheckFailed) else f"{target} {error}"
-    except TimeoutError:
-        reason = f"no answer from {target} in {check.timeout_s:g} s"
-    except (OSError, ValueError) as error:
-        reason = _describe_error(error, target)
-    else:
-        return Service(name=check.name, peer=check.peer, ok=True, latency_s=latency_s)
-    return Service(name=check.name, peer=check.peer, ok=False, reason=reason[:_REASON_LENGTH])
+    target = _FileTarget(check)
+    run = CheckRun(str(target), Service(name=check.name, peer=check.peer, ok=False, target=target.shown))
+    return await run.finish(_measure_latency(target, source, check, run), check.timeout_s)
 
 
-class _CheckTarget:
+class _FileTarget:
     """The destination of a check. It is formatted as "HOST:PORT" in error messages."""
 
     def __init__(self, check: config.CheckConfig) -> None:
@@ -150,38 +136,36 @@ class _CheckTarget:
         self.port = url.port or (443 if self.tls else 80)
         self.netloc = url.netloc.rpartition("@")[2]
         self.path = f"{url.path or '/'}{'?' if url.query else ''}{url.query}"
+        # A query may hold a token, which must not leave the node.
+        self.shown = (f"{url.scheme}://{self.netloc}{url.path}" if check.http else check.tcp)[:_MAX_SHOWN_LENGTH]
 
     def __str__(self) -> str:
         return f"[{self.host}]:{self.port}" if ":" in self.host else f"{self.host}:{self.port}"
 
 
-async def _measure_latency(target: _CheckTarget, source: Sequence[Address], check: config.CheckConfig) -> float:
+async def _measure_latency(
+    target: _FileTarget, source: Sequence[Address], check: config.CheckConfig, run: CheckRun
+) -> float:
     """Run the check and return the seconds until the connection was established or the HTTP status arrived."""
     clock = asyncio.get_running_loop().time
     # Give the DNS lookup only half the timeout, so that a slow lookup is reported as the cause.
     resolved = await names.resolve(target.host, check.timeout_s / 2)
     address, local = _choose_addresses([ip_address(text) for text in resolved], source, target)
-    context = _tls_context(check.ca_file) if target.tls else None
+    context = tls_context(check.ca_file) if target.tls else None
     started = clock()
-    reader, writer = await asyncio.open_connection(
-        str(address),
-        target.port,
-        local_addr=(str(local), 0) if local is not None else None,
-        ssl=context,
-        server_hostname=target.host if context is not None else None,
-    )
-    latency_s = clock() - started
+    reader, writer = await run.connect(address, target.port, local)
     with http.aborting(writer):
+        if context is not None:
+            await run.start_tls(writer, context, target.host)
         if check.http:
-            status, _ = await http.get(reader, writer, target.netloc, target.path)
-            latency_s = clock() - started
+            status, _ = await run.get(reader, writer, target.netloc, target.path)
             if status != check.status:
-                raise _CheckFailed(f"{target} returned {status}, expected {check.status}")
-    return latency_s
+                raise CheckFailed(CheckFailure.STATUS, f"{target} returned {status}, expected {check.status}")
+        return clock() - started
 
 
 def _choose_addresses(
-    targets: Sequence[Address], source: Sequence[Address], target: _CheckTarget
+    targets: Sequence[Address], source: Sequence[Address], target: _FileTarget
 ) -> tuple[Address, Address | None]:
     """Return the first usable target address and the local address to connect from (None lets the kernel choose).
 
@@ -193,31 +177,6 @@ def _choose_addresses(
             return address, own
         if address.is_loopback or not source:
             return address, None
-    raise _CheckFailed(f"{target}: this node has no IPv{targets[0].version} service address to connect from")
-
-
-@functools.cache
-def _tls_context(ca_file: str) -> ssl.SSLContext:
-    """Return a TLS context. It is cached, because loading the system's CA certificates takes about 10 ms."""
-    try:
-        return tls.context(ca_file)
-    except UnusableFile as error:
-        raise _CheckFailed(f"ca_file: {error}") from None
-
-
-def _describe_error(error: OSError | ValueError, target: _CheckTarget) -> str:
-    if isinstance(error, ConnectionRefusedError):
-        return f"{target} refused the connection"
-    if isinstance(error, ConnectionError):
-        return f"{target} reset the connection"
-    if isinstance(error, ssl.SSLCertVerificationError):
-        return f"{target}: its certificate is not accepted: {error.verify_message}"
-    if isinstance(error, ssl.SSLError):
-        return f"{target} does not speak TLS as expected: {error.reason}"
-    if isinstance(error, socket.gaierror):
-        return f"{target}: no address found for this name: {error.strerror}"
-    if isinstance(error, OSError) and error.errno in (errno.ENETUNREACH, errno.EHOSTUNREACH):
-        return f"no route to {target}"
-    if isinstance(error, OSError) and error.errno == errno.EADDRNOTAVAIL:
-        return f"{target}: this node's service address is not on any interface ({error.strerror})"
-    return f"{target}: {error}"
+    raise CheckFailed(
+        CheckFailure.OTHER, f"{target}: this node has no IPv{targets[0].version} service address to connect from"
+    )

@@ -62,7 +62,9 @@ def _machine_state(sources: ReportSources) -> MachineState:
         units=sources.units.latest,
         workloads=sources.workloads.latest,
         unwritten=sources.saver.write_problem(monotonic()),
-        failing_checks=tuple(check for check in sources.checks.latest() if not check.ok),
+        failing_checks=tuple(
+            check for check in (*sources.checks.latest(), *sources.check_orders.latest()) if not check.ok
+        ),
         kubernetes_error=kubernetes.error if kubernetes is not None else "",
         cluster_certificates=sources.kubernetes.certificates.report() or (),
         stalling_disks=tuple(sources.system.disk_stalls.repeated(monotonic()).items()),

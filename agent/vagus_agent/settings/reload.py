@@ -16,7 +16,7 @@ S = TypeVar("S", bound=Struct)
 # set up sockets, routing tables or broker sessions.
 _LIVE_KEYS: Final = frozenset(
     {"site", "peers", "reflex", "orphaned_after_s", "automatic", "on_stop", "report", "checks", "log_level"}
-    | {"cluster", "copies"}
+    | {"cluster", "copies", "accept_checks"}
 )
 _LIVE_PROBE_KEYS: Final = frozenset(
     {

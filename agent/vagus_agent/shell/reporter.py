@@ -7,6 +7,7 @@ import os
 from collections.abc import Callable
 from dataclasses import dataclass
 from time import monotonic
+from typing import Final
 
 import msgspec
 from msgspec.structs import replace
@@ -14,6 +15,7 @@ from msgspec.structs import replace
 from vagus_agent.access.service import AccessService
 from vagus_agent.cluster.service import ClusterService
 from vagus_agent.collectors.certificates import to_report
+from vagus_agent.collectors.check_orders import CheckOrders
 from vagus_agent.collectors.clock import read_clocks
 from vagus_agent.collectors.clock_jumps import ClockJumpDetector
 from vagus_agent.collectors.dns import DnsProbe
@@ -46,6 +48,9 @@ from vagus_protocol.codec import encode
 from vagus_protocol.messages import Etcd, EventKind, Report, System, Unwritten
 from vagus_runtime.certificates import CertificateMonitor
 
+# An operator who tries a check waits at most this many seconds for the report with its result.
+_SOON_S: Final = 2.0
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ReportSources:
@@ -55,6 +60,7 @@ class ReportSources:
     etcd: EtcdProbe | None
     kubernetes: KubernetesProbe
     checks: ServiceChecks
+    check_orders: CheckOrders
     units: UnitProbe
     workloads: WorkloadProbe
     dns: DnsProbe
@@ -102,20 +108,29 @@ class Reporter:
         self._show_status = show_status
         self._boot_id = boot_id()
         self._clock_jumps = ClockJumpDetector()
+        self._timer = ticks.Wakeup()
 
     def publish_presence(self) -> None:
         presence = report.online_presence(
             self._core.config, self._session, self._boot_id, __version__, machine_hash(), self._sources.membership.card
         )
-        presence = replace(presence, refused=self._sources.claims.refused, board=board_hash())
+        presence = replace(
+            presence, refused=self._sources.claims.refused, board=board_hash(), lan=self._sources.membership.lan
+        )
         presence = replace(presence, model=board_model(), os=os_name(), kernel=os.uname().release)
         if self._sources.membership.is_frugal:
             interval_s = max(self._base_interval_s(), periods.FRUGAL_REPORT.calm_s)
             presence = replace(presence, report_interval_s=interval_s)
         self._uplink.publish_retained("presence", encode(presence))
 
+    def report_soon(self) -> None:
+        """Send a report with the next tick, or at once if ticks are rare."""
+        self._core.batcher.request_report()
+        if self._base_interval_s() > _SOON_S:
+            self._timer.set()
+
     async def run(self) -> None:
-        sources, timer = self._sources, ticks.Wakeup()
+        sources, timer = self._sources, self._timer
         system: System | None = None
         while True:
             now = monotonic()
@@ -193,7 +208,8 @@ class Reporter:
             boot_id=self._boot_id,
             links=tuple(sources.link_reporter.describe(link, now) for link in self._core.links.all),
             tailscale=sources.tailscale.status,
-            services=sources.checks.latest(),
+            services=sources.checks.latest() + sources.check_orders.latest(),
+            check_trials=sources.check_orders.trial_results(),
             event_seq=self._events.seq,
             dropped_events=self._uplink.dropped_events,
             unwritten=unwritten,

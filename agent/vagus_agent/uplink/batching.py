@@ -49,6 +49,7 @@ class ReportBatcher:
         self._rtts: Sequence[float | None] = ()
         self._changed_at = self._loaded_at = self._held_until = -inf
         self._hold_s = 0.0
+        self._is_requested = False
         self._load1: float | None = None
         # The time, the number of tasks and load1 of each sample that is held back.
         self._samples: list[tuple[float, float, float]] = []
@@ -72,6 +73,11 @@ class ReportBatcher:
     def end_hold(self) -> None:
         self._held_until = -inf
 
+    def request_report(self) -> None:
+        """Make the next call of `plan` return a report."""
+        self.end_hold()
+        self._is_requested = True
+
     def hold(self, system: System, now: float) -> bool:
         """Keep a load sample for the next report. Return False if the load must be reported now instead."""
         if self._is_loaded(system):
@@ -85,7 +91,8 @@ class ReportBatcher:
     ) -> ReportTiming | None:
         """Return the timing of a report that is due now, or None. If `fixed`, the next one is never held back."""
         self._observe_machine(system, now)
-        interval_s = self._schedule.poll(base_s, system, etcd, now, force=self._hold_s > 0)
+        interval_s = self._schedule.poll(base_s, system, etcd, now, force=self._hold_s > 0 or self._is_requested)
+        self._is_requested = False
         self._hold_s, self._held_until = 0.0, -inf
         if interval_s is None:
             return None

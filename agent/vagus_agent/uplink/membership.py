@@ -62,6 +62,7 @@ class Membership:
         self._member: Member | None = None
         self._login: TailscaleLogin | None = None
         self._subnets: tuple[str, ...] = ()
+        self.lan: tuple[str, ...] = ()
         self._unsaved = b""
         self._wakeup = ticks.Wakeup()
 
@@ -71,6 +72,7 @@ class Membership:
         With this list, a restarted agent knows its peers at once, and does not change their routes.
         """
         if self._config.roster is None:
+            self.lan = roster.lan_addresses(self._config, interface_addresses(()))
             return
         try:
             payload = await asyncio.wait_for(threads.run("roster", self._file.load), _LOAD_TIMEOUT_S)
@@ -168,12 +170,14 @@ class Membership:
 
     async def _refresh_member(self) -> bool:
         """Re-read this node's addresses and tunnels, and return whether they have changed."""
-        before = self._member
-        self._member = roster.with_known_tunnels(await threads.run("interfaces", self._read_own_member), before)
-        return self._member != before
+        before, lan_before = self._member, self.lan
+        member, self.lan = await threads.run("interfaces", self._read_own_member)
+        self._member = roster.with_known_tunnels(member, before)
+        return self._member != before or self.lan != lan_before
 
-    def _read_own_member(self) -> Member:
-        devices = {}
+    def _read_own_member(self) -> tuple[Member, tuple[str, ...]]:
+        """Return this node's description and its LAN addresses."""
+        devices, interfaces = {}, interface_addresses(())
         for path in peers.wireguard_paths(self._config):
             try:
                 state = wireguard.read(path.interface)
@@ -183,12 +187,13 @@ class Membership:
                 continue
             if state is not None and state.key:
                 devices[path.name] = state.key, state.port
-        return replace(
-            roster.own_member(self._config, interface_addresses(()), devices),
+        member = replace(
+            roster.own_member(self._config, interfaces, devices),
             tailscale=self._login,
             subnets=self._subnets,
             wants_frugal=self._frugal_file is not None and os.path.exists(self._frugal_file),
         )
+        return member, roster.lan_addresses(self._config, interfaces)
 
     def _accept_roster(self, payload: bytes) -> str:
         received = open_roster(payload, self._key, self._config.fleet, self._config.node)

@@ -88,6 +88,7 @@ def online_presence(
         machine=machine,
         card=card,
         broker_peer=next((broker.peer for broker in config.mqtt.brokers if broker.peer), ""),
+        accepts_checks=config.accept_checks,
         monitor_only=not config.steering.enabled,
         report_interval_s=None if config.steering.enabled else config.report.interval_s,
     )

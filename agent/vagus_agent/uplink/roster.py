@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
 from ipaddress import ip_address, ip_network
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
@@ -22,6 +22,8 @@ from vagus_agent.wireguard.peers import offers_relay
 from vagus_protocol.codec import MAX_LINKS
 from vagus_protocol.messages import Member, Roster, Tunnel
 from vagus_protocol.probe import name_hash
+
+_CONTAINER_DEVICES: Final = ("docker", "br-", "veth", "cni", "flannel", "podman", "virbr", "kube-", "cali", "cilium")
 
 
 class RosterMerge(NamedTuple):
@@ -103,6 +105,15 @@ def own_member(
             if path.name in devices
         },
     )
+
+
+def lan_addresses(config: Config, interfaces: Sequence[tuple[str, endpoints.LocalAddress]]) -> tuple[str, ...]:
+    """Return the node's private IPv4 addresses, without those of its paths and of its containers' networks."""
+    paths = {path.interface for path in config.paths}
+    own = (
+        local.ip for device, local in interfaces if device not in paths and not device.startswith(_CONTAINER_DEVICES)
+    )
+    return tuple(str(address) for address in own if address.version == 4 and endpoints.is_private(address))[:8]
 
 
 def with_known_tunnels(member: Member, previous: Member | None) -> Member:

@@ -39,6 +39,7 @@ from vagus_controller.core import engine_text
 from vagus_controller.core.assessment.conditions import Conditions
 from vagus_controller.core.assessment.problem import Assessment
 from vagus_controller.core.assessment.rating import Assessor
+from vagus_controller.core.checks.orders import FleetChecks
 from vagus_controller.core.detect.certificates.detector import CertificateDetector
 from vagus_controller.core.detect.kubernetes import text as kubernetes
 from vagus_controller.core.detect.kubernetes.detector import KubernetesDetector
@@ -218,6 +219,9 @@ class Engine:
             self.situation,
             self._publish_restart,
             self._on_restart,
+        )
+        self.checks = FleetChecks(
+            self.fleet, self.removed, session, lambda: self._settled and self.leadership.leads, self._publish_desired
         )
         order_log = OrderLog(config.fleet, config.name, session, fleet_key)
         self.handover = Handover(
@@ -456,13 +460,14 @@ class Engine:
             self.outbox.notices(notices)
         if node in self.fleet.nodes:
             self.load.on_report(node, report, now)
-            self.machines.on_report(node, report, now, self._surroundings(node, now))
+            self.machines.on_report(node, report, now, self._surroundings(report, now))
             self.certificates.observe(node, report.certificates, now)
             self.cluster.observe(report, now)
             self.restarts.on_report(report, now)
+            self.checks.on_report(report)
 
-    def _surroundings(self, node: str, now: float) -> Surroundings:
-        cluster = self.cluster
+    def _surroundings(self, report: Report, now: float) -> Surroundings:
+        node, cluster = report.node, self.cluster
         pressures = cluster.nodes[node].pressures if cluster.current and node in cluster.nodes else ()
         return Surroundings(
             pressures=pressures if cluster.current else None,
@@ -482,7 +487,11 @@ class Engine:
             lost_upgrade=self.lost_upgrades.get(node, ""),
             failed_upgrade=self.failed_upgrades.get(node, ""),
             is_displaced=self.displaced.includes(node, now),
+            checks=self.checks.context(report, self.assessment, self._is_in_cluster, now),
         )
+
+    def _is_in_cluster(self, node: str) -> bool:
+        return node in self.cluster.nodes or node in self.members()
 
     def _on_event(self, node: str, payload: bytes, now: float) -> None:
         is_allowed = self._is_within_event_limit(node, now)
@@ -696,6 +705,7 @@ class Engine:
         if final_roster is not None and self.leadership.leads:
             self._send_roster(node, final_roster)
         self.removed.add(node)
+        self.checks.on_removed(node)
 
     def shut_down(self, now: float) -> None:
         """Publish the final messages before shutdown. Moves that are still being verified continue in the next run."""
@@ -775,6 +785,7 @@ class Engine:
         self.liveness.evaluate(self.fleet, now, lambda node: self._in_maintenance(node, wall))
         if self._memory.needs_saving((verdict.subject for verdict in self.liveness.updates), now) or expired:
             self.outbox.save()
+        self.checks.tick(now)
         self.restarts.tick(now, leads=self._settled and self.leadership.leads)
         self.links.evaluate(self.fleet, now)
         self.quorum_verdict = self.quorum.evaluate(self.fleet, now)
@@ -993,7 +1004,15 @@ class Engine:
         """
         epoch, orders, restart = self.leadership.epoch, self.handover.generation, self.restarts.order_for(node)
         renewed = self._assignments.renew(
-            node, self.fleet, self.failover, epoch, orders, force=force, restart=restart, sleep=self._wakefulness.plan
+            node,
+            self.fleet,
+            self.failover,
+            epoch,
+            orders,
+            force=force,
+            restart=restart,
+            sleep=self._wakefulness.plan,
+            checks=self.checks.for_node(node),
         )
         if renewed is None:
             return None

@@ -12,6 +12,7 @@ import msgspec
 
 from vagus_controller.core.detect.certificates.detector import CertificateDetector
 from vagus_controller.core.detect.machine.check import Check
+from vagus_controller.core.detect.machine.check_results import FailingCheck
 from vagus_controller.core.detect.machine.checks import CHECKS
 from vagus_controller.core.detect.machine.detector import MachineDetector
 from vagus_controller.core.detect.machine.tracker import FaultRecord
@@ -55,18 +56,22 @@ class _SavedFault(msgspec.Struct, frozen=True):
     problem: object
     at_joining: bool = False
     ignored_count: int | None = None
+    # Release 0.8 rejects the whole state if a `FailingCheck` has more than three fields, so the others continue here.
+    more_facts: list[object] = []
 
     @classmethod
     def of(cls, node: str, fault: FaultRecord, now: float) -> _SavedFault:
-        check = fault.check
+        check, facts = fault.check, fault.facts
+        facts, more = (facts[:3], list[object](facts[3:])) if isinstance(facts, FailingCheck) else (facts, [])
         return cls(
             *(node, check.code, fault.subject, check.severity, check.timing.clear_s, now - fault.began_at),
-            *(check.facts.__name__, fault.facts, fault.at_joining, fault.ignored_count),
+            *(check.facts.__name__, facts, fault.at_joining, fault.ignored_count, more),
         )
 
     def record(self, now: float) -> FaultRecord:
         check: Check[Any] = _CHECKS[self.code, self.kind]
-        facts = msgspec.convert(self.problem, prepared(check.facts))
+        problem = [*self.problem, *self.more_facts] if isinstance(self.problem, list) else self.problem
+        facts = msgspec.convert(problem, prepared(check.facts))
         return FaultRecord(
             check,
             self.subject,

@@ -106,7 +106,7 @@ LAYERS = {
     "access ports copies cluster unprotected repair failover uplink core shell diagnostics upgrade daemon __main__",
     CONTROLLER: "models config core views storage history clock notify mqtt accounts upgrade settings joining "
     "recovery api ctl maintenance daemon __main__",
-    f"{CONTROLLER}.core": "clock skipping fleet detect outbox failover moves repair leader assessment incidents "
+    f"{CONTROLLER}.core": "clock skipping fleet detect outbox failover moves repair leader assessment checks incidents "
     "notifications engine_text engine commands_text commands survival",
     f"{CONTROLLER}.core.detect": "verdict thresholds store certificates liveness machine quorum load link kubernetes",
 }
@@ -373,6 +373,7 @@ _ALSO_PURE = {
     "vagus_install": ("json", "tomllib"),
     # Only for a lock, which changes no result.
     "vagus_protocol.schemas": ("threading",),
+    "vagus_protocol.checks": ("urllib.parse",),
     f"{CONTROLLER}.config": ("pathlib",),
     # The time zone database is a constant table, and `datetime` only converts a given moment.
     f"{CONTROLLER}.models.hours": ("datetime", "zoneinfo"),

@@ -4,21 +4,21 @@ from __future__ import annotations
 
 import pytest
 
-from vagus_protocol.checks import Endpoint, parse_target, revision, validate
+from vagus_protocol.checks import CheckTarget, parse_target, revision, validate
 from vagus_protocol.messages import CheckOrder
 
 
 @pytest.mark.parametrize(
     ("target", "endpoint"),
     [
-        ("192.168.1.1:53", Endpoint("tcp", "192.168.1.1", 53)),
-        ("[fd00::1]:22", Endpoint("tcp", "fd00::1", 22)),
-        ("http://NAS", Endpoint("http", "nas", 80, "/")),
-        ("http://[::1]:81", Endpoint("http", "::1", 81, "/")),
-        ("https://nas.example.org/a?b=c#d", Endpoint("https", "nas.example.org", 443, "/a?b=c")),
+        ("192.168.1.1:53", CheckTarget("tcp", "192.168.1.1", 53)),
+        ("[fd00::1]:22", CheckTarget("tcp", "fd00::1", 22)),
+        ("http://NAS", CheckTarget("http", "nas", 80, "/")),
+        ("http://[::1]:81", CheckTarget("http", "::1", 81, "/")),
+        ("https://nas.example.org/a?b=c#d", CheckTarget("https", "nas.example.org", 443, "/a?b=c")),
     ],
 )
-def test_target_is_a_url_or_a_host_with_a_port(target: str, endpoint: Endpoint) -> None:
+def test_target_is_a_url_or_a_host_with_a_port(target: str, endpoint: CheckTarget) -> None:
     assert parse_target(target) == endpoint
     assert validate(CheckOrder(name="Küche NAS 2", target=target)) is None
 

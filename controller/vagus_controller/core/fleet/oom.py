@@ -111,7 +111,9 @@ class OomHistory:
         listed = {process.name for process in system.processes}
         running = {name: name in listed for name in self._processes | listed} | {AGENT: True}
         self._processes = listed
-        running |= {SERVICE + service.name: service.ok for service in report.services if not service.peer}
+        running |= {
+            SERVICE + service.name: service.ok for service in report.services if not (service.peer or service.order)
+        }
         if report.tailscale is not None:
             running[TAILSCALE] = not report.tailscale.error
         if report.etcd is None:

@@ -6,13 +6,14 @@ from typing import Final
 
 from vagus_controller.core.detect.link.status import Condition
 from vagus_controller.core.detect.machine.checks.memory import OUT_OF_MEMORY
-from vagus_controller.core.detect.machine.fault import ACCEPTED, EASED, IGNORED, REPLACED
+from vagus_controller.core.detect.machine.fault import ACCEPTED, EASED, IGNORED, REMOVED, REPLACED
 from vagus_controller.core.detect.verdict import AcceptedLoad, LinkFacts, Verdict
 from vagus_controller.core.incidents.report import Ending
 
 # The states of a machine's last verdict on a fault that are no recovery.
 _FAULT_ENDINGS: Final = {
     IGNORED: Ending.IGNORED,
+    REMOVED: Ending.UNCONFIGURED,
     EASED: Ending.EASED,
     REPLACED: Ending.REPLACED,
     ACCEPTED: Ending.ACCEPTED,

@@ -303,6 +303,8 @@ def ending(cause: IncidentCause, causes: list[Trouble]) -> str:
         cause = cause._replace(path=paths.pop())
     if not removed:
         return recovered(cause)
+    if of_checks := fault_text.removed(*parse_fault(removed[0].key[1])[::2]):
+        return of_checks
     names = list(dict.fromkeys(_link(trouble.subject) for trouble in removed))
     return f"{join_limited(names)} {_be(names)} no longer part of the fleet"
 

@@ -21,7 +21,8 @@ def can_cause(cause: Trouble, effect: Trouble) -> bool:
     if cause.fault is None or cause is effect:
         return False
     code, subject = (effect.state, effect.fault.subject) if effect.fault is not None else (NOT_READY, "")
-    return explains(cause.fault.check, cause.fault.subject, code, subject, effect.started_at - cause.started_at)
+    facts = effect.fault.facts if effect.fault is not None else None
+    return explains(cause.fault.check, cause.fault.subject, code, subject, effect.started_at - cause.started_at, facts)
 
 
 def may_follow_tailscaled(trouble: Trouble) -> bool:

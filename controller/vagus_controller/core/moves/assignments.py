@@ -5,7 +5,7 @@ The module also tracks whether a node needs a new message, and whether the node 
 
 from __future__ import annotations
 
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from msgspec.structs import asdict, replace
 
@@ -14,10 +14,21 @@ from vagus_controller.core.failover.policy import FailoverPolicy
 from vagus_controller.core.fleet.fleet import Fleet
 from vagus_controller.core.fleet.pair import ordered
 from vagus_controller.core.fleet.sleep import SleepPlan
-from vagus_protocol.messages import Assignment, Desired, Observed, ReportSettings, RestartOrder
+from vagus_protocol.messages import Assignment, CheckOrder, CheckTrial, Desired, Observed, ReportSettings, RestartOrder
 from vagus_protocol.signing import node_key, seal
 
 Term = tuple[int, int]
+
+
+class NodeChecks(NamedTuple):
+    """A node's checks and trials, as in `Desired`. With `is_needed`, even a node without peers gets a message."""
+
+    orders: tuple[CheckOrder, ...] | None = ()
+    trials: tuple[CheckTrial, ...] = ()
+    is_needed: bool = False
+
+
+_NO_CHECKS: Final = NodeChecks()
 
 
 class SentDesired(NamedTuple):
@@ -32,6 +43,7 @@ class SentDesired(NamedTuple):
     term: Term
     report: ReportSettings | None = None
     restart: str = ""
+    checks: NodeChecks = _NO_CHECKS
 
 
 class Assignments:
@@ -69,6 +81,7 @@ class Assignments:
         force: bool = False,
         restart: str = "",
         sleep: SleepPlan | None = None,
+        checks: NodeChecks = _NO_CHECKS,
     ) -> tuple[SentDesired, bool] | None:
         """Build the node's `Desired` message from the paths assigned to its pairs.
 
@@ -83,7 +96,7 @@ class Assignments:
             self.reporting.add(node)
         previous = self.sent.get(node)
         concerns_restart = bool(restart or (previous and previous.restart))
-        if not state.presence.peers and node not in self.reporting and not concerns_restart:
+        if not (state.presence.peers or node in self.reporting or concerns_restart or checks.is_needed):
             return None
         assignments = {}
         for peer in state.presence.peers:
@@ -107,8 +120,8 @@ class Assignments:
                 witness=sleep is not None and pair in sleep.witnesses,
             )
         summary = {peer: replace(assignment, reason="", drill=False) for peer, assignment in assignments.items()}
-        content = summary, self._report, restart
-        if previous is not None and (previous.assignments, previous.report, previous.restart) == content and not force:
+        sent_before = previous and (previous.assignments, previous.report, previous.restart, previous.checks)
+        if previous is not None and sent_before == (summary, self._report, restart, checks) and not force:
             return previous, False
         self._generation += 1
         desired = Desired(
@@ -123,9 +136,11 @@ class Assignments:
             orders=orders,
             report=self._report,
             restart_tailscaled=RestartOrder(id=restart) if restart else None,
+            checks=checks.orders,
+            check_trials=checks.trials,
         )
         sent = self.sent[node] = SentDesired(
-            seal(desired, self.key(node)), summary, (epoch, self._generation), self._report, restart
+            seal(desired, self.key(node)), summary, (epoch, self._generation), self._report, restart, checks
         )
         return sent, True
 

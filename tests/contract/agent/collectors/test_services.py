@@ -86,11 +86,13 @@ def test_http_check_compares_response_status_with_expected_status() -> None:
     async def main() -> None:
         async with serving(http_response("200 OK")) as server:
             address = f"127.0.0.1:{server.port}"
-            assert (await check_service(http=f"http://{address}/healthz?deep=1")).ok
+            passed = await check_service(http=f"http://{address}/healthz?deep=1")
+            assert (passed.ok, passed.target) == (True, f"http://{address}/healthz")
             assert server.requests[0] == f"GET /healthz?deep=1 HTTP/1.1\r\nHost: {address}\r\n".encode()
             assert server.client_addresses == ["127.0.0.9"]
             wrong = await check_service(http=f"http://{address}", status=204)
-            assert wrong == Service(name="web", ok=False, reason=f"{address} returned 200, expected 204")
+            assert (wrong.ok, wrong.reason) == (False, f"{address} returned 200, expected 204")
+            assert (wrong.failure, wrong.status, wrong.address) == ("status", 200, "127.0.0.1")
             server.response = http_response("503 Service Unavailable")
             assert (await check_service(http=f"http://{address}/")).reason == f"{address} returned 503, expected 200"
             assert (await check_service(http=f"http://{address}/", status=503)).ok

@@ -115,6 +115,7 @@ NOT_SHOWN = {
     "kubernetes-pressure": "most agents do not read the Kubernetes Nodes; the disk or memory behind it is shown",
     "broken-tailscale": "the doctor's checks of Tailscale report it, under the same code",
     "magicdns-failure": "it takes several lookups, a minute apart",
+    "expiring-https-certificate": "only the controller judges the results of checks over time",
     "unready-service": "it is a fault of the cluster, and not of this machine",
     "busy-cpu": "it is a fault only in comparison with the node's history, which the controller keeps",
     **{each.state: "only the owner can set its threshold" for each in SENSORS if each.threshold is None},

@@ -44,7 +44,7 @@ def test_failing_check_of_a_silent_peer_does_not_pass_when_the_peer_reports_agai
     sent = harness.live(400, silent("b", failing))
     assert any("machine:a/failing-check:check:web" in each.faults for each in sent)
     assert not recovered(harness.live(600, failing))
-    assert len(recovered(harness.live(200, on_a(services=(Service(name="web", peer="b", ok=True),))))) == 2
+    assert len(recovered(harness.live(200, on_a(services=(Service(name="web", peer="b", ok=True),))))) == 1
 
 
 @pytest.mark.slow

@@ -81,6 +81,8 @@ class Check(Generic[F]):
     is_hidden: Callable[[Observation, str], bool] = lacks_metrics
     # Whether the subject has stopped being watched. An open fault then ends at once, but not as a recovery.
     is_unwatched: Callable[[Observation, str], bool] = never
+    # Whether the owner has removed or changed the subject, which ends an open fault in the same way.
+    is_removed: Callable[[Observation, str], bool] = never
     # Whether the condition now counts as usual, which ends an open fault in the same way.
     is_accepted: Callable[[Observation, str], bool] = never
     # The key of the owner's threshold that the condition uses.
@@ -117,6 +119,8 @@ class Check(Generic[F]):
 
     # The codes of the faults that this one can cause. They join its incident, and send no notification of their own.
     explains: Mapping[str, Relation] = field(default_factory=dict)
+    # Whether the fault also explains any check of its node that began to fail at the same time.
+    stops_a_server: bool = False
     # False for a fault that can stay open for days and has nothing to do with the release.
     blocks_upgrade: bool = False
 

@@ -12,7 +12,9 @@ from msgspec.structs import replace
 from vagus_controller.config import HealthRule
 from vagus_controller.core.detect.machine import text
 from vagus_controller.core.detect.machine.check import Check
-from vagus_controller.core.detect.machine.checks import CHECKS, hardware, network, services
+from vagus_controller.core.detect.machine.check_results import FailingCheck
+from vagus_controller.core.detect.machine.checks import CHECKS, hardware, network
+from vagus_controller.core.detect.machine.checks.service_checks import CHECK_PREFIX, FAILING_CHECK
 from vagus_controller.core.detect.machine.checks.tailscale import BROKEN_TAILSCALE
 from vagus_controller.core.detect.machine.fault import (
     IGNORED,
@@ -67,7 +69,7 @@ class MachineDetector:
         self._thresholds = thresholds
         self._site_of = site_of
         self._machines: defaultdict[str, _Machine] = defaultdict(_Machine)
-        self._witnesses = Witnesses(self._is_reporting)
+        self._witnesses = Witnesses(self._is_reporting, self._holder_of_check)
         self._refusals: Mapping[str, Sequence[ClaimRefusal]] = {}
         self._updates: list[Verdict] = []
         # The number of nodes that have joined the fleet since this process started.
@@ -139,6 +141,7 @@ class MachineDetector:
             self.joined += 1
         machine.trends.observe(report, now)
         self._witnesses.observe(report)
+        self._witnesses.checks.observe(report, around.checks, machine.trends.watched_s, now)
         for service in report.services:
             if service.peer in self._machines:
                 self._machines[service.peer].trends.oom.track(SERVICE + service.name, now, running=service.ok)
@@ -171,6 +174,14 @@ class MachineDetector:
 
     def _is_reporting(self, node: str, now: float) -> bool:
         return node in self._machines and self._machines[node].trends.is_current(now)
+
+    def _holder_of_check(self, source: str, name: str, host: str) -> str:
+        key = FAILING_CHECK, CHECK_PREFIX + name
+        for node, machine in self._machines.items():
+            record = machine.tracker.records.get(key) or machine.tracker.ignored.get(key)
+            if record and record.is_fault and (node == host or getattr(record.facts, "source", node) == source):
+                return node
+        return ""
 
     def _run(
         self, checks: Sequence[Check[Any]], report: Report, around: Surroundings, step_s: float, now: float
@@ -236,7 +247,8 @@ class MachineDetector:
     def adopt(self, restored: Iterable[Verdict]) -> None:
         """Watch the faults of restored incidents, so that they end even if the faults themselves were not saved."""
         for verdict in restored:
-            if verdict.kind != "machine":
+            # A report may have ended the fault already.
+            if verdict.kind != "machine" or any(each.key == verdict.key for each in self._updates):
                 continue
             node, _, subject = parse_fault(verdict.key[1])
             rows = (check for check in CHECKS if check.code == verdict.state)
@@ -252,7 +264,7 @@ class MachineDetector:
         for node in self._machines.keys() - set(nodes):
             del self._machines[node]
         facts = (record.facts for _, record in (*self.open_faults(), *self.open_faults(ignored=True)))
-        self._witnesses.removed = {each.source for each in facts if isinstance(each, services.FailingCheck)} - {*nodes}
+        self._witnesses.checks.removed = {each.source for each in facts if isinstance(each, FailingCheck)} - {*nodes}
 
 
 def _leading_stages(records: Iterable[FaultRecord]) -> dict[str, FaultRecord]:

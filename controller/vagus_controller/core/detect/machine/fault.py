@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Any, Final
 
 from vagus_controller.core.detect.machine.check import LASTING, Check
+from vagus_controller.core.detect.machine.check_results import FailingCheck
 from vagus_controller.core.detect.machine.variants import variant_of
 from vagus_controller.core.detect.verdict import RepairableFacts
 from vagus_controller.core.fleet.node import RepairNote
@@ -16,6 +17,10 @@ from vagus_protocol.metrics import SENSORS
 WELL, RECOVERED, IGNORED, EASED, REPLACED = "well", "recovered", "ignored", "eased", "replaced"
 # The condition continues, but now counts as usual.
 ACCEPTED: Final = "accepted"
+# The owner has removed or changed the fault's subject.
+REMOVED: Final = "removed"
+# A stopped server and its failing check are noticed within this many seconds of each other.
+_SAME_TIME_S: Final = 90.0
 # A fault counts as the result of another if it began at most this many seconds after it. A disk that stays full must
 # not hide every later fault.
 _EFFECT_WITHIN_S: Final = 1800.0
@@ -73,11 +78,16 @@ def parse_fault(name: str) -> tuple[str, str, str]:
     return node, code, subject
 
 
-def explains(cause: Check[Any], cause_subject: str, code: str, subject: str, later_s: float) -> bool:
+def explains(
+    cause: Check[Any], cause_subject: str, code: str, subject: str, later_s: float, facts: object = None
+) -> bool:
     """Return whether a fault can have caused the fault (`code`, `subject`), which began `later_s` seconds after it.
 
-    The agent reads some things only now and then, so an effect can be seen shortly before its cause.
+    The agent reads some things only now and then, so an effect can be seen shortly before its cause. `facts` are
+    those of the effect.
     """
+    if cause.stops_a_server and isinstance(facts, FailingCheck) and facts.is_local and abs(later_s) <= _SAME_TIME_S:
+        return True
     is_related = cause.explains.get(code)
     return (
         is_related is not None and is_related(cause_subject, subject) and -LASTING.hold_s <= later_s <= _EFFECT_WITHIN_S

@@ -7,6 +7,7 @@ from typing import NamedTuple
 
 from msgspec import Struct
 
+from vagus_controller.core.detect.machine.check_results import CheckContext
 from vagus_controller.core.detect.machine.rules import NodeRules
 from vagus_controller.core.detect.machine.trends import Trends
 from vagus_controller.core.detect.machine.witnesses import Witnesses
@@ -49,6 +50,7 @@ class Surroundings(NamedTuple):
     is_displaced: bool = False
     # A frugal node has no links that would show a fault of its Tailscale.
     is_frugal: bool = False
+    checks: CheckContext = CheckContext()
 
 
 class Observation(Struct, frozen=True, kw_only=True):

@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from typing import Any, Final
 
 from vagus_controller.core.detect.machine.check import WARM_UP_S, Check
-from vagus_controller.core.detect.machine.fault import ACCEPTED, EASED, IGNORED, REPLACED, explains, fault_id
+from vagus_controller.core.detect.machine.fault import ACCEPTED, EASED, IGNORED, REMOVED, REPLACED, explains, fault_id
 from vagus_controller.core.detect.machine.observation import Observation
 from vagus_controller.core.detect.machine.rules import NodeRules
 from vagus_controller.core.detect.machine.variants import covering, error_count, variant_of
@@ -162,6 +162,8 @@ class FaultTracker:
     def _reason_to_drop(self, record: FaultRecord, seen: Observation) -> str:
         if seen.rules.is_harmless(record.subject) or record.check.is_unwatched(seen, record.subject):
             return IGNORED
+        if record.check.is_removed(seen, record.subject):
+            return REMOVED
         if record.check.is_accepted(seen, record.subject):
             return ACCEPTED
         # Older releases saved some faults without their subject.
@@ -228,6 +230,13 @@ def _waiting_to_end(records: _Records, ended: list[tuple[str, str]]) -> set[tupl
 
 def _causes_any(cause: FaultRecord, effects: Iterable[FaultRecord]) -> bool:
     return any(
-        explains(cause.check, cause.subject, effect.check.code, effect.subject, effect.began_at - cause.began_at)
+        explains(
+            cause.check,
+            cause.subject,
+            effect.check.code,
+            effect.subject,
+            effect.began_at - cause.began_at,
+            effect.facts,
+        )
         for effect in effects
     )

@@ -3,30 +3,24 @@
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from typing import Final
 
+from vagus_controller.core.detect.machine.check_results import CheckResults
 from vagus_controller.core.detect.machine.clocks import FleetClock
 from vagus_controller.core.detect.machine.cluster_faults import ClusterFaults
-from vagus_protocol.messages import LinkState, Report, Service, Stalls
+from vagus_protocol.messages import Report, Stalls
 
 # Network stalls are reported only if there are at least this many per minute. Fewer can happen by chance.
 _MIN_STALLS: Final = 4
 
 
 class Witnesses:
-    """`removed` names the nodes that have left the fleet, and so cannot report that a check passes again."""
-
-    def __init__(self, is_reporting: Callable[[str, float], bool]) -> None:
+    def __init__(self, is_reporting: Callable[[str, float], bool], holder: Callable[[str, str, str], str]) -> None:
         self.clock = FleetClock()
         self.cluster_faults = ClusterFaults(is_reporting)
-        self.removed: set[str] = set()
+        self.checks = CheckResults(is_reporting, holder)
         self._is_reporting = is_reporting
-        # The failing checks in each node's last report, and those that failed only because their peer was unreachable.
-        self._failing: dict[str, list[Service]] = {}
-        self._blocked: dict[str, set[str]] = {}
-        # For each node, the nodes that have had a failing check of it.
-        self._checked_by: defaultdict[str, set[str]] = defaultdict(set)
         # For each server that the fleet shares, the nodes that cannot reach it, in the order in which they lost it.
         # The values are the seconds for which each node has been listed in the fault of another.
         self._cut_off: defaultdict[str, dict[str, float]] = defaultdict(dict)
@@ -36,12 +30,6 @@ class Witnesses:
 
     def observe(self, report: Report) -> None:
         node = report.node
-        self.removed.discard(node)
-        failed = [check for check in report.services if not check.ok]
-        self._blocked[node] = {check.name for check in failed if _is_unreachable(report, check.peer)}
-        self._failing[node] = [check for check in failed if not _is_unreachable(report, check.peer)]
-        for check in self._failing[node]:
-            self._checked_by[check.peer].add(node)
         if report.system is not None and report.system.wifi:
             self._on_wifi.add(node)
         else:
@@ -53,22 +41,6 @@ class Witnesses:
 
     def on_agent_stopped(self, node: str) -> None:
         self._stalls.pop(node, None)
-
-    def failing_checks(self, node: str, now: float) -> Iterator[tuple[str, Service]]:
-        """Yield each failing check that counts as a fault of `node`, with the node that runs it.
-
-        A check belongs to the peer that it names, unless that peer does not report.
-        """
-        yield from ((node, check) for check in self._failing[node] if not self._is_reporting(check.peer, now))
-        for source in sorted(self._checked_by.get(node, ())):
-            if self._is_reporting(source, now):
-                yield from ((source, check) for check in self._failing[source] if check.peer == node)
-
-    def may_fail(self, source: str, check: str, now: float) -> bool:
-        """Return whether `source` is silent, or its check still fails, whichever node that now counts against."""
-        if not self._is_reporting(source, now):
-            return True
-        return check in self._blocked[source] or any(each.name == check for each in self._failing[source])
 
     def sharing(
         self, server: str, node: str, now: float, step_s: float, *, is_lost: bool, is_open: bool
@@ -110,9 +82,3 @@ class Witnesses:
 
     def _rank(self, node: str) -> tuple[bool, int]:
         return node in self._on_wifi, len(self._stalls_by_peer(node))
-
-
-def _is_unreachable(report: Report, peer: str) -> bool:
-    links = [link for link in report.links if link.peer == peer]
-    in_use = [link for link in links if link.current] or links
-    return bool(in_use) and all(link.state is LinkState.DOWN for link in in_use)

@@ -20,6 +20,7 @@ from vagus_controller.core.detect.machine.checks import (
     network,
     redundancy,
     release,
+    service_checks,
     services,
     space,
     system,
@@ -43,6 +44,7 @@ CHECKS: Final[tuple[Check[Any], ...]] = (
     *workloads.CHECKS,
     *blind_spots.CHECKS,
     *kubernetes_services.CHECKS,
+    *service_checks.CHECKS,
 )
 # The first row of each code.
 BY_CODE: Final = {check.code: check for check in reversed(CHECKS)}

@@ -1,4 +1,4 @@
-"""The checks of systemd units and of the owner's service checks."""
+"""The checks of systemd units."""
 
 from __future__ import annotations
 
@@ -18,12 +18,12 @@ from vagus_controller.core.detect.machine.check import (
 )
 from vagus_controller.core.detect.machine.checks import workloads
 from vagus_controller.core.detect.machine.checks.blind_spots import is_before_0_7, may_be_omitted
+from vagus_controller.core.detect.machine.checks.service_checks import CHECK_PREFIX
 from vagus_controller.core.detect.machine.observation import Observation
 from vagus_protocol.messages import Units
 from vagus_protocol.units import is_watched
 from vagus_protocol.workloads import SNAP_DOCKER_UNIT, is_workload, needs_docker
 
-CHECK_PREFIX: Final = "check:"
 _KUBERNETES_UNITS: Final = re.compile(
     r"(k3s(-agent|-node)?|rke2-(server|agent)|k0s(controller|worker)|snap\.microk8s\.daemon-.*"
     r"|kubelet|kube-apiserver|containerd|crio|etcd)\.service"
@@ -48,14 +48,6 @@ class StoppedUnit(NamedTuple):
 
 class UnknownUnit(NamedTuple):
     name: str
-
-
-class FailingCheck(NamedTuple):
-    """`source` is the node that runs the check."""
-
-    name: str
-    source: str
-    reason: str
 
 
 def _units(seen: Observation) -> Units:
@@ -128,22 +120,6 @@ def _explain_unknown(unit: UnknownUnit) -> str:
     )
 
 
-def _failing_checks(seen: Observation) -> Iterator[tuple[str, FailingCheck]]:
-    """Report one fault for each service, even if several nodes check it."""
-    for source, check in seen.witnesses.failing_checks(seen.node, seen.now):
-        yield CHECK_PREFIX + check.name, FailingCheck(check.name, source, check.reason)
-
-
-def _may_still_fail(seen: Observation, subject: str) -> bool:
-    check = seen.faults.get(("failing-check", subject))
-    return isinstance(check, FailingCheck) and seen.witnesses.may_fail(check.source, check.name, seen.now)
-
-
-def _has_lost_its_source(seen: Observation, subject: str) -> bool:
-    check = seen.faults.get(("failing-check", subject))
-    return isinstance(check, FailingCheck) and check.source in seen.witnesses.removed
-
-
 def runs_kubernetes(unit: str) -> bool:
     return _KUBERNETES_UNITS.fullmatch(unit) is not None
 
@@ -189,6 +165,7 @@ CHECKS: Final[tuple[Check[Any], ...]] = (
         remedy=_read_log,
         can_be_harmless=True,
         explains=_CONSEQUENCES,
+        stops_a_server=True,
     ),
     Check(
         code="failed-service",
@@ -204,6 +181,7 @@ CHECKS: Final[tuple[Check[Any], ...]] = (
         remedy=_read_log,
         can_be_harmless=True,
         explains=_CONSEQUENCES,
+        stops_a_server=True,
     ),
     Check(
         code="failed-service",
@@ -215,17 +193,7 @@ CHECKS: Final[tuple[Check[Any], ...]] = (
         recovery=_RECOVERY,
         remedy=lambda unit: f"run `sudo systemctl start {quote(unit.name)}`",
         explains=_CONSEQUENCES,
-    ),
-    Check(
-        code="failing-check",
-        find=_failing_checks,
-        facts=FailingCheck,
-        is_hidden=_may_still_fail,
-        is_unwatched=_has_lost_its_source,
-        title="{subject} fails on {node}",
-        recovery="{subject} on {node} passes again",
-        detail=lambda check: f"{check.source} reports: {check.reason or 'no answer'}",
-        remedy=lambda _: "run `sudo ss -ltnp` to see whether the service listens, and check its log",
+        stops_a_server=True,
     ),
     Check(
         code="unknown-service-state",

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Iterator
 from typing import Any, Final, NamedTuple, TypeVar
 
@@ -9,6 +10,7 @@ from msgspec.structs import replace
 
 from vagus_controller.core.detect.machine.check import AT_ONCE, LOOP_AFTER_BOOT_S, WARM_UP_S, Check, same_subject
 from vagus_controller.core.detect.machine.checks.blind_spots import SEES_AGAIN
+from vagus_controller.core.detect.machine.checks.service_checks import CHECK_PREFIX, FAILING_CHECK
 from vagus_controller.core.detect.machine.observation import Observation
 from vagus_protocol import workloads
 from vagus_protocol.messages import RuntimeProblem, Workload
@@ -139,6 +141,13 @@ def _has_not_answered(seen: Observation, runtime: str) -> bool:
     return _has_not_looked(seen) or runtime in map(workloads.runtime_name, _problems(seen))
 
 
+def _is_checked_by(workload: str, check: str) -> bool:
+    """Return whether a check is named after a workload: "Home Assistant" matches the container home-assistant-1."""
+    name = "[^a-z0-9]*".join(re.findall("[a-z0-9]+", check.removeprefix(CHECK_PREFIX).lower()))
+    return bool(name) and re.search(rf"(?<![a-z0-9]){name}(?![a-z0-9])", workload.partition(":")[2].lower()) is not None
+
+
+_CONSEQUENCES: Final = {FAILING_CHECK: _is_checked_by}
 _UNKNOWN_STATES: Final = {"unknown-service-state": lambda _, name: workloads.is_workload(name)}
 
 CHECKS: Final[tuple[Check[Any], ...]] = (
@@ -156,6 +165,8 @@ CHECKS: Final[tuple[Check[Any], ...]] = (
     Check(
         code=_CODE,
         comes_in_groups=True,
+        explains=_CONSEQUENCES,
+        stops_a_server=True,
         find=_in_state(WorkloadState.RESTARTING, RestartingWorkload),
         facts=RestartingWorkload,
         earlier_s=_lasted_s,
@@ -169,6 +180,8 @@ CHECKS: Final[tuple[Check[Any], ...]] = (
     Check(
         code=_CODE,
         comes_in_groups=True,
+        explains=_CONSEQUENCES,
+        stops_a_server=True,
         find=_failed_services,
         facts=FailedUserService,
         is_hidden=_may_be_broken,
@@ -180,6 +193,8 @@ CHECKS: Final[tuple[Check[Any], ...]] = (
     Check(
         code=_CODE,
         comes_in_groups=True,
+        explains=_CONSEQUENCES,
+        stops_a_server=True,
         find=_in_state(WorkloadState.DEAD, DeadWorkload),
         facts=DeadWorkload,
         is_hidden=_may_be_broken,
@@ -192,6 +207,8 @@ CHECKS: Final[tuple[Check[Any], ...]] = (
     Check(
         code=_CODE,
         comes_in_groups=True,
+        explains=_CONSEQUENCES,
+        stops_a_server=True,
         find=_in_state(WorkloadState.UNHEALTHY, UnhealthyContainer),
         facts=UnhealthyContainer,
         earlier_s=_lasted_s,
@@ -204,6 +221,8 @@ CHECKS: Final[tuple[Check[Any], ...]] = (
     Check(
         code=_CODE,
         comes_in_groups=True,
+        explains=_CONSEQUENCES,
+        stops_a_server=True,
         find=_stopped,
         facts=StoppedWorkload,
         is_hidden=is_unknown,

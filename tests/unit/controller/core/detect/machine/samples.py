@@ -11,8 +11,10 @@ from unit.controller.core.health_harness import HEALTHY_UNITS, Fault, HealthHarn
 from vagus_controller.config import HealthRule, Threshold
 from vagus_controller.core.fleet.facts import ClaimRefusal
 from vagus_lab.offline import messages as build
+from vagus_protocol.checks import revision
 from vagus_protocol.messages import (
     Certificate,
+    CheckOrder,
     ClaimCode,
     DamagedMount,
     DegradedPool,
@@ -36,6 +38,8 @@ from vagus_protocol.messages import (
     Workloads,
     WornDisk,
 )
+
+_ORDER = CheckOrder(name="router", target="192.168.1.1:53")
 
 
 def _prepare_nothing(_harness: HealthHarness) -> None:
@@ -209,7 +213,20 @@ SAMPLES = (
     Sample("failed-service", "FailedUnit", "backup.service", {"units": Units(failed=("backup.service",))}),
     Sample("failed-service", "RestartingUnit", "jellyfin.service", {"units": Units(restarting=("jellyfin.service",))}),
     Sample("failed-service", "StoppedUnit", "samba.service", prepare=_require("samba.service")),
-    Sample("failing-check", "FailingCheck", "check:pihole", {"services": (Service(name="pihole", ok=False),)}),
+    Sample(
+        *("failing-check", "FailingCheck", "check:pihole", {"services": (Service(name="pihole", ok=False),)}),
+        healthy={"services": (Service(name="pihole", ok=True),)},
+    ),
+    Sample(
+        *("expiring-https-certificate", "ExpiringHttpsCertificate", "check:nas"),
+        {"services": (Service(name="nas", ok=True, certificate_expires_s=500_000.0),)},
+        healthy={"services": (Service(name="nas", ok=True, certificate_expires_s=5_000_000.0),)},
+    ),
+    Sample(
+        *("blind-spot", "UnrunChecks", "checks"),
+        prepare=lambda harness: harness.engine.checks.set({"a": [_ORDER]}),
+        healthy={"services": (Service(name=_ORDER.name, ok=True, order=revision(_ORDER)),)},
+    ),
     Sample(
         *("unknown-service-state", "UnknownUnit", "k3s.service", {"units": Units(revision=7)}),
         prepare=_require("k3s.service"),

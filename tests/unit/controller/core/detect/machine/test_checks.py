@@ -112,7 +112,10 @@ def test_fault_is_short_exported_kept_across_a_restart_and_can_be_ignored(sample
 
     fault = all_of(sample, since_s=lasted_s)
     harness.restart()
-    if sample.code in ("refused-address", "left-out", "lost-upgrade", "failed-upgrade", "displaced-session"):
+    if (
+        sample.code in ("refused-address", "left-out", "lost-upgrade", "failed-upgrade", "displaced-session")
+        or sample.subject == "checks"
+    ):
         sample.prepare(harness)
     assert {each.what for each in harness.live(600, fault)} <= {"summary"}
     [listed] = harness.view.nodes[0].health

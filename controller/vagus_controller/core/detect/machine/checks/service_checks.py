@@ -1,0 +1,167 @@
+"""The faults of the owner's service checks, whether they come from the controller or from agent.toml."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Iterator
+from typing import Any, Final, NamedTuple
+
+from vagus_controller.core.detect.machine.check import AT_ONCE, Check, Timing
+from vagus_controller.core.detect.machine.check_results import FailingCheck
+from vagus_controller.core.detect.machine.observation import Observation
+from vagus_controller.models.labels import node_label
+from vagus_controller.models.phrases import count, join_limited
+from vagus_protocol import health
+from vagus_protocol.messages import CheckFailure
+
+CHECK_PREFIX: Final = "check:"
+FAILING_CHECK: Final = "failing-check"
+_EXPIRING: Final = "expiring-https-certificate"
+_DAY_S: Final = 86_400.0
+# Servers renew a short-lived certificate when a third of its lifetime is left. The warning comes only after that.
+_LIFETIME_LEFT: Final = 0.25
+
+_REMEDIES: Final[dict[str, str]] = {
+    CheckFailure.NO_ADDRESS: "check the name in the check's target, and the DNS server",
+    CheckFailure.STATUS: "read the service's log. If this status is normal, make it the check's expected status",
+    CheckFailure.NOT_HTTP: "check the URL's port, and whether the service needs https://",
+    CheckFailure.NOT_TLS: "check the URL's port, and whether the service needs http://",
+    CheckFailure.UNTRUSTED_CERTIFICATE: (
+        "give the service a valid certificate, or change the check so that it accepts this certificate"
+    ),
+    CheckFailure.EXPIRED_CERTIFICATE: "renew the service's certificate",
+    CheckFailure.BAD_REDIRECT: "fix the service's redirect, or check the final URL instead",
+    CheckFailure.LINK_LOCAL: "give the check a target that does not lead to a link-local address",
+    CheckFailure.INVALID: "correct the check, or remove it",
+}
+
+
+class ExpiringHttpsCertificate(NamedTuple):
+    name: str
+    order: str
+    target: str
+    days_left: int
+
+
+class UnrunChecks(NamedTuple):
+    """`is_accepted` is the node's `Presence.accepts_checks`."""
+
+    names: tuple[str, ...]
+    is_accepted: bool | None
+
+
+def _failing(seen: Observation) -> Iterator[tuple[str, FailingCheck]]:
+    """Report one fault for each service, even if several nodes check it."""
+    return ((CHECK_PREFIX + check.name, check) for check in seen.witnesses.checks.failing(seen.node, seen.now))
+
+
+def _may_still_fail(seen: Observation, subject: str) -> bool:
+    check = seen.faults.get((FAILING_CHECK, subject))
+    return isinstance(check, FailingCheck) and seen.witnesses.checks.may_fail(check, seen.now)
+
+
+def _is_failing_check_gone(seen: Observation, subject: str) -> bool:
+    check = seen.faults.get((FAILING_CHECK, subject))
+    return isinstance(check, FailingCheck) and seen.witnesses.checks.is_gone(
+        check.source, check.name, check.order, check.target
+    )
+
+
+def _remedy(check: FailingCheck) -> str:
+    if check.failure in _REMEDIES:
+        return _REMEDIES[check.failure]
+    if not check.host:
+        return "check that the device is on and connected, and that the service runs"
+    return f"on {node_label(check.host)}, run `sudo ss -ltnp` to see whether the service listens, and check its log"
+
+
+def _expiring(seen: Observation) -> Iterator[tuple[str, ExpiringHttpsCertificate]]:
+    """A node's clock can be wrong, so the controller's clock decides."""
+    clock, offset = seen.report.clock, seen.around.wall_offset
+    for each in seen.witnesses.checks.results(seen.node):
+        if each.certificate_expires_s is not None:
+            left_s = each.certificate_expires_s + (
+                0.0 if clock is None or offset is None else clock - seen.now - offset
+            )
+            if left_s < min(health.CERTIFICATE_NOTICE_S, _LIFETIME_LEFT * (each.certificate_lifetime_s or math.inf)):
+                facts = ExpiringHttpsCertificate(each.name, each.order, each.target, max(math.ceil(left_s / _DAY_S), 0))
+                yield CHECK_PREFIX + each.name, facts
+
+
+def _is_certificate_unseen(seen: Observation, subject: str) -> bool:
+    results = seen.witnesses.checks.results(seen.node)
+    return not any(CHECK_PREFIX + each.name == subject and each.certificate_expires_s is not None for each in results)
+
+
+def _is_certificate_check_gone(seen: Observation, subject: str) -> bool:
+    check = seen.faults.get((_EXPIRING, subject))
+    return isinstance(check, ExpiringHttpsCertificate) and seen.witnesses.checks.is_gone(
+        seen.node, check.name, check.order, check.target
+    )
+
+
+def _unrun(seen: Observation) -> Iterator[tuple[str, UnrunChecks]]:
+    if ordered := seen.around.checks.ordered:
+        running = {each.name for each in seen.witnesses.checks.results(seen.node) if each.order}
+        if names := tuple(name for name in ordered if name not in running):
+            yield "checks", UnrunChecks(names, seen.around.checks.is_accepted)
+
+
+def _explain_unrun(checks: UnrunChecks) -> str:
+    causes = {None: "its agent is older than 0.9", False: "it refuses checks", True: "it reports no result"}
+    return f"{causes[checks.is_accepted]}, so nobody watches {join_limited(checks.names)}"
+
+
+def _unrun_remedy(checks: UnrunChecks) -> str:
+    remedies = {None: "upgrade its agent", False: "set accept_checks = true in its agent.toml", True: "read its log"}
+    return f"move the checks to another node, or {remedies[checks.is_accepted]}"
+
+
+CHECKS: Final[tuple[Check[Any], ...]] = (
+    Check(
+        code=FAILING_CHECK,
+        find=_failing,
+        facts=FailingCheck,
+        is_hidden=_may_still_fail,
+        is_removed=_is_failing_check_gone,
+        comes_in_groups=True,
+        title="{subject} fails on {node}",
+        recovery="{subject} on {node} passes again",
+        detail=lambda check: f"{check.source} reports: {check.reason or 'no answer'}",
+        remedy=_remedy,
+        is_remedy_local=False,
+    ),
+    Check(
+        code=_EXPIRING,
+        find=_expiring,
+        facts=ExpiringHttpsCertificate,
+        is_hidden=_is_certificate_unseen,
+        is_removed=_is_certificate_check_gone,
+        timing=AT_ONCE,
+        title="{subject} on {node} finds a certificate that needs renewal",
+        recovery="{subject} on {node} finds a renewed certificate",
+        detail=lambda certificate: (
+            f"it expires within {count(certificate.days_left, 'day')}" if certificate.days_left else "it has expired"
+        ),
+        impact="browsers and other clients refuse an expired certificate",
+        remedy=lambda _: "renew the service's certificate",
+        is_remedy_local=False,
+        can_be_harmless=True,
+    ),
+    Check(
+        code="blind-spot",
+        find=_unrun,
+        facts=UnrunChecks,
+        fixed_subject="checks",
+        is_hidden=lambda seen, _: seen.around.checks.ordered is None,
+        is_removed=lambda seen, _: seen.around.checks.ordered == {},
+        # A frugal node may need minutes for its next report.
+        timing=Timing(hold_s=300.0),
+        title="{node} does not run its checks",
+        recovery="{node} runs its checks again",
+        detail=_explain_unrun,
+        remedy=_unrun_remedy,
+        is_remedy_local=False,
+        has_reminders=False,
+    ),
+)
