@@ -10,6 +10,7 @@ import time
 from collections.abc import Iterator
 
 import pytest
+from msgspec.structs import replace
 
 from vagus_lab.fleet import (
     FLEET,
@@ -26,7 +27,7 @@ from vagus_lab.harness import Lab, TcpStream, UdpStream
 from vagus_lab.harness.hosts import INTERFACE, PathName
 from vagus_protocol import topics
 from vagus_protocol.codec import decode
-from vagus_protocol.messages import Assignment, Desired, Observed, Verification
+from vagus_protocol.messages import Assignment, CheckOrder, Desired, Observed, Report, Verification
 from vagus_protocol.signing import node_key, seal
 
 PAIR = ("pi1", "pi2")
@@ -224,6 +225,34 @@ def test_agent_reports_a_service_that_does_not_answer_over_the_new_path(shared: 
         server.kill()
         shared.process("pi1", "agent").stop()
         shared.start_agents("pi1")
+
+
+def test_agent_keeps_its_ordered_checks_across_a_restart_and_a_replay(shared: Lab, leader: FakeLeader) -> None:
+    order = CheckOrder(name="web", target=f"127.0.0.1:{PORT}")
+    key = node_key(shared.fleet_key, "pi1")
+    earlier = Desired(
+        v=1, fleet=FLEET, node="pi1", controller="test", epoch=leader.term[0], generation=101, assignments={}
+    )
+    with LabMqttClient(shared, "controller", f"{topics.ROOT}/{FLEET}/nodes/pi1/report") as client:
+
+        def failing() -> set[str]:
+            """Return the sessions of the agent that have reported the check's failure."""
+            reports = (decode(message.payload, Report) for message in list(client.received))
+            return {
+                report.session
+                for report in reports
+                if isinstance(report, Report) and [each.failure for each in report.services] == ["refused"]
+            }
+
+        client.publish(desired_topic("pi1"), seal(replace(earlier, generation=102, checks=(order,)), key), retain=True)
+        until(failing, "the agent runs the check")
+        client.publish(desired_topic("pi1"), seal(earlier, key), retain=True)
+        until(lambda: leader.observed("pi1").refused_generation == 101, "the agent refuses the older message")
+        shared.process("pi1", "agent").stop()
+        shared.start_agents("pi1")
+        until(lambda: len(failing()) == 2, "the restarted agent runs the check")
+    leader.term = (leader.term[0], 102)
+    leader.assign("overlay", trial=False)
 
 
 def test_agent_publishes_an_event_when_it_rolls_a_move_back(shared: Lab, leader: FakeLeader) -> None:
