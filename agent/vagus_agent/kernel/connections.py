@@ -8,7 +8,7 @@ from __future__ import annotations
 import errno
 import socket
 import struct
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from typing import Final, NamedTuple
 
 from vagus_agent.kernel import netlink, proc_sockets
@@ -35,6 +35,19 @@ _INFO: Final = 2
 _TCP_INFO: Final = struct.Struct("=100xI16xQQII")
 _FAMILIES: Final[dict[int, int]] = {socket.AF_INET: 4, socket.AF_INET6: 16}
 _MAPPED: Final = bytes(10) + b"\xff\xff"
+# The older request for TCP sockets, with struct inet_diag_req. It lists both families in one pass over the kernel's
+# table, and that pass is most of a query's cost.
+_TCPDIAG_GETSOCK: Final = 18
+_TCP_REQUEST: Final = struct.Struct("=52xI4x")
+_TIME_WAIT: Final = 1 << 6
+# The attribute INET_DIAG_REQ_BYTECODE holds a filter. Each operation has a code, and the bytes to skip if it is true
+# and if it is false. A jump is always false. Reaching the filter's end accepts a socket, and passing it rejects one.
+_FILTER, _JUMP, _REMOTE_MATCHES = 1, 1, 8
+_OPERATION, _HOST_CONDITION, _ANY_PORT = struct.Struct("=BBH"), struct.Struct("=BB2xi"), -1
+# An address takes up to 32 bytes, and an attribute holds 64 kB.
+_MAX_FILTERED: Final = 2000
+# The fields of inet_diag_msg that describe a connection: its state, and its ports and addresses.
+_STATE_OFFSET, _ENDS = 1, slice(4, 40)
 # These errors mean that the kernel lacks the protocol's sock_diag module, or lacks sock_diag altogether.
 _UNSUPPORTED: Final = (errno.ENOENT, errno.EINVAL, errno.EOPNOTSUPP, errno.EPROTONOSUPPORT, errno.EAFNOSUPPORT)
 
@@ -48,10 +61,19 @@ def interface_totals() -> dict[str, int]:
 
     Raises OSError, ValueError or IndexError if /proc/net/dev is unreadable or malformed.
     """
-    lines = [line.replace(b":", b" ").split() for line in _read_lines("/proc/net/dev")[2:]]
-    # Each line has eight receive counters and then the transmit counters. The first counter of each group is the number
-    # of bytes.
-    return {name.decode(errors="replace"): int(counts[0]) + int(counts[8]) for name, *counts in lines}
+    return {name: int(counts[0]) + int(counts[8]) for name, counts in _interface_counters()}
+
+
+def sent_packets() -> dict[str, int]:
+    """Return the number of packets that each interface has sent. Raises the same errors as `interface_totals`."""
+    return {name: int(counts[9]) for name, counts in _interface_counters()}
+
+
+def _interface_counters() -> Iterator[tuple[str, list[bytes]]]:
+    """Yield each interface's eight receive and then its transmit counters. Both groups start with bytes and packets."""
+    for line in _read_lines("/proc/net/dev")[2:]:
+        name, *counts = line.replace(b":", b" ").split()
+        yield name.decode(errors="replace"), counts
 
 
 class TcpTotals(NamedTuple):
@@ -110,6 +132,35 @@ def list_connections(selects: Callable[[int, int, int], bool]) -> tuple[dict[byt
             else:
                 retransmitting[remote] = retransmitting.get(remote, False) or is_retransmitting
     return retransmitting, selected
+
+
+def remote_filter(addresses: Sequence[bytes]) -> bytes | None:
+    """Return a filter for `matching_connections` that accepts these packed remote addresses, or None if too many."""
+    if len(addresses) > _MAX_FILTERED:
+        return None
+    code = _OPERATION.pack(_JUMP, _OPERATION.size, 2 * _OPERATION.size)
+    for address in addresses:
+        family = socket.AF_INET if len(address) == _FAMILIES[socket.AF_INET] else socket.AF_INET6
+        condition = _HOST_CONDITION.pack(family, 8 * len(address), _ANY_PORT) + address
+        size = _OPERATION.size + len(condition)
+        accept = _OPERATION.pack(_JUMP, _OPERATION.size, _OPERATION.size + len(code))
+        code = _OPERATION.pack(_REMOTE_MATCHES, size, size + len(accept)) + condition + accept + code
+    return netlink.attribute(_FILTER, code)
+
+
+def matching_connections(socket_filter: bytes | None) -> frozenset[tuple[int, bytes]] | None:
+    """Return the state and the ends of each open or recently closed TCP connection that the filter accepts.
+
+    The kernel applies the filter, so this is cheaper than `list_connections`. Return None if there is no filter, or the
+    kernel has no sock_diag. Raises OSError.
+    """
+    if socket_filter is None or socket.IPPROTO_TCP in _unsupported_protocols:
+        return None
+    request = _TCP_REQUEST.pack(_ACTIVE_STATES | _TIME_WAIT)
+    with socket.socket(socket.AF_NETLINK, socket.SOCK_RAW | socket.SOCK_CLOEXEC, netlink.SOCK_DIAG) as kernel:
+        kernel.settimeout(1.0)
+        kernel.send(netlink.message(_TCPDIAG_GETSOCK, netlink.DUMP, request, socket_filter))
+        return frozenset((message[_STATE_OFFSET], message[_ENDS]) for message in _read_replies(kernel))
 
 
 def _totals(message: bytes) -> tuple[int, int, int]:

@@ -18,13 +18,23 @@ import logging
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import lru_cache, partial
 from ipaddress import ip_network
+from itertools import chain
 from math import exp, inf
 from typing import Final, NamedTuple
 from urllib.parse import urlsplit
 
 from vagus_agent.config import Address, Config, Network, Peer
 from vagus_agent.kernel import wireguard
-from vagus_agent.kernel.connections import SocketTraffic, TcpTotals, interface_totals, list_connections, tcp_totals
+from vagus_agent.kernel.connections import (
+    SocketTraffic,
+    TcpTotals,
+    interface_totals,
+    list_connections,
+    matching_connections,
+    remote_filter,
+    sent_packets,
+    tcp_totals,
+)
 from vagus_agent.kernel.entries import PeerState
 from vagus_agent.links import own_traffic, pace
 from vagus_agent.links.link import LinkMonitor
@@ -99,6 +109,15 @@ class _InterfaceSample(NamedTuple):
         return _InterfaceSample(now, carried, peak_rate, now + _FAST_POLL_S if surged else -inf)
 
 
+class _PeerConnections(NamedTuple):
+    """The TCP connections to peers, or None if the kernel cannot tell, and two counters from just before the query."""
+
+    tcp: TcpTotals
+    # The packets that the paths' interfaces have sent, apart from probes and echoes.
+    other_packets: int
+    connections: frozenset[tuple[int, bytes]] | None
+
+
 class TrafficWatch:
     """Tracks which peers have traffic.
 
@@ -119,6 +138,8 @@ class TrafficWatch:
         # The latest tunnel counters for each (peer, path).
         self._peer_samples: dict[tuple[str, str], _PeerSample] = {}
         self._tcp: TcpTotals | None = None
+        self._listing: _PeerConnections | None = None
+        self._peer_filter = _peer_filter(config.peers)
         # The total traffic of each interface.
         self._interface_samples: dict[str, _InterfaceSample] = {}
         # Maps each interface that has no WireGuard counters to the time of the next attempt to read them.
@@ -126,10 +147,10 @@ class TrafficWatch:
 
     def reconfigure(self, config: Config) -> None:
         self._config = config
+        self._peer_filter = _peer_filter(config.peers)
 
     def glance(self, carriers: Mapping[str, str], now: float) -> bool:
-        """Read only the kernel's totals, which is cheap, and return whether `poll` may find something new."""
-        before = self._tcp
+        """Read the kernel's totals, which is cheap, and return whether `poll` may find something new."""
         try:
             totals = interface_totals()
             for path in self._config.paths:
@@ -137,12 +158,34 @@ class TrafficWatch:
                     other_bytes = totals[path.interface] - self._probe_bytes(self._links, path.name, _INNER_PROBE_BYTES)
                     last_sample = self._interface_samples.get(path.interface) or _InterfaceSample(now, other_bytes)
                     self._interface_samples[path.interface] = last_sample.advance(other_bytes, now)
-            self._tcp = tcp_totals()
+            has_tcp_news = self._has_tcp_news()
         except (OSError, ValueError, LookupError) as error:
             log.debug("cannot read the kernel's traffic counters: %s", error)
             return True
         surged = any(self.has_surged(path, now) for path in set(carriers.values()))
-        return surged or self._tcp != before or bool(self._retransmitting)
+        return surged or has_tcp_news or bool(self._retransmitting)
+
+    def _has_tcp_news(self) -> bool:
+        """Return whether TCP has retransmitted, or a connection to a peer has opened or closed.
+
+        Other connections are no news: a kubelet, for example, opens them all day for its health checks.
+        """
+        before, self._tcp = self._tcp, tcp_totals()
+        if before is None or self._tcp.retransmitted != before.retransmitted:
+            self._listing = None
+            return True
+        known = self._listing
+        if self._tcp == (known.tcp if known else before):
+            return False
+        # The query walks the kernel's whole table. Skip it until a path has sent a packet that may be the connection's.
+        sent = sent_packets()
+        other_packets = sum(sent.get(path.interface, 0) for path in self._config.paths)
+        other_packets -= sum(link.packets // 2 for links in self._links.values() for link in links)
+        if known is not None and other_packets == known.other_packets:
+            return False
+        connections = matching_connections(self._peer_filter)
+        self._listing = _PeerConnections(self._tcp, other_packets, connections)
+        return known is None or connections is None or connections != known.connections
 
     async def poll(self, carriers: Mapping[str, str], now: float) -> dict[str, float]:
         """Return the peers that have traffic, with their recent byte counts.
@@ -234,6 +277,10 @@ class TrafficWatch:
     def _probe_bytes(self, peers: Iterable[str], path: str, size: int) -> int:
         links = (link for peer in peers for link in self._links.get(peer, ()) if link.path == path)
         return sum(link.packets * size + link.wide.total_bytes for link in links)
+
+
+def _peer_filter(peers: Sequence[Peer]) -> bytes | None:
+    return remote_filter([address.packed for peer in peers for address in chain(peer.addresses, *peer.via.values())])
 
 
 def _host_names(url: str) -> tuple[str, ...]:

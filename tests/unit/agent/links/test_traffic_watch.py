@@ -219,6 +219,8 @@ def test_kernel_totals_reveal_new_connections_retransmissions_and_new_streams(mo
 
     def glance(now: float, *tcp: int) -> bool:
         monkeypatch.setattr(traffic_watch, "tcp_totals", lambda: TcpTotals(*tcp))
+        # This kernel cannot say where a connection leads.
+        monkeypatch.setattr(traffic_watch, "matching_connections", lambda _: None)
         return harness.watch.glance({"b": "lte"}, now)
 
     glance(0, 5, 1, 0)
@@ -229,6 +231,31 @@ def test_kernel_totals_reveal_new_connections_retransmissions_and_new_streams(mo
     assert not glance(8, 6, 1, 1), "this interface carries no peer's traffic"
     harness.flows["l"] += 50_000
     assert glance(10, 6, 1, 1)
+
+
+def test_connections_are_listed_only_after_a_path_has_sent_more_than_probes(monkeypatch) -> None:
+    harness, sent, queries = TrafficHarness(monkeypatch), {"w": 0, "l": 0, "cni0": 0}, []
+    monkeypatch.setattr(traffic_watch, "sent_packets", lambda: sent)
+    monkeypatch.setattr(traffic_watch, "matching_connections", queries.append)
+
+    def is_listed(opened: int) -> bool:
+        monkeypatch.setattr(traffic_watch, "tcp_totals", lambda: TcpTotals(opened, 1, 0))
+        queries.clear()
+        harness.watch.glance({}, 0.0)
+        return bool(queries)
+
+    is_listed(0)
+    assert is_listed(1)
+    harness.links["b"][0].sent += 2
+    harness.links["c"][0].heard += 1
+    sent.update(w=3, cni0=10)
+    assert not is_listed(2)
+    # The kernel counts a connection before it sends the SYN.
+    sent["l"] += 1
+    assert is_listed(2)
+    sent["l"] += 1
+    assert not is_listed(2)
+    assert is_listed(3)
 
 
 @pytest.mark.parametrize(("bytes_per_s", "expected"), [(800, {"c"}), (300, set())])
