@@ -98,7 +98,7 @@ def host(installed):
 
 def test_only_a_shell_stays_in_memory_and_a_rename_is_followed_without_an_agent(host):
     program = "readlink /proc/$(systemctl show -P MainPID vagus-names)/exe"
-    until(lambda: host.ssh(program).stdout.strip().endswith("/dash"), host.logs)
+    until(lambda: host.ssh(program).stdout.strip().endswith("/bash"), host.logs)
     # Wait for the first run and the two that follow it, so that the periodic run has to find the new name.
     until(lambda: read(host, "/run/requests").count("prefs") >= 3, host.logs, every_s=1.0)
     name_the_nas(host, "storage")

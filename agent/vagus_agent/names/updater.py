@@ -30,6 +30,7 @@ from vagus_runtime import durable
 from vagus_runtime.sdnotify import Notifier
 
 _ONCE: Final = "--once"
+_SHELL: Final = "/bin/bash"
 # systemd keeps this link while the agent runs.
 _AGENT_LINK: Final = "/run/systemd/units/invocation:vagus-agent.service"
 # These folders change when a container gets its own network, in which a DNS server may start.
@@ -142,7 +143,7 @@ def _wait(settings_file: str, settings: _UpdaterSettings) -> None:
     script = str(Path(__file__).resolve().with_name("wait.sh"))
     # Python ignores SIGPIPE, and the shell would inherit that.
     signal.signal(signal.SIGPIPE, signal.SIG_DFL)
-    os.execv("/bin/sh", ["/bin/sh", script, _AGENT_LINK, "\n".join(watched), sys.executable, *sys.orig_argv[1:], _ONCE])
+    os.execv(_SHELL, [_SHELL, script, _AGENT_LINK, "\n".join(watched), sys.executable, *sys.orig_argv[1:], _ONCE])
 
 
 def main(settings_file: str, state_dir: str, *options: str) -> None:
