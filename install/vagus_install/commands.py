@@ -5,10 +5,11 @@ Each command may raise InstallError or OSError.
 
 from __future__ import annotations
 
+import time
 import tomllib
 from collections.abc import Callable, Collection
 
-from vagus_install import consent, leftovers, node, record, remove, repair, workloads
+from vagus_install import consent, discovery_inputs, leftovers, node, record, remove, repair, workloads
 from vagus_install.apply import InstallRun
 from vagus_install.machine import AGENT, CONTROLLER_TOML, CURRENT, ETC, InstallError
 from vagus_install.system import LocalSystem
@@ -73,8 +74,22 @@ def set_up_node(
 
 
 def discover(echo: Printer) -> None:
-    for note in node.discover(_start_run(echo, check=False)):
+    system = LocalSystem()
+    system.require_root_and_systemd()
+    for note in discover_and_record(system, echo):
         echo(f"To do: {note}")
+
+
+def discover_and_record(system: LocalSystem, echo: Printer) -> list[str]:
+    """Run discovery. If it finds nothing to do, save its inputs, so that the timer can wait for one to change."""
+    recorder = discovery_inputs.RecordingSystem(system)
+    # The module `record` reads this file through its folder's path.
+    recorder.path(f"{ETC}/{record.FILE_NAME}")
+    run = InstallRun(recorder, echo=echo)
+    notes = node.discover(run)
+    if all(change.kind == "keep" for change in run.changes):
+        recorder.save(time.monotonic())
+    return notes
 
 
 def enforce_access(echo: Printer) -> None:

@@ -144,13 +144,10 @@ def _configured_data_dir(text: str) -> str:
 
 def _running_processes(system: LocalSystem) -> Iterator[SystemdService]:
     """Yield the k3s servers and agents that root runs outside of containers."""
-    for path in system.glob("/proc/[0-9]*"):
+    for pid, command in system.processes("k3s").items():
         # The process may end at any moment.
         with suppress(OSError):
-            command = (path / "cmdline").read_bytes().decode(errors="replace").rstrip("\0 ").split("\0")
-            if not os.path.basename(command[0].partition(" ")[0]).startswith("k3s"):
-                continue
-            status = (path / "status").read_text(errors="replace")
+            status = system.path(f"/proc/{pid}/status").read_text(errors="replace")
             in_container = re.search(r"(?m)^NSpid:\s+\d+[ \t]+\d", status)
             process = SystemdService("the command line of k3s", command, {})
             if re.search(r"(?m)^Uid:\s+0\s", status) and not in_container and _arguments(process):

@@ -73,6 +73,7 @@ def remove(
 def _remove_node(run: InstallRun, *, keep_addresses: bool, withdraw: bool) -> Iterator[str]:
     system = run.system
     _remove_units(run, monitoring.UNIT, "vagus-upgrade", plans.DISCOVER, ACCESS)
+    _delete(run, system.path(f"/run/{plans.DISCOVER}"))
     # Stopping this unit removes its lines from /etc/hosts.
     _remove_units(run, plans.NAMES)
     _delete(run, system.path(f"/var/lib/{plans.NAMES}"))

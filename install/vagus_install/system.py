@@ -8,6 +8,7 @@ import os
 import pwd
 import shutil
 import subprocess
+from contextlib import suppress
 from pathlib import Path
 from typing import Any, Final
 
@@ -31,6 +32,17 @@ class LocalSystem:
     def read(self, name: str) -> str | None:
         path = self.path(name)
         return path.read_bytes().decode(errors="surrogateescape") if path.is_file() else None
+
+    def processes(self, prefix: str) -> dict[str, list[str]]:
+        """Map the ID of each process whose program's name starts with `prefix` to its command line."""
+        found, proc = {}, self.root / "proc"
+        for pid in sorted(filter(str.isdigit, os.listdir(proc) if proc.is_dir() else ())):
+            # The process may end at any moment.
+            with suppress(OSError), open(f"{proc}/{pid}/cmdline", "rb", buffering=0) as file:
+                command = file.read().decode(errors="replace").rstrip("\0 ").split("\0")
+                if os.path.basename(command[0].partition(" ")[0]).startswith(prefix):
+                    found[pid] = command
+        return found
 
     def has(self, program: str) -> bool:
         return shutil.which(program, path=_search_path()) is not None

@@ -5,10 +5,12 @@ from __future__ import annotations
 import json
 import os
 import stat
+import time
 from pathlib import Path
 from subprocess import CompletedProcess
 
 from sources import REPOSITORY
+from vagus_install import commands, discovery_inputs
 from vagus_install.machine import UNITS
 from vagus_install.system import LocalSystem
 
@@ -42,6 +44,19 @@ class FakeSystem(LocalSystem):
         return {
             f"/{path.relative_to(self.root)}": (path.read_text(), stat.S_IMODE(path.stat().st_mode)) for path in paths
         }
+
+    def discover(self):
+        """Run discovery and return its notes. Fail if the timer's check would have skipped a run that has an effect."""
+        self.path(discovery_inputs.FILE).parent.mkdir(parents=True, exist_ok=True)
+        is_skipped, files = discovery_inputs.are_unchanged(self, time.monotonic()), self.files()
+        self.commands.clear()
+        notes = commands.discover_and_record(self, lambda _: None)
+        assert not is_skipped or (self.files(), self.commands) == (files, [])
+        if not notes:
+            # The timer's next run finds nothing to do, and saves its inputs.
+            commands.discover_and_record(self, lambda _: None)
+            assert discovery_inputs.are_unchanged(self, time.monotonic())
+        return notes
 
     def has(self, program):
         return program in self.programs

@@ -9,13 +9,14 @@ from __future__ import annotations
 import json
 import os
 import shutil
+import time
 
 import pytest
 
 from unit.ansible.inventory_samples import valid_fleet
 from unit.install.system_harness import FakeSystem
 from vagus_agent.diagnostics import discovery_problem
-from vagus_install import cluster, k3s, node, playbook, remove
+from vagus_install import cluster, commands, discovery_inputs, k3s, node, playbook, remove
 from vagus_install.apply import InstallRun
 from vagus_install.machine import (
     AGENT_TOML,
@@ -62,8 +63,7 @@ def put_data(machine, data_dir):
 
 
 def discover(machine):
-    machine.commands.clear()
-    return node.discover(InstallRun(machine))
+    return machine.discover()
 
 
 def run_ansible(machine, tmp_path, **variables):
@@ -84,6 +84,7 @@ def machine(tmp_path, monkeypatch):
     machine = FakeSystem(tmp_path / "machine")
     node.set_up(InstallRun(machine), NodeSpec(SETTINGS), lambda _: True)
     monkeypatch.setattr(discovery_problem, "FILE", machine.path(K3S_PROBLEM))
+    assert discover(machine) == []
     return machine
 
 
@@ -318,3 +319,34 @@ def test_discovery_continues_if_the_tailscale_routes_cannot_be_restored(machine)
     [note] = discover(machine)
     assert command in note
     assert machine.path(ETCD_TOML).exists()
+
+
+def test_timer_skips_discovery_while_k3s_only_works(server):
+    server.put(f"{SSD}/server/db/etcd/member/wal", "more")
+    server.put("/proc/8/cmdline", "containerd-shim\0-address\0/run/k3s/containerd\0")
+    server.peers = {"new": {}}
+    assert discovery_inputs.are_unchanged(server, time.monotonic())
+    assert not discovery_inputs.are_unchanged(server, time.monotonic() + discovery_inputs.MAX_AGE_S)
+
+
+def test_routes_that_are_withdrawn_again_right_after_their_restoration_are_restored(machine):
+    for _ in range(2):
+        machine.prefs["AdvertiseRoutes"] = []
+        assert not discovery_inputs.are_unchanged(machine, time.monotonic())
+        commands.discover_and_record(machine, print)
+        assert machine.prefs["AdvertiseRoutes"] == ROUTES
+
+
+def test_certificate_that_is_renewed_during_discovery_is_found_by_the_next_check(server, monkeypatch):
+    def renew(*_):
+        server.put(f"{SSD}/server/tls/etcd/client.crt", "renewed\n-----END X-----\n")
+
+    monkeypatch.setattr(node, "_record_kubeadm_drop_in", renew)
+    commands.discover_and_record(server, print)
+    assert not discovery_inputs.are_unchanged(server, time.monotonic())
+
+
+@pytest.mark.parametrize("text", ["", "[]", '{"at": 0, "inputs": [["new kind", "", 1]]}', '{"at": "", "inputs": []}'])
+def test_damaged_record_of_the_inputs_starts_discovery(machine, text):
+    machine.put(discovery_inputs.FILE, text)
+    assert not discovery_inputs.are_unchanged(machine, 1.0)

@@ -61,8 +61,7 @@ def join(machine, described=None, *requested, yes=True):
 
 
 def discover(machine):
-    machine.commands.clear()
-    node.discover(InstallRun(machine))
+    machine.discover()
     return machine.commands
 
 
