@@ -89,7 +89,10 @@ def _path_checks(
     for node, peer in (pair, pair[::-1]):
         yield _info(f"{path} at {node}", _describe_report(node_label(node), name, fleet.link(node, peer, path), now))
     why = unproven(candidate)
-    yield _check(f"{path} proven", why and f"{name} is not proven, because {why}", f"{name} is proven from both ends")
+    proof = f"{name} is proven from both ends"
+    if (checked_s := _sleeping_check_age(link, now)) is not None:
+        proof = f"the pair is idle and sleeps, and {name} was last checked {seconds(checked_s)} ago"
+    yield _check(f"{path} proven", why and f"{name} is not proven, because {why}", proof)
     yield _check(f"{path} alive", headline(link) if link.unusable else "", f"{name} has no confirmed failure")
     if trial is not None:
         times = "move" if trial.failures == 1 else f"{trial.failures} moves"
@@ -110,6 +113,14 @@ def _path_checks(
     if path != intent.path and quality.impairments(pair, intent.path):
         block = _not_better(failover, link, failover.links.status(fleet, pair, intent.path, now))
         yield _check(f"{path} better", block, f"{name} has been clearly better than {path_name(intent.path)}")
+
+
+def _sleeping_check_age(link: LinkStatus, now: float) -> float | None:
+    """Return the age of the link's last reply, or None unless every reporting end sleeps."""
+    ends = [seen for seen in link.ends if seen is not None]
+    if not all(seen.link.asleep for seen in ends):
+        return None
+    return min((seen.link.proven_s + now - seen.at for seen in ends if seen.link.proven_s is not None), default=None)
 
 
 def _not_better(failover: FailoverPolicy, link: LinkStatus, current: LinkStatus) -> str:

@@ -32,7 +32,7 @@ class PortCheckHarness:
         self.down: set[str] = set()
         self.current = self.route = "overlay"
         self.listening, self.overloaded, self.metered, self.loss = True, False, False, 0.0
-        self.refused = False
+        self.refused = self.is_resting = False
         self.sent: list[tuple[float, Syn]] = []
         self.ever_blocked: set[str] = set()
         self._old_peer = old_peer
@@ -56,7 +56,7 @@ class PortCheckHarness:
                 path: PathHealth(path not in self.down, replied_at, self.loss > 0.15, self.metered and path == "backup")
                 for path, replied_at in self._replies.items()
             }
-            paths = PeerPathHealth(health, self.current)
+            paths = PeerPathHealth(health, self.current, self.is_resting)
             self.proof.set_targets(self.used, self.current, self.now)
             if syn := self.proof.next_syn(paths, self.now):
                 self.sent.append((self.now, syn))
@@ -208,6 +208,16 @@ def test_blocked_port_is_remembered_after_a_restart(pair: PortCheckHarness) -> N
     assert pair.run(1)
     pair.restart()
     assert pair.run(1) == pair.run(300) == {"backup"}
+
+
+def test_sleeping_pair_starts_no_test_but_finishes_one(pair: PortCheckHarness) -> None:
+    pair.filters["backup"], pair.is_resting = SynOutcome.UNANSWERED, True
+    pair.sent.clear()
+    assert (pair.run(600), pair.sent) == (set(), [])
+    pair.is_resting = False
+    pair.run(12)
+    pair.is_resting = True
+    assert pair.run(600) == {"backup"}
 
 
 def test_unused_ports_are_forgotten(pair: PortCheckHarness) -> None:

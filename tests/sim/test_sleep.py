@@ -1,0 +1,220 @@
+"""Tests sleeping pairs in virtual time, with the real probers and a model of Tailscale's handshakes."""
+
+from __future__ import annotations
+
+import re
+from itertools import combinations
+
+import pytest
+
+from seed_share import sixth
+from sim import layouts, storms
+from vagus_agent.links import sleep
+from vagus_agent.schedule import periods
+from vagus_controller.views.explain import explain_pair
+from vagus_lab.soak.judge import judge
+from vagus_lab.soak.schedule import TimedFault
+
+_AUSTIN = ("pi4", "pi5", "pi6")
+# An awake fleet can need this long to notice that Tailscale has failed under idle pairs.
+_QUIET_S = 19.0
+
+
+class Fleet(storms.StormFleet):
+    """A fleet whose idle pairs have had time to fall asleep."""
+
+    def __init__(self, seed=1, layout="large:named:", **options):
+        super().__init__(seed, layouts.choose(seed, layout), **options)
+        self.pairs = list(combinations(self.layout.nodes, 2))
+        self.changes = []
+        self._apply_faults()
+        self.scheduler.run(self.warm_up_s)
+        for agent in self.agents.values():
+            agent.publish_links = self._recorder(agent.publish_links)
+
+    def _recorder(self, publish):
+        return lambda changes, news: (self.changes.extend(changes), publish(changes, news))
+
+    def run(self, seconds, until=lambda: False):
+        """Return the seconds that have passed."""
+        start = self.scheduler.now
+        self.scheduler.run(start + seconds, until)
+        return self.scheduler.now - start
+
+    def ends(self, pair):
+        return [self.agents[node]._links[peer][0] for node, peer in (pair, pair[::-1])]
+
+    def asleep(self):
+        return [pair for pair in self.pairs if all(link.sleep.asleep for link in self.ends(pair))]
+
+    def cold_pair(self):
+        """Return a sleeping pair between two homes that needs a handshake."""
+        distant = (pair for pair in self.asleep() if self.layout.sites[pair[0]] != self.layout.sites[pair[1]])
+        return next(pair for pair in distant if not self.links._is_open(*pair))
+
+    def moved(self):
+        return {pair for pair in self.pairs if self._route(*pair) == self._route(*pair[::-1]) == "backup"}
+
+    def cut(self, pairs):
+        for a, b in pairs:
+            self.network.change((a, b, "overlay"), cut=True)
+            self.network.change((b, a, "overlay"), cut=True)
+
+    def leaving(self, nodes):
+        return {pair for pair in self.pairs if (pair[0] in nodes) != (pair[1] in nodes)}
+
+    def downs(self):
+        return [(change.link.peer, change.link.path, change.reason) for change in self.changes if change.new == "down"]
+
+    def titles(self):
+        return [sent.title for sent in self._sent]
+
+
+def test_idle_pairs_sleep_and_are_checked_without_disturbing_the_reports():
+    fleet = Fleet(layout="large:named:pi1,pi4,pi7")
+    asleep, engine = fleet.asleep(), fleet.controller.engine
+    assert len(asleep) >= len(fleet.pairs) - 10
+    assert not set(asleep) & set(combinations(fleet.layout.etcd, 2))
+    before = {pair: fleet.links.sessions[frozenset(pair)].active_s for pair in asleep}
+    reports = {name: agent.core._report_seq for name, agent in fleet.agents.items()}
+    fleet.run(sleep.CHECK_S + 5)
+    for pair in asleep:
+        assert 0 < fleet.links.sessions[frozenset(pair)].active_s - before[pair] < 0.17 * sleep.CHECK_S, pair
+        assert all(
+            engine.links.status(engine.fleet, pair, path, fleet.controller.process.now).proven
+            for path in ("overlay", "backup")
+        )
+    idle = [name for name in fleet.agents if name not in fleet.layout.etcd]
+    assert all(fleet.agents[name].core._report_seq - reports[name] <= 62 for name in idle)
+    assert (fleet.changes, fleet.titles()) == ([], [])
+
+
+@pytest.mark.parametrize("layout", ["reference:named:", "large:named:"])
+def test_small_fleet_and_the_setting_keep_every_pair_awake(layout, monkeypatch):
+    monkeypatch.setattr(layouts.Layout, "sleeps", True)
+    fleet = Fleet(layout=layout, keep_awake=layout.startswith("large"))
+    assert {link.schedule.idle_interval for pair in fleet.pairs for link in fleet.ends(pair)} == {18.0}
+
+
+@pytest.mark.parametrize("fault", ["node", "site", "everywhere"])
+def test_fault_of_a_node_a_site_or_the_network_moves_sleeping_pairs_right_after_the_witnesses(fault):
+    for seed in sixth(range(6)):
+        fleet = Fleet(seed)
+        pairs = {"node": fleet.leaving(["pi5"]), "site": fleet.leaving(_AUSTIN), "everywhere": set(fleet.pairs)}[fault]
+        fleet.cut(pairs)
+        assert fleet.run(_QUIET_S, fleet.moved) < sleep.WITNESS_S + 1.5
+        assert fleet.run(_QUIET_S, lambda fleet=fleet, pairs=pairs: fleet.moved() >= pairs) < 2.5
+        fleet.run(90)
+        assert fleet.moved() == pairs
+        subject = {"node": "of pi5 is down", "site": "of site austin is down", "everywhere": "across the fleet"}[fault]
+        assert [subject in title for title in fleet.titles()] == [True]
+
+
+def test_sleeping_pairs_fail_over_without_a_controller():
+    fleet = Fleet()
+    fleet._inject(TimedFault("controller-kill", (), 0, 999))
+    fleet.run(30)
+    assert fleet.asleep()
+    fleet.cut(fleet.pairs)
+    assert fleet.run(_QUIET_S, lambda: len(fleet.moved()) == len(fleet.pairs)) < sleep.WITNESS_S + 4
+
+
+@pytest.mark.parametrize(("kind", "nodes"), [("power-cut", ("pi5",)), ("power-cut", _AUSTIN), ("agent-kill", ("pi5",))])
+def test_silent_node_is_reported_as_soon_as_in_an_awake_fleet(kind, nodes):
+    sent = []
+    for keep_awake in (True, False):
+        fleet = Fleet(keep_awake=keep_awake)
+        fleet._inject(TimedFault(kind, nodes, 0, 999))
+        fleet.run(100)
+        assert not fleet.moved()
+        sent += fleet._sent
+    awake, asleep = sent
+    assert asleep.title == awake.title
+    # The first missed probe can come up to one interval later.
+    assert asleep.at <= awake.at + sleep.WITNESS_S
+
+
+@pytest.mark.parametrize("stalls", [0, 1])
+def test_traffic_wakes_a_pair_and_its_handshake_is_no_cut(stalls):
+    fleet = Fleet()
+    pair = fleet.cold_pair()
+    fleet.links.sessions[frozenset(pair)].stalls = stalls
+    fleet.links.start_traffic(*pair)
+    # The kernel reports traffic that gets no answer. The agent finds other traffic with its next glance.
+    limit_s = 0.5 if stalls else periods.TRAFFIC_GLANCE.calm_s
+    assert fleet.run(10, lambda: not fleet.ends(pair)[0].sleep.asleep) < limit_s
+    fleet.run(30)
+    assert not any(link.sleep.has_slept for link in fleet.ends(pair))
+    assert (fleet.changes, fleet.moved()) == ([], set())
+    fleet.links.busy.clear()
+    assert fleet.run(200, lambda: pair in fleet.asleep()) < 100
+
+
+def test_check_survives_three_lost_handshakes():
+    fleet = Fleet()
+    pair = fleet.cold_pair()
+    session = fleet.links.sessions[frozenset(pair)]
+    session.stalls = 3
+    fleet.run(sleep.CHECK_S + 30, lambda: not session.stalls)
+    fleet.run(30)
+    assert fleet.links._is_open(*pair)
+    assert (fleet.changes, pair in fleet.asleep()) == ([], True)
+
+
+@pytest.mark.parametrize(("has_traffic", "limit_s"), [(True, 8.0), (False, sleep.CHECK_S + 20)])
+def test_fault_of_one_sleeping_pair_is_found_and_reported(has_traffic, limit_s):
+    fleet = Fleet()
+    pair = fleet.cold_pair()
+    fleet.cut([pair])
+    if has_traffic:
+        fleet.links.start_traffic(*pair)
+    assert fleet.run(2 * limit_s, fleet.moved) < limit_s
+    fleet.run(100)
+    assert fleet.moved() == {pair}
+    assert [all(node in title for node in pair) for title in fleet.titles()] == [True]
+
+
+@pytest.mark.parametrize("failed_end", [0, 1])
+def test_traffic_does_not_wait_for_a_handshake_with_a_node_that_has_lost_tailscale(failed_end):
+    fleet = Fleet()
+    pair = fleet.cold_pair()
+    fleet.cut(fleet.leaving([pair[failed_end]]))
+    fleet.links.start_traffic(*pair)
+    assert fleet.run(_QUIET_S, lambda: pair in fleet.moved()) < 1.6
+
+
+def test_drill_waits_until_its_pair_is_awake():
+    fleet = Fleet()
+    pair = fleet.cold_pair()
+    fleet.links.sessions[frozenset(pair)].stalls = 2
+    fleet.controller.command("drill", "--".join(pair))
+    fleet.run(40)
+    assert fleet.controller.engine.drills.last[pair].ok
+    assert (fleet.downs(), fleet.moved()) == ([], set())
+
+
+def test_older_agent_that_keeps_probing_does_no_harm():
+    fleet = Fleet()
+    old = fleet.agents["pi5"].core
+    old._allow_sleep({}, fleet.agents["pi5"].process.now)
+    old._allow_sleep = lambda *_: None
+    fleet.run(300)
+    assert (fleet.changes, fleet.titles()) == ([], [])
+    pair = next(pair for pair in fleet.leaving(["pi5"]) if any(link.sleep.asleep for link in fleet.ends(pair)))
+    fleet.cut([pair])
+    assert fleet.run(2 * _QUIET_S, fleet.moved) < _QUIET_S + 1
+
+
+def test_why_gives_the_age_of_the_last_check():
+    fleet = Fleet()
+    pair = fleet.cold_pair()
+    checks = explain_pair(fleet.controller.engine, "--".join(pair), fleet.controller.process.now)
+    [text] = [check.text for check in checks if check.what == "overlay proven"]
+    assert re.fullmatch(r"the pair is idle and sleeps, and .+ was last checked \d+ (s|min).* ago", text)
+
+
+@pytest.mark.parametrize("layout", ["large", "large-two-homes", "large-home"])
+def test_notifications_are_true_in_a_storm(layout):
+    for seed in sixth(range(100, 106)):
+        storm = storms.prepare(seed, layout)
+        assert [storm.explain(failure) for failure in judge(storm.play())] == []
