@@ -269,7 +269,7 @@ def measure_cost(folder: Path, nodes: int) -> dict[str, float]:
         if second % 10 == 0:
             for report in reports:
                 fresh = msgspec.structs.replace(report, seq=report.seq + second)
-                fleet.on_report(fresh, float(second), encode(fresh))
+                fleet.on_report(fresh, float(second))
         cpu = time.thread_time()
         store.collect(fleet.nodes, float(second), started_at + second)
         loop += time.thread_time() - cpu

@@ -454,9 +454,9 @@ class Engine:
         if isinstance(report, Rejected) or report.node != node:
             self._reject(node, "report", report)
             return
-        if self.rosters.restriction(node) and (limited := restricted.limit_report(report)) is not report:
-            report, payload = limited, b""
-        if notices := self.fleet.on_report(report, now, payload):
+        if self.rosters.restriction(node):
+            report = restricted.limit_report(report)
+        if notices := self.fleet.on_report(report, now):
             self.outbox.notices(notices)
         if node in self.fleet.nodes:
             self.load.on_report(node, report, now)

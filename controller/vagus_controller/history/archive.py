@@ -44,7 +44,6 @@ from vagus_controller.history.database import Database, close_engine
 from vagus_controller.history.figures import scaled_values, unscale
 from vagus_controller.history.rollup import HOUR, LEVELS, MINUTE, RAW, Chunk, Level, MetricSample, Sampler
 from vagus_controller.models.chart_views import NodeHistory, PairHistory, Sparklines
-from vagus_protocol.codec import decode
 from vagus_protocol.messages import Observed, Report
 
 log = logging.getLogger("vagus.history")
@@ -60,12 +59,16 @@ _NODE_BITS: Final = 34 + _PASS_BITS
 _SAMPLE_GROUPS: Final = RAW.record_s
 # At most `_MAX_QUEUED` reports wait for the writer thread. While the disk fails, at most `_MAX_WAITING` samples (15
 # minutes) per node stay in memory.
-_MAX_QUEUED: Final = 10_000
+_MAX_QUEUED: Final = 5_000
 _MAX_WAITING: Final = 90
-_WRITE_INTERVAL_S: Final = 1.0
+# The writer wakes up whenever the wall clock reaches a multiple of `_WRITE_INTERVAL_S`, which includes the end of each
+# minute, and when `_WAKE_QUEUED` reports wait. While the disk fails, the writer tries again every `_RETRY_S`.
+_WRITE_INTERVAL_S: Final = 5
+_WAKE_QUEUED: Final = 50
+_RETRY_S: Final = 1.0
 # The writer sleeps this long after about half a millisecond of work, so that the event loop can run.
 _YIELD_S: Final = 0.0005
-_SAMPLES_PER_YIELD: Final = 5
+_SAMPLES_PER_YIELD: Final = 10
 _BATCH: Final = 50
 _PRUNE_INTERVAL_S: Final = 600.0
 # After the wall clock jumps by more than `_JUMP_S`, no old rows are deleted until the clock has been steady for
@@ -114,7 +117,7 @@ T = TypeVar("T")
 class _QueuedReport(NamedTuple):
     node: str
     at: int
-    report: bytes
+    report: Report
     observed: Observed | None
 
 
@@ -155,6 +158,7 @@ class Archive:
         self._queue: deque[_QueuedReport | _SampleShift] = deque(maxlen=_MAX_QUEUED)
         self._clock = (0.0, 0.0)
         self._stopping = threading.Event()
+        self._wake = threading.Event()
         # The writer thread changes the following fields. Other threads must hold the lock to read them.
         self._lock = threading.Lock()
         self._waiting: dict[str, list[MetricSample]] = {}
@@ -205,6 +209,7 @@ class Archive:
     def stop(self) -> None:
         """Flush pending samples and stop the writer; give up after 5 s."""
         self._stopping.set()
+        self._wake.set()
         if self._writer is not None:
             self._writer.join(_STOP_WAIT_S)
         if self._engine is not None:
@@ -238,6 +243,7 @@ class Archive:
         if second < self._second:
             self._clock_setbacks += 1
         first = self._second + 1 if 0 < second - self._second <= _SAMPLE_GROUPS else second
+        is_due = second // _WRITE_INTERVAL_S != self._second // _WRITE_INTERVAL_S
         self._second = second
         if len(nodes) != len(self._group_of):
             for name in sorted(nodes.keys() - self._group_of.keys()):
@@ -246,14 +252,16 @@ class Archive:
         for at in range(first, second + 1):
             for name in self._groups[at % _SAMPLE_GROUPS]:
                 state = nodes.get(name)
-                if state is None or state.report_at is None:
+                if state is None or state.report is None or state.report_at is None:
                     continue
                 # A calm node reports once per sample. A report that is a moment late must not leave a gap in a chart.
                 is_held = state.hold_s > 0 and now - state.report_at < state.interval_s + state.base_interval_s
                 if state.report_at == self._reported.get(name) and not is_held:
                     continue
                 self._reported[name] = state.report_at
-                self._queue.append(_QueuedReport(name, at, state.payload, state.observed))
+                self._queue.append(_QueuedReport(name, at, state.report, state.observed))
+        if is_due or len(self._queue) >= _WAKE_QUEUED:
+            self._wake.set()
 
     def shift_times(self, since: float, until: float, by_s: float) -> None:
         """Correct the times of samples after the wall clock was corrected.
@@ -269,7 +277,9 @@ class Archive:
 
     def _run_writer(self) -> None:
         while True:
-            stopping = self._stopping.wait(_WRITE_INTERVAL_S)
+            self._wake.wait(_RETRY_S if self._problem else None)
+            self._wake.clear()
+            stopping = self._stopping.is_set()
             self.write_pending(flush_all=stopping)
             if stopping:
                 return
@@ -292,7 +302,7 @@ class Archive:
 
     def _sample_queued(self) -> None:
         for index in range(len(self._queue)):
-            if index % _SAMPLES_PER_YIELD == 0:
+            if index and index % _SAMPLES_PER_YIELD == 0:
                 self._stopping.wait(_YIELD_S)
             item = self._queue.popleft()
             if isinstance(item, _SampleShift):
@@ -310,10 +320,7 @@ class Archive:
                     self._sparks.clear()
                 self._restored = False
                 continue
-            report = decode(item.report, Report)
-            if not isinstance(report, Report):
-                continue
-            values = scaled_values(report, item.observed)
+            values = scaled_values(item.report, item.observed)
             sample = self._sampler.create_sample(item.node, item.at, values)
             with self._lock:
                 waiting = self._waiting.setdefault(item.node, [])

@@ -11,15 +11,15 @@ If a machine does not provide a metric, the key is left out. A missing value mus
 
 from __future__ import annotations
 
-from collections.abc import Mapping
 from itertools import islice
 from typing import Final
 
-from vagus_protocol.messages import Link, Observed, Relay, Report
+from vagus_protocol.messages import Link, LinkState, Observed, Relay, Report
 from vagus_protocol.metrics import METRICS
 
 LINK_METRICS: Final = ("rtt", "jitter", "loss")
 ROUTE_METRICS: Final = ("direct", "relayed", "backup")
+_SCALE: Final = {name: METRICS[name].unit.scale for name in (*LINK_METRICS, *ROUTE_METRICS)}
 
 # The largest magnitude that fits in a signed 32-bit integer.
 _MAX_VALUE: Final = 2**31 - 1
@@ -35,24 +35,30 @@ def scaled_values(report: Report, observed: Observed | None) -> dict[str, int]:
 
     The metrics come from `report`. `observed` adds which path the node's traffic takes to each peer.
     """
-    values: dict[str, float | None] = {}
+    values: dict[str, int] = {}
     for name, metric in METRICS.items():
         value = metric.source(report) if metric.source else None
-        if isinstance(value, Mapping):
-            values |= {
-                f"{name}:{device[:_MAX_NAME_LENGTH]}": reading
-                for device, reading in islice(value.items(), _MAX_DEVICES)
-            }
-        else:
-            values[name] = value
-    for link in report.links[:_MAX_LINKS]:
-        link_key = f"{link.peer}:{link.path}"
-        values["rtt:" + link_key] = link.rtt_s
-        values["jitter:" + link_key] = link.jitter_s
-        values["loss:" + link_key] = link.loss_10s
+        if isinstance(value, int | float):
+            values[name] = round(value * metric.unit.scale)
+        elif value is not None:
+            for device, reading in islice(value.items(), _MAX_DEVICES):
+                if reading is not None:
+                    values[f"{name}:{device[:_MAX_NAME_LENGTH]}"] = round(reading * metric.unit.scale)
+    links = report.links[:_MAX_LINKS]
+    for link in links:
+        # An agent keeps reporting the last round trip of a link that answers nothing.
+        answers = link.state is not LinkState.DOWN and link.loss_10s != 1
+        if answers and link.rtt_s is not None:
+            values[f"rtt:{link.peer}:{link.path}"] = round(link.rtt_s * _SCALE["rtt"])
+        if answers and link.jitter_s is not None:
+            values[f"jitter:{link.peer}:{link.path}"] = round(link.jitter_s * _SCALE["jitter"])
+        if link.loss_10s is not None:
+            values[f"loss:{link.peer}:{link.path}"] = round(link.loss_10s * _SCALE["loss"])
     if observed is not None:
-        values |= _route_flags(report.links[:_MAX_LINKS], observed)
-    return {key: _scale(key, value) for key, value in values.items() if value is not None}
+        values |= _route_flags(links, observed)
+    if max(map(abs, values.values()), default=0) > _MAX_VALUE:
+        return {key: min(max(value, -_MAX_VALUE), _MAX_VALUE) for key, value in values.items()}
+    return values
 
 
 def unscale(key: str, figure: float) -> float:
@@ -60,28 +66,24 @@ def unscale(key: str, figure: float) -> float:
     return round(figure) / METRICS[key.partition(":")[0]].unit.scale
 
 
-def _scale(key: str, value: float) -> int:
-    number = round(value * METRICS[key.partition(":")[0]].unit.scale)
-    return number if -_MAX_VALUE <= number <= _MAX_VALUE else (_MAX_VALUE if number > 0 else -_MAX_VALUE)
-
-
-def _route_flags(links: tuple[Link, ...], observed: Observed) -> dict[str, float | None]:
+def _route_flags(links: tuple[Link, ...], observed: Observed) -> dict[str, int]:
     """Return three flags per peer: "direct", "relayed" and "backup". The flag for the route in use is 1.
 
     Tailscale does not report the route to an idle peer. All three flags are then 0. Over time, the three averages
     therefore add up to the fraction of time for which the route was known.
     """
-    values: dict[str, float | None] = {}
-    paths: dict[str, list[Link]] = {}
+    primaries: dict[str, Link] = {}
+    kinds: dict[str, str] = {}
     for link in links:
-        paths.setdefault(link.peer, []).append(link)
-    for peer, peer_links in paths.items():
-        used = observed.paths.get(peer)
-        if used is None:
-            continue
-        kind = next((_route_kind(link, link is peer_links[0]) for link in peer_links if link.path == used), "")
-        values |= {f"{metric}:{peer}": metric == kind for metric in ROUTE_METRICS}
-    return values
+        primary = primaries.setdefault(link.peer, link)
+        if link.path == observed.paths.get(link.peer):
+            kinds.setdefault(link.peer, _route_kind(link, link is primary))
+    return {
+        f"{metric}:{peer}": _SCALE[metric] if metric == kinds.get(peer) else 0
+        for peer in primaries
+        if peer in observed.paths
+        for metric in ROUTE_METRICS
+    }
 
 
 def _route_kind(link: Link, is_primary: bool) -> str:

@@ -133,6 +133,12 @@ class Cells:
         self.totals[slot] += mean * count
         self.counts[slot] += count
 
+    def add_samples(self, slot: int, column: Sequence[Figure]) -> None:
+        """Add single samples that all belong to one slot. This is several times faster than calling `add` for each."""
+        if samples := [figure for figure in column if figure is not None]:
+            self.add(slot, min(samples), 0, max(samples), len(samples))
+            self.totals[slot] += sum(samples)
+
     def means(self) -> list[float | None]:
         return [total / count if count else None for total, count in zip(self.totals, self.counts, strict=True)]
 
@@ -159,6 +165,8 @@ def aggregate(
                 samples[slot] += counts[index]
         if not places:
             continue
+        is_raw = not (chunk.counts or chunk.below or chunk.above)
+        fills_one_slot = is_raw and sum(place[1] == places[0][1] for place in places) == len(chunk.offsets)
         for key, column in chunk.mean.items():
             cells = cells_by_key.get(key)
             if cells is None:
@@ -168,6 +176,9 @@ def aggregate(
                     rejected.add(key)
                     continue
                 cells = cells_by_key[key] = Cells(slots)
+            if fills_one_slot:
+                cells.add_samples(places[0][1], column)
+                continue
             below, above = chunk.below.get(key), chunk.above.get(key)
             for index, slot, count in places:
                 mean = column[index]

@@ -9,9 +9,6 @@ with its own session ID and its own sequence numbers. Two rules decide which mes
 
 If two machines use the same node name, their sessions take turns. `duplicate_sessions.py` detects that case.
 
-`on_report` runs for every report, so it must be fast. It keeps only the report's bytes, because thousands of decoded
-reports do not fit in the CPU cache. The bytes are decoded again when a caller needs the report.
-
 The detectors do not have to scan the whole fleet, because two methods list the nodes that need attention.
 `changed_since` returns the nodes whose state has changed; new measurements alone do not count as a change. `overdue`
 returns the nodes whose reports may be late.
@@ -208,8 +205,8 @@ class Fleet:
         if self.connected:
             self.session_at, self.session_reason = now, text.after_stall(slept_s)
 
-    def on_report(self, report: Report, now: float, payload: bytes = b"") -> tuple[Notice, ...]:
-        """Store a node's report. `payload` is the encoded report, if the caller has it."""
+    def on_report(self, report: Report, now: float) -> tuple[Notice, ...]:
+        """Store a node's report. This runs for every report, so it must be fast."""
         state = self._nodes.get(report.node)
         if (
             state is not None
@@ -219,15 +216,15 @@ class Fleet:
             and report.dropped_events == state.dropped_events
             and state.only_metrics_changed(report)
         ):
-            self._store_report(state, report, payload, now)
+            self._store_report(state, report, now)
             return ()
-        return self._on_unusual_report(report, now, payload)
+        return self._on_unusual_report(report, now)
 
-    def _store_report(self, state: NodeState, report: Report, payload: bytes, now: float) -> None:
-        state.store_report(report, payload, now)
+    def _store_report(self, state: NodeState, report: Report, now: float) -> None:
+        state.store_report(report, now)
         self.rescues += state.copies.observe(report, now)
 
-    def _on_unusual_report(self, report: Report, now: float, payload: bytes) -> tuple[Notice, ...]:
+    def _on_unusual_report(self, report: Report, now: float) -> tuple[Notice, ...]:
         """Handle a report that needs more work than storing it.
 
         Examples are the first report after an agent starts, a report that follows lost reports, a report that arrives
@@ -253,7 +250,7 @@ class Fleet:
                 )
             )
         state.dropped_events = report.dropped_events
-        self._store_report(state, report, payload, now)
+        self._store_report(state, report, now)
         state.set_reference(report)
         self.topology += state.learn_neighbours(report) and not state.site
         self._min_interval_s = min(self._min_interval_s, state.base_interval_s)
@@ -552,6 +549,11 @@ class Fleet:
                 break
             names.append(name)
         return names, self._change_count
+
+    @property
+    def state_inputs(self) -> tuple[object, ...]:
+        """A value that changes whenever the state of any node may have changed. New measurements do not count."""
+        return self._change_count, self.topology, self.config
 
     def inputs_of(self, pair: Pair) -> tuple[object, ...]:
         """Return a value that changes whenever anything about the pair's two nodes may have changed.

@@ -12,7 +12,6 @@ from vagus_controller.core.fleet.copies import CopyCounters
 from vagus_controller.core.fleet.duplicate_sessions import DuplicateSessions
 from vagus_controller.core.fleet.oom import OomHistory
 from vagus_controller.models.profiles import NO_PROFILE, NodeProfile
-from vagus_protocol.codec import decode
 from vagus_protocol.messages import Link, Observed, PathOffer, Presence, Report, Transport
 from vagus_protocol.usability import ALIVE
 
@@ -83,7 +82,6 @@ class NodeState:
         "_old_boots",
         "_old_sessions",
         "_reference",
-        "_report",
         "agent_gap",
         "away_s",
         "base_interval_s",
@@ -103,12 +101,12 @@ class NodeState:
         "observed",
         "on_lan",
         "oom",
-        "payload",
         "presence",
         "presence_at",
         "profile",
         "public_ports",
         "rebooted_at",
+        "report",
         "report_at",
         "revision",
         "seq",
@@ -168,9 +166,7 @@ class NodeState:
         self.crashed_at = -math.inf
         self.oom = OomHistory()
         self.copies = CopyCounters()
-        # The encoded bytes of the latest report. `_report` caches the decoded report after its first use.
-        self.payload = b""
-        self._report: Report | None = None
+        self.report: Report | None = None
         # The last report that changed more than just measurements. Each new report is compared with this one to detect
         # changes.
         self._reference: Report | None = None
@@ -231,14 +227,6 @@ class NodeState:
     def missed_at(self) -> float | None:
         """When the node's first missing report was due. The node may have been alive until then."""
         return None if self.report_at is None else min(self.report_at + self.interval_s, self.silent_at - ANSWER_S)
-
-    @property
-    def report(self) -> Report | None:
-        """The node's latest report, decoded on first use."""
-        if self._report is None and self.payload:
-            report = decode(self.payload, Report)
-            self._report = report if isinstance(report, Report) else None
-        return self._report
 
     @property
     def has_named_peers(self) -> bool:
@@ -324,11 +312,9 @@ class NodeState:
         """False if no link has `diverted_to`. A change of that field always makes a report the new reference."""
         return self._has_diversion or bool(self._events)
 
-    def store_report(self, report: Report, payload: bytes, now: float) -> None:
-        """Store `report` as the latest report. `payload` is its encoded form and may be empty."""
+    def store_report(self, report: Report, now: float) -> None:
         self.revision += 1
-        self.payload = payload
-        self._report = None if payload else report
+        self.report = report
         self.report_at, self.silent_at = now, math.inf
         self.interval_s = min(max(report.interval_s, _MIN_INTERVAL_S), _MAX_INTERVAL_S)
         self.hold_s = min(report.hold_s, self.interval_s - _MIN_INTERVAL_S)

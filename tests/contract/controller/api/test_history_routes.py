@@ -35,7 +35,7 @@ def archive_reports(api_server: ApiServer, started_at: float, seconds: int) -> N
         for node, peer in ((A, B), (B, A)):
             links = (link(peer, "overlay", rtt_s=0.01, loss_10s=0.0), link(peer, "backup", rtt_s=0.02, loss_10s=0.5))
             message = report(node, second, system=system(load1=2.0, temperature_c=None), links=links)
-            fleet.on_report(message, float(second), encode(message))
+            fleet.on_report(message, float(second))
             fleet.on_observed(observed(node, paths={peer: "overlay"}), float(second))
         api_server.archive.collect(fleet.nodes, float(second), started_at + second)
     until(lambda: not api_server.archive._queue, "the writer has taken all in")

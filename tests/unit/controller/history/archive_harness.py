@@ -14,7 +14,6 @@ from vagus_controller.core.fleet.fleet import Fleet
 from vagus_controller.history import archive as archive_module
 from vagus_controller.history.archive import Archive
 from vagus_lab.offline.messages import config, link, observed, report, system
-from vagus_protocol.codec import encode
 
 # One database row holds six hours of hourly values. Start two hours before the end of such a row.
 START = 1_700_000_000 // 21600 * 21600 + 4 * 3600
@@ -51,7 +50,7 @@ class ArchiveHarness:
         peer = "b" if node == "a" else "a"
         links = (link(peer, "overlay", rtt_s=0.01), link(peer, "backup", rtt_s=0.02))
         message = report(node, self.seq, system=system(cores=1, load1=self.load), links=links, **changes)
-        self.fleet.on_report(message, self.now, encode(message))
+        self.fleet.on_report(message, self.now)
         self.fleet.on_observed(observed(node, paths={peer: self.path}), self.now)
 
     def run(self, seconds: int, *, every: int = 1) -> None:

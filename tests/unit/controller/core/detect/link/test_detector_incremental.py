@@ -24,7 +24,6 @@ from vagus_lab.offline.messages import (
     presence,
     report,
 )
-from vagus_protocol.codec import encode
 from vagus_protocol.messages import Relay
 
 NAMES = ("a", "b", "c")
@@ -64,7 +63,7 @@ def apply_step(harness: FleetHarness, step: MessageStep, events: int) -> None:
             harness.seq[step.node] += 1
             # Like a real agent's report, this one includes the effect of all earlier link events.
             message = report(step.node, harness.seq[step.node], links=all_links, event_seq=events)
-            harness.fleet.on_report(message, harness.now, encode(message))
+            harness.fleet.on_report(message, harness.now)
         case "again":
             harness.report(step.node, event_seq=events)
         case "event" if step.peer != step.node:
@@ -130,7 +129,7 @@ def test_report_stored_as_bytes_decodes_to_the_same_report() -> None:
     harness = FleetHarness("a", "b")
     for seq in (1, 2, 3):
         message = report("a", seq, links=links("b"), etcd=member("a", "b"), lag_s=0.001 * seq)
-        harness.fleet.on_report(message, harness.now, encode(message))
+        harness.fleet.on_report(message, harness.now)
         state = harness.fleet.nodes["a"]
         assert state.runs_etcd
         assert harness.fleet.link("a", "b", "overlay") is not None
