@@ -12,9 +12,9 @@ Figures are means over the nodes in homes. Traffic counts both directions, with 
 tailnet runs no vagus, and shows what Tailscale costs alone. The baseline for CPU time is prometheus-node-exporter,
 scraped every 15 s.
 
-The default window holds one check of every sleeping pair. Each timer's job is timed afterwards, and spread over the
-timer's period. Every node gets a local TCP connection every 2 s during one half of the window. The other half gives
-its idle CPU time.
+The checks of sleeping pairs are spread evenly over time, so the window counts them in proportion. Each timer's job is
+timed afterwards, and spread over the timer's period. Every node gets a local TCP connection every 2 s during one half
+of the window. The other half gives its idle CPU time.
 
 `bench/footprint containers` measures what it costs to watch 30 containers instead, and has its own options.
 """
@@ -211,8 +211,8 @@ def parse_options(arguments: Sequence[str] | None = None) -> argparse.Namespace:
     )
     parts = ("large", "small", "three")
     parser.add_argument("--parts", nargs="+", choices=parts, default=parts[:2], help="default: large small")
-    parser.add_argument("--seconds", type=float, default=600.0, help="how long to measure (default 600)")
-    parser.add_argument("--settle", type=float, default=210.0, help="seconds for idle pairs to fall asleep (210)")
+    parser.add_argument("--seconds", type=float, default=480.0, help="how long to measure (default 480)")
+    parser.add_argument("--settle", type=float, default=240.0, help="seconds for idle pairs to fall asleep (240)")
     parser.add_argument("--peers", type=int, default=17, help="of each agent in the large fleet (default 17)")
     parser.add_argument("--json", type=Path, metavar="FILE")
     options = parser.parse_args(arguments)
