@@ -12,9 +12,9 @@ Figures are means over the nodes in homes. Traffic counts both directions, with 
 tailnet runs no vagus, and shows what Tailscale costs alone. The baseline for CPU time is prometheus-node-exporter,
 scraped every 15 s.
 
-The checks of sleeping pairs are spread evenly over time, so the window counts them in proportion. Each timer's job is
-timed afterwards, and spread over the timer's period. Every node gets a local TCP connection every 2 s during one half
-of the window. The other half gives its idle CPU time.
+The checks of sleeping pairs are spread evenly over time, so the window counts them in proportion. The rare runs of
+vagus-discover and vagus-names are timed separately, and spread over their periods. Every node gets a local TCP
+connection every 2 s during one half of the window. The other half gives its idle CPU time.
 
 `bench/footprint containers` measures what it costs to watch 30 containers instead, and has its own options.
 """
@@ -69,15 +69,15 @@ class HostRecord:
     busy_half: int | None = None
     # Taken at the start, in the middle and at the end of the window.
     samples: list[Sample] = field(default_factory=list)
-    # The percent of a core that each timer's job needs, by unit.
-    timer_percent: dict[str, float] = field(default_factory=dict)
+    # The percent of a core that each unit needs for its rare jobs, which do not run in the window.
+    rare_percent: dict[str, float] = field(default_factory=dict)
 
     def costs(self, first: int, last: int) -> Costs:
-        """Return each unit's costs between two samples, including its timer."""
+        """Return each unit's costs between two samples, including its rare jobs."""
         before, after = self.samples[first], self.samples[last]
         unused = Usage(before.at, 0.0, {}, 0.0, 0.0)
         costs = {unit: cost(before.units.get(unit, unused), usage) for unit, usage in after.units.items()}
-        for unit, percent in self.timer_percent.items():
+        for unit, percent in self.rare_percent.items():
             costs.setdefault(unit, cost(unused, unused._replace(at=after.at)))["cpu_percent"] += percent
         return costs
 
@@ -173,6 +173,7 @@ def _conditions(figures: Figures) -> dict[str, str]:
         "load average at the end": f"{figures['load']:.1f}",
         "MB a day in each half": both(figures["halves_mb_per_day"]),
         "a node's active Tailscale peers: before, after": both((state["active_peers"] for state in states), 1),
+        "sleeping pairs: before, after": both(state["asleep"] for state in states),
         "pairs without two proven paths: before, after": both(state["unproven"] for state in states),
         "open incidents: before, after": both(len(state["incidents"]) for state in states),
     }

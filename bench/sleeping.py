@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 import time
-from typing import Final
+from typing import Any, Final
 
 from vagus_lab.fleet import fleet, until
 from vagus_lab.tailscale.reference import ReferenceLab
@@ -17,9 +17,14 @@ _TAILSCALE_QUIET_S: Final = 50.0
 Pair = tuple[str, str]
 
 
+def is_asleep(pair: Any) -> bool:
+    """Return whether both ends of a pair from the API report that its overlay is asleep."""
+    return all((end["link"] or {}).get("asleep") for end in pair["paths"][0]["ends"])
+
+
 def sleeping_pairs(lab: ReferenceLab) -> set[Pair]:
     """Return the pairs that the controller shows as asleep."""
-    return {tuple(pair["nodes"]) for pair in fleet(lab)["pairs"] if any(path.get("asleep") for path in pair["paths"])}
+    return {tuple(pair["nodes"]) for pair in fleet(lab)["pairs"] if is_asleep(pair)}
 
 
 def wait_for_sleep(lab: ReferenceLab) -> set[Pair]:

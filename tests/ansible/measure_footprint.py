@@ -10,7 +10,7 @@ import subprocess
 import sys
 import tempfile
 import time
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import ExitStack, suppress
 from pathlib import Path
 from statistics import fmean
@@ -20,12 +20,15 @@ import etcd_cluster
 import footprint
 import local_clients
 import table
-from footprint import CONTROLLER, EXPORTER, HostRecord, Sample
+from footprint import AGENT, CONTROLLER, EXPORTER, HostRecord, Sample
 from hosts import BootedHost, HostPlacement, Hosts, LabError, booted, cgroup_roots
 from page_visit import visit_page
-from playbook_fleet import all_proven, build_release
+from playbook_fleet import REPOSITORY, all_proven, build_release
+from sleeping import is_asleep
 from usage import Usage, count_traffic, read_cgroup_usage, read_traffic
+from vagus_install import discovery_inputs
 from vagus_lab.harness.hosts import HERE
+from vagus_lab.harness.namespaces import set_cpu_weight
 from vagus_lab.harness.services import require_program
 from vagus_lab.polling import PollTimeout, until
 from vagus_lab.tailscale.reference import HOMES, K3S_TIMERS
@@ -50,7 +53,8 @@ systemctl restart vagus-controller
 """
 # The CPU, memory and disks that a container sees belong to the machine that runs the benchmark.
 _IGNORE_SHARED: Final = "for name in cpu io memory oom '/dev/md*' /; do vagusctl health ignore \"$name\"; done"
-_START_S: Final = 240.0
+_DISCOVER, _NAMES = "vagus-discover", "vagus-names"
+_START_S, _INSTALL_S = 240.0, 900.0
 _STARTED_AT: Final = time.monotonic()
 
 
@@ -59,11 +63,21 @@ def _echo(text: str) -> None:
     sys.stderr.write(f"  {minutes:2}:{seconds:02} {text} (load {os.getloadavg()[0]:.1f})\n")
 
 
+def _sleep_until(moment: float) -> None:
+    time.sleep(max(0.0, moment - time.monotonic()))
+
+
 def _run(host: BootedHost, script: str) -> str:
-    result = host.ssh(f"set -e\n{script}", check=False, input="", timeout_s=900)
+    result = host.ssh(f"set -e\n{script}", check=False, input="", timeout_s=_INSTALL_S)
     if result.returncode:
         raise LabError(f"{host.name}: {script}\n{result.stdout[-3000:]}{result.stderr[-3000:]}")
     return result.stdout
+
+
+def _read_period(file: str, pattern: str) -> float:
+    """Return the number that `pattern` finds in one of the agent's files."""
+    [number] = re.findall(pattern, (REPOSITORY / "agent/vagus_agent" / file).read_text(), re.MULTILINE)
+    return float(number)
 
 
 def _boot(stack: ExitStack, size: int) -> Hosts:
@@ -73,7 +87,12 @@ def _boot(stack: ExitStack, size: int) -> Hosts:
     homes = {name: name[0] for name in names} | {_BARE: sites[0]}
     placements = {name: HostPlacement("", "", home=home) for name, home in homes.items()}
     routers = {site: HOMES[site] for site in sites if site in homes.values()}
-    return stack.enter_context(booted(_VPS, *homes, placements=placements, homes=routers, real_tailscale=True))
+    hosts = stack.enter_context(booted(_VPS, *homes, placements=placements, homes=routers, real_tailscale=True))
+    # With the usual weight, installations would starve the simulated internet. The agents would answer the late packets
+    # with more probes, and keep the machine overloaded.
+    for root in cgroup_roots():
+        set_cpu_weight(root / hosts.dir.name, 1)
+    return hosts
 
 
 class MeasuredFleet:
@@ -87,8 +106,8 @@ class MeasuredFleet:
         for number, host in enumerate(sorted(self.nodes, key=lambda node: node.name)):
             self.records[host.name] = HostRecord("node", busy_half=number % 2)
         self.states: list[dict[str, Any]] = []
-        # The period in seconds of each timer's unit.
-        self._periods: dict[str, float] = {}
+        self._discover_s = 60 * _read_period("examples/vagus-discover.timer", r"^OnUnitActiveSec=(\d+)min$")
+        self._names_s = _read_period("names/wait.sh", r"^with_agent_s=(\d+)$")
         self._cgroups = {name: self._find_cgroup(name) for name in hosts}
 
     def _find_cgroup(self, name: str) -> Path:
@@ -112,13 +131,16 @@ class MeasuredFleet:
         _run(self.vps, _IGNORE_SHARED)
         _run(self.vps, "echo json://127.0.0.1:8300 | vagusctl notify add phone; vagusctl notify test phone")
 
-    def join(self, host: BootedHost) -> None:
+    def join(self, host: BootedHost, lines: ThreadPoolExecutor) -> Future[str]:
+        """Start the host's join line, and return once its agent runs. The line then only waits for the paths."""
         host.write(*_SLICES)
         line = _run(self.vps, f"vagusctl nodes add {host.name} --site {host.name[0]}").strip()
-        _run(host, f"{_APT} curl\n{line}")
+        joined = lines.submit(_run, host, f"renice -n 19 $$\n{_APT} curl\n{line}")
+        until(lambda: joined.done() or AGENT in self._read_units(host.name), host.logs, _INSTALL_S, every_s=1)
+        return joined
 
     def start_counting(self) -> None:
-        """Count the traffic, start node_exporter in each home, and stop the timers that `time_timers` covers."""
+        """Count the traffic, and start node_exporter in each home. Stop the timer that `time_discovery` covers."""
         program = Path(require_program(local_clients.EXPORTER_COMMAND[0], "prometheus-node-exporter"))
         for host in {node.router: node for node in self.nodes}.values():
             host.copy(program, "/usr/bin")
@@ -126,14 +148,8 @@ class MeasuredFleet:
             host.python(local_clients.__file__, "scrape", name="scraper")
         for host in self.hosts.values():
             count_traffic(host)
-        timers = _run(self.nodes[0], "systemctl list-units --plain --no-legend 'vagus-*.timer' | cut -d' ' -f1").split()
-        for timer in timers:
-            settings = _run(self.nodes[0], f"systemctl show -p Unit -p TimersMonotonic {timer}")
-            if period := re.search(r"OnUnit(?:Ina|A)ctiveUSec=(.+?) ;", settings):
-                microseconds = _run(self.nodes[0], f"systemd-analyze timespan '{period[1]}'").splitlines()[1].split()[1]
-                self._periods[re.findall(r"^Unit=(.+)\.service", settings, re.M)[0]] = int(microseconds) / 1e6
-                for host in (self.vps, *self.members):
-                    _run(host, f"systemctl stop {timer}")
+        for host in (self.vps, *self.members):
+            _run(host, f"systemctl stop {_DISCOVER}.timer")
 
     def count_unproven(self) -> int:
         size = len(self.members) + 1
@@ -170,16 +186,48 @@ class MeasuredFleet:
         for title in incidents:
             _echo(f"open incident among {len(self.members) + 1} nodes: {title}")
         active = fmean(sum(peer["Active"] for peer in status["Peer"].values()) for status in statuses)
-        self.states.append({"active_peers": active, "unproven": self.count_unproven(), "incidents": incidents})
+        asleep = sum(map(is_asleep, self._ask("links")))
+        state = {"active_peers": active, "asleep": asleep, "unproven": self.count_unproven(), "incidents": incidents}
+        self.states.append(state)
 
-    def time_timers(self) -> None:
-        """Run each timer's job once on every node, and spread its CPU time over the timer's period."""
+    def _cpu_s(self, host: BootedHost, unit: str) -> float:
+        usage = self._read_units(host.name).get(unit)
+        return usage.cpu_s if usage else 0.0
+
+    def time_names(self) -> None:
+        """Time the rare periodic run of vagus-names. This also restarts its period, so the window holds no such run.
+
+        A change of the hosts file causes one run within 5 s, and another, like the periodic one, 15 s later.
+        """
+        changed_at, before = {}, {}
         for host in self.members:
-            for unit, period_s in self._periods.items():
-                before = self._read_units(host.name).get(unit)
-                _run(host, f"systemctl start {unit}")
-                cpu_s = self._read_units(host.name)[unit].cpu_s - (before.cpu_s if before else 0.0)
-                self.records[host.name].timer_percent[unit] = 100 * cpu_s / period_s
+            _run(host, "touch /etc/hosts")
+            changed_at[host] = time.monotonic()
+        for host in self.members:
+            _sleep_until(changed_at[host] + 12)
+            before[host] = self._cpu_s(host, _NAMES)
+        for host in self.members:
+            _sleep_until(changed_at[host] + 28)
+            cpu_s = self._cpu_s(host, _NAMES) - before[host]
+            self.records[host.name].rare_percent[_NAMES] = 100 * cpu_s / self._names_s
+
+    def time_discovery(self) -> None:
+        """Time discovery's periodic check and its rare full run, on one node of each role."""
+
+        def run(host: BootedHost) -> float:
+            before = self._cpu_s(host, _DISCOVER)
+            _run(host, f"systemctl reset-failed; systemctl start {_DISCOVER}")
+            return self._cpu_s(host, _DISCOVER) - before
+
+        for role, host in {self.records[host.name].role: host for host in self.members}.items():
+            # The first run may still change something, and only a run without changes records its inputs.
+            run(host)
+            _run(host, f"rm -f {discovery_inputs.FILE}")
+            full_s, check_s = run(host), fmean(run(host) for _ in range(3))
+            percent = 100 * (full_s / discovery_inputs.MAX_AGE_S + check_s / self._discover_s)
+            for record in self.records.values():
+                if record.role == role:
+                    record.rare_percent[_DISCOVER] = percent
 
     def use_controller(self) -> dict[str, float]:
         """Return the controller's resident MB after each of two features that load code on demand."""
@@ -194,8 +242,8 @@ class MeasuredFleet:
 
 def _install(stack: ExitStack, sizes: dict[str, int]) -> dict[str, MeasuredFleet]:
     folder = Path(stack.enter_context(tempfile.TemporaryDirectory()))
-    # More installations at once would starve the agents that already run.
-    with ThreadPoolExecutor(os.cpu_count()) as pool:
+    # An installation spends part of its time on its download, so two for each core keep the machine busy.
+    with ThreadPoolExecutor(sum(sizes.values())) as lines, ThreadPoolExecutor(2 * (os.cpu_count() or 1)) as pool:
         _echo(f"building a release, and booting {sum(sizes.values()) + len(sizes)} hosts")
         release = pool.submit(build_release, folder)
         fleets = {part: MeasuredFleet(_boot(stack, size), etcd=part == "large") for part, size in sizes.items()}
@@ -207,7 +255,8 @@ def _install(stack: ExitStack, sizes: dict[str, int]) -> dict[str, MeasuredFleet
         list(pool.map(lambda fleet: fleet.set_up_controller(release.result()), fleets.values()))
         _echo("joining the nodes")
         joins = [(fleet, host) for fleet in fleets.values() for host in fleet.members]
-        list(pool.map(lambda join: MeasuredFleet.join(*join), joins))
+        for joined in list(pool.map(lambda join: MeasuredFleet.join(*join, lines), joins)):
+            joined.result()
     return fleets
 
 
@@ -219,17 +268,18 @@ def _measure(fleets: list[MeasuredFleet], settle_s: float, seconds: float) -> No
     with suppress(PollTimeout):
         until(lambda: not any(fleet.count_unproven() for fleet in fleets), "proven paths", _START_S, every_s=5)
     _echo(f"settling for {settle_s:.0f} s")
+    settled_at = time.monotonic() + settle_s
+    with ThreadPoolExecutor() as pool:
+        list(pool.map(MeasuredFleet.time_names, fleets))
     # The queries come a while before the window, because a connection keeps an agent busy for half a minute.
-    quiet_s = min(settle_s, 40.0)
-    time.sleep(settle_s - quiet_s)
-    settled_at = time.monotonic() + quiet_s
+    _sleep_until(settled_at - 40)
     for fleet in fleets:
         fleet.note_state()
-    time.sleep(max(0.0, settled_at - time.monotonic()))
+    _sleep_until(settled_at)
     _echo(f"measuring for {seconds:.0f} s")
     started_at = time.monotonic()
     for number, half in enumerate((0, 1, None)):
-        time.sleep(max(0.0, started_at + number * seconds / 2 - time.monotonic()))
+        _sleep_until(started_at + number * seconds / 2)
         for fleet in fleets:
             fleet.take_samples()
         for fleet in fleets:
@@ -242,11 +292,11 @@ def main() -> None:
         fleets = _install(stack, options.sizes)
         _measure(list(fleets.values()), options.settle, options.seconds)
         conditions = {"seconds": options.seconds, "load": os.getloadavg()[0]}
-        _echo("timing the timers' jobs")
+        _echo("timing discovery")
         figures = {}
         for part, fleet in fleets.items():
             fleet.note_state()
-            fleet.time_timers()
+            fleet.time_discovery()
             figures[part] = footprint.summarize(list(fleet.records.values())) | conditions | {"states": fleet.states}
         footprint.show(figures.values())
         sys.stdout.flush()

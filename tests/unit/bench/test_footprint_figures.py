@@ -30,15 +30,15 @@ def host(role: Any, mb_per_day: float, percents: Mapping[str, tuple[float, float
 
 def fleet(nodes: int, mb_per_day: float) -> footprint.Figures:
     helpers = {"vagus-names": (0.05, 0.05), "vagus-tunnel": (1, 1), "tailscaled": (2, 2), EXPORTER: (0.1, 0.1)}
-    timer = {"vagus-discover": 0.05}
+    rare = {"vagus-discover": 0.05}
     records = [
         host("controller", 900, {"vagus-controller": (0.7, 0.9), "vagus-broker": (0.2, 0.2)}),
         host("bare", 7, {"tailscaled": (0.3, 0.3)}),
     ]
     for number in range(nodes - 1):
         agent = {"vagus-agent": (0.4, 0.5) if number % 2 else (0.5, 0.4)}
-        records.append(host("node", mb_per_day, agent | helpers, busy_half=number % 2, timer_percent=timer))
-    state = {"active_peers": 3.0, "unproven": 0, "incidents": []}
+        records.append(host("node", mb_per_day, agent | helpers, busy_half=number % 2, rare_percent=rare))
+    state = {"active_peers": 3.0, "asleep": 20, "unproven": 0, "incidents": []}
     return footprint.summarize(records) | {"seconds": 2 * HALF_S, "load": 0.5, "states": [state, state]}
 
 
@@ -48,7 +48,7 @@ def fleet(nodes: int, mb_per_day: float) -> footprint.Figures:
         ("a node's traffic a day, with Tailscale's pings", "100 MB", "136 MB"),
         ("of Tailscale without vagus", "7 MB", "7 MB"),
         ("for each further idle peer", "-", "4.0 MB"),
-        # The agent's idle half, the names and the timer count. wireguard-go and tailscaled do not.
+        # The agent's idle half, the names and the rare jobs count. wireguard-go and tailscaled do not.
         ("a node's CPU, against node_exporter", "5.0 × (0.50 %)", "5.0 × (0.50 %)"),
         ("added to the agent by a local connection every 2 s", "+25 %", "+25 %"),
         ("the controller's CPU, against node_exporter", "8.0 × (0.80 %)", "8.0 × (0.80 %)"),
