@@ -9,8 +9,10 @@ from __future__ import annotations
 
 import asyncio
 import socket
+import ssl
 from collections.abc import Sequence
 from contextlib import suppress
+from functools import partial
 from ipaddress import ip_address
 from typing import Final
 from urllib.parse import quote, urljoin
@@ -78,23 +80,22 @@ async def _request(
     endpoint: CheckTarget, addresses: Sequence[Address], order: CheckOrder, run: CheckRun, connect_s: float
 ) -> tuple[int | None, str]:
     """Return the status, which is None for a TCP check, and the Location header."""
-    reader, writer = await _connect(addresses, endpoint.port, run, connect_s)
+    context = tls_context(verify=not order.accept_self_signed) if endpoint.scheme == "https" else None
+    connect = partial(run.connect, port=endpoint.port, host=endpoint.host, context=context)
+    for address in addresses[:-1]:
+        try:
+            reader, writer = await asyncio.wait_for(connect(address), connect_s)
+            break
+        except ssl.SSLError:
+            raise
+        except OSError:
+            continue
+    else:
+        reader, writer = await connect(addresses[-1])
     with http.aborting(writer):
         if endpoint.scheme == "tcp":
             return None, ""
-        if endpoint.scheme == "https":
-            await run.start_tls(writer, tls_context(verify=not order.accept_self_signed), endpoint.host)
         return await run.get(reader, writer, endpoint.host_header, endpoint.path)
-
-
-async def _connect(
-    addresses: Sequence[Address], port: int, run: CheckRun, connect_s: float
-) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
-    for address in addresses[:-1]:
-        with suppress(OSError):
-            async with asyncio.timeout(connect_s):
-                return await run.connect(address, port)
-    return await run.connect(addresses[-1], port)
 
 
 async def _allowed_addresses(host: str, where: str, timeout_s: float) -> list[Address]:

@@ -60,16 +60,24 @@ class CheckRun:
         return replace(self.result, failure=failure.value, reason=reason[:_REASON_LENGTH])
 
     async def connect(
-        self, address: Address, port: int, local: Address | None = None
+        self, address: Address, port: int, host: str, context: ssl.SSLContext | None, local: Address | None = None
     ) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
+        """`host` is the name that the certificate must have. `local` is the address to connect from."""
         if not self.is_redirected:
             self.result = replace(self.result, address=str(address))
-        return await asyncio.open_connection(str(address), port, local_addr=None if local is None else (str(local), 0))
+        reader, writer = await asyncio.open_connection(
+            str(address),
+            port,
+            local_addr=None if local is None else (str(local), 0),
+            ssl=context,
+            server_hostname=None if context is None else host.removesuffix("."),
+        )
+        if (session := writer.get_extra_info("ssl_object")) is not None:
+            self._note_certificate(session.getpeercert(binary_form=True))
+        return reader, writer
 
-    async def start_tls(self, writer: asyncio.StreamWriter, context: ssl.SSLContext, host: str) -> None:
-        """Note the expiry of the first certificate that the check sees."""
-        await writer.start_tls(context, server_hostname=host.removesuffix("."))
-        der = writer.get_extra_info("ssl_object").getpeercert(binary_form=True)
+    def _note_certificate(self, der: bytes | None) -> None:
+        """Only the first certificate counts, because a redirect may lead to somebody else's server."""
         if self.result.certificate_expires_s is None and der and (period := certificates.validity(der)):
             begins, ends = period
             left_s = round(ends - read_clocks()[0])

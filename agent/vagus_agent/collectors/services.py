@@ -153,10 +153,8 @@ async def _measure_latency(
     address, local = _choose_addresses([ip_address(text) for text in resolved], source, target)
     context = tls_context(check.ca_file) if target.tls else None
     started = clock()
-    reader, writer = await run.connect(address, target.port, local)
+    reader, writer = await run.connect(address, target.port, target.host, context, local)
     with http.aborting(writer):
-        if context is not None:
-            await run.start_tls(writer, context, target.host)
         if check.http:
             status, _ = await run.get(reader, writer, target.netloc, target.path)
             if status != check.status:

@@ -60,6 +60,7 @@ class FleetChecks:
         self._publish = publish
         # Each node's orders by their revision, or None until the stored checks have been read.
         self._orders: dict[str, dict[str, CheckOrder]] | None = None
+        self._by_name: dict[str, dict[str, str]] | None = None
         # The nodes that have or had orders. They need a `Desired` message even if they have no peers.
         self._involved: set[str] = set()
         self._trials: dict[str, _PendingTrial] = {}
@@ -72,6 +73,7 @@ class FleetChecks:
     def set(self, orders: Mapping[str, Sequence[CheckOrder]]) -> None:
         """Replace all checks. Until the first call, the nodes keep the checks that they have."""
         self._orders = {node: {checks.revision(each): each for each in own} for node, own in orders.items() if own}
+        self._by_name = {node: {each.name: key for key, each in own.items()} for node, own in self._orders.items()}
         self._involved.update(self._orders)
         for node in sorted(self._involved):
             self._send(node)
@@ -183,7 +185,7 @@ class FleetChecks:
             self._failures[node] = failures
         presence = self._fleet.nodes[node].presence
         return CheckContext(
-            ordered=None if orders is None else {order.name: revision for revision, order in orders.items()},
+            orders=self._by_name,
             hosts={name: each.host for name, each in failures.items()},
             explained=[name for name, each in failures.items() if each.cause],
             is_accepted=True if presence is None else presence.accepts_checks,

@@ -26,6 +26,7 @@ def limit_presence(presence: Presence, record: JoinRecord) -> Presence:
         paths=tuple(replace(path, relay=False) for path in presence.paths if path.name == OVERLAY),
         peers=tuple(replace(peer, paths=(OVERLAY,)) for peer in presence.peers if OVERLAY in peer.paths),
         etcd_member=False,
+        lan=(),
         monitor_only=True,
     )
 

@@ -210,6 +210,15 @@ def test_removing_or_changing_a_failing_check_is_no_recovery(after: tuple[CheckO
     assert "check Photos on b was removed or changed" in closed.title
 
 
+def test_removed_check_closes_its_incident_although_its_node_is_silent() -> None:
+    fleet = CheckFleet(PHOTOS)
+    [alert] = fleet.live(200, results(failing(PHOTOS)))
+    fleet.live(100, results(silent="a"))
+    fleet.set()
+    [closed] = (each for each in fleet.live(200, results(silent="a")) if each.incident == alert.incident)
+    assert "removed or changed" in closed.title
+
+
 def test_changed_check_that_still_fails_keeps_its_incident() -> None:
     fleet, changed = CheckFleet(PHOTOS), replace(PHOTOS, status=401)
     assert len(fleet.live(200, results(failing(PHOTOS)))) == 1

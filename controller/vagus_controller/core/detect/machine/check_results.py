@@ -15,15 +15,18 @@ _FIRST_RESULTS_S: Final = 150.0
 class CheckContext(NamedTuple):
     """What the controller knows about one node's checks, apart from the node's report.
 
-    `ordered` maps the name of each ordered check to its revision, and is None until the stored checks have been read.
+    `orders` has the revisions of all ordered checks by node and name. It is None until the stored checks are read.
     `hosts` maps the names of failing checks to the nodes that host their targets. `explained` names the failing checks
     that another failure explains. `is_accepted` is the node's `Presence.accepts_checks`.
     """
 
-    ordered: Mapping[str, str] | None = None
+    orders: Mapping[str, Mapping[str, str]] | None = None
     hosts: Mapping[str, str] = {}
     explained: Collection[str] = ()
     is_accepted: bool | None = None
+
+    def ordered(self, node: str) -> Mapping[str, str] | None:
+        return None if self.orders is None else self.orders.get(node, {})
 
 
 class FailingCheck(NamedTuple):
@@ -66,7 +69,7 @@ class CheckResults:
         self._checked_by: defaultdict[str, set[str]] = defaultdict(set)
 
     def observe(self, report: Report, context: CheckContext, watched_s: float, now: float) -> None:
-        node, ordered = report.node, context.ordered
+        node, ordered = report.node, context.ordered(report.node)
         self.removed.discard(node)
         results = [
             each
@@ -106,17 +109,16 @@ class CheckResults:
         results = [each.ok for each in self.results(check.source) if each.name == check.name]
         return not (self._is_reporting(check.source, now) and results and all(results))
 
-    def is_gone(self, source: str, name: str, order: str, target: str) -> bool:
-        """Return whether a check was removed, or passes only since it was changed."""
+    def is_gone(self, source: str, name: str, order: str, target: str, context: CheckContext) -> bool:
+        """Return whether a check was removed, or passes only since it was changed. `source` may be silent."""
+        if order and (ordered := context.ordered(source)) is not None and name not in ordered:
+            return True
         if (known := self._sources.get(source)) is None:
             return source in self.removed
         if results := [each for each in known.results if each.name == name]:
             is_changed = bool(order or target) and all((each.order, each.target) != (order, target) for each in results)
             return is_changed and all(each.ok for each in results)
-        if not order:
-            return known.is_complete
-        ordered = known.context.ordered
-        return not known.context.is_accepted or (ordered is not None and name not in ordered)
+        return not known.context.is_accepted if order else known.is_complete
 
 
 def is_unreachable(report: Report, peer: str) -> bool:

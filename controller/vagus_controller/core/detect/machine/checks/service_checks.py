@@ -63,7 +63,7 @@ def _may_still_fail(seen: Observation, subject: str) -> bool:
 def _is_failing_check_gone(seen: Observation, subject: str) -> bool:
     check = seen.faults.get((FAILING_CHECK, subject))
     return isinstance(check, FailingCheck) and seen.witnesses.checks.is_gone(
-        check.source, check.name, check.order, check.target
+        check.source, check.name, check.order, check.target, seen.around.checks
     )
 
 
@@ -96,12 +96,12 @@ def _is_certificate_unseen(seen: Observation, subject: str) -> bool:
 def _is_certificate_check_gone(seen: Observation, subject: str) -> bool:
     check = seen.faults.get((_EXPIRING, subject))
     return isinstance(check, ExpiringHttpsCertificate) and seen.witnesses.checks.is_gone(
-        seen.node, check.name, check.order, check.target
+        seen.node, check.name, check.order, check.target, seen.around.checks
     )
 
 
 def _unrun(seen: Observation) -> Iterator[tuple[str, UnrunChecks]]:
-    if ordered := seen.around.checks.ordered:
+    if ordered := seen.around.checks.ordered(seen.node):
         running = {each.name for each in seen.witnesses.checks.results(seen.node) if each.order}
         if names := tuple(name for name in ordered if name not in running):
             yield "checks", UnrunChecks(names, seen.around.checks.is_accepted)
@@ -153,8 +153,8 @@ CHECKS: Final[tuple[Check[Any], ...]] = (
         find=_unrun,
         facts=UnrunChecks,
         fixed_subject="checks",
-        is_hidden=lambda seen, _: seen.around.checks.ordered is None,
-        is_removed=lambda seen, _: seen.around.checks.ordered == {},
+        is_hidden=lambda seen, _: seen.around.checks.orders is None,
+        is_removed=lambda seen, _: seen.around.checks.ordered(seen.node) == {},
         # A frugal node may need minutes for its next report.
         timing=Timing(hold_s=300.0),
         title="{node} does not run its checks",
