@@ -258,6 +258,27 @@ def test_sandboxed_agent_loads_k3s_credentials_and_also_starts_without_them(user
     assert "did not exist when the agent started" in berlin
 
 
+def test_discovery_runs_only_after_a_change_and_the_names_unit_needs_no_stat(user: JoiningUser) -> None:
+    tokyo, problem = user.hosts["tokyo"], "/etc/vagus/k3s-problem.json"
+
+    def start_discovery() -> str:
+        """Start the unit as its timer does, and return what the last run without changes has saved."""
+        command = "systemctl reset-failed vagus-discover; systemctl start vagus-discover && cat /run/vagus-discover/*"
+        return tokyo.ssh(command).stdout
+
+    saved = start_discovery()
+    assert start_discovery() == saved
+    tokyo.write("/etc/systemd/system/k3s.service", "[Service]\nExecStart=/usr/local/bin/k3s server\n")
+    start_discovery()
+    assert "k3s-data-missing" in tokyo.ssh(["cat", problem]).stdout
+    # The run that deletes the file would restart the agent.
+    tokyo.ssh(f"rm /etc/systemd/system/k3s.service {problem}")
+    assert start_discovery() != saved
+    # The first of the names unit's stamps is that of /etc/hosts.
+    same_time = '[ "$(stat -c %y /etc/hosts)" = "$(stat -c %y /run/vagus-names/0)" ]'
+    user.until(lambda: tokyo.ssh(same_time, check=False).returncode == 0)
+
+
 def test_traffic_fails_over_and_the_user_is_notified_when_the_overlay_dies(user: JoiningUser, page: Page) -> None:
     expect(page.locator("#vitals")).to_contain_text("3 pairs connected")
     page.get_by_role("link", name="Settings").click()
@@ -310,6 +331,9 @@ def test_access_rules_are_turned_on_with_one_command_and_outlive_the_agent(user:
     assert not reaches_ssh_over_backup()
     assert "tcp 2379-2380" in berlin.ssh("vagus-agent routes show").stdout
     expect(page.locator("#headline")).not_to_contain_text("access rules")
+    # In its sandbox, the helper stays until the rules change.
+    helpers = "systemctl list-units --plain --no-legend --state=running 'vagus-netmap@*'"
+    user.until(lambda: berlin.ssh(f"{{ {helpers}; sleep 1; {helpers}; }} | uniq -d").stdout)
     assert "vagus-netmap@" not in berlin.ssh("journalctl -b; systemctl --failed").stdout
     assert berlin.ssh("stat -c '%U %a' /run/vagus-netmap.sock").stdout == "vagus-agent 600\n"
 

@@ -20,7 +20,7 @@ from vagus_agent.access.plan import AccessPlan, access_state, plan_access, unman
 from vagus_agent.access.probes import refused_links
 from vagus_agent.access.saved import PolicyFile
 from vagus_agent.config import Config
-from vagus_agent.overlay.netmap import read_policy
+from vagus_agent.overlay.netmap import PolicyReader
 from vagus_agent.overlay.policy import TailnetPolicy
 from vagus_agent.schedule import periods, ticks
 from vagus_protocol.messages import Access, AccessState
@@ -74,6 +74,8 @@ class AccessService:
         self._read_lock, self._table_lock = asyncio.Lock(), asyncio.Lock()
         self.period_s = periods.ACCESS_RULES_S
         self._read_due = ticks.Wakeup()
+        self._reader = PolicyReader(on_outdated=self.read_soon)
+        self._needs_new_map = False
         self._check_due, self._save_due = asyncio.Event(), asyncio.Event()
         self.firewall_callbacks = {table.TABLE: self._check_due.set}
 
@@ -120,6 +122,7 @@ class AccessService:
         return structs.replace(config, peers=()) if self.has_failed else config
 
     def read_soon(self) -> None:
+        self._needs_new_map = True
         self._read_due.set()
 
     async def refresh(self) -> None:
@@ -127,7 +130,13 @@ class AccessService:
         async with self._read_lock:
             if self._config.tailscale is None or monotonic() - self._read_at < _CURRENT_S:
                 return
-            reading = await read_policy(self._config.tailscale)
+            if self._needs_new_map:
+                self._needs_new_map = False
+                self._reader.forget()
+            reading = await self._reader.read(self._config.tailscale)
+            if self.period_s > periods.ACCESS_RULES_S:
+                # This node asks so rarely that a waiting helper would cost more than it saves.
+                self._reader.forget()
             # A single failure is not reported, because the last rules apply and the next attempt may succeed.
             self._read_error = reading.error[:1024] if self._read_failed or self.policy is None else ""
             self._read_at, self._read_failed = monotonic(), bool(reading.error)
@@ -152,13 +161,19 @@ class AccessService:
         async with asyncio.TaskGroup() as tasks:
             for loop in (self._repair_table, self._save_policy):
                 tasks.create_task(loop())
-            while self._config.tailscale is not None:
-                self._read_due.clear()
-                await self.refresh()
-                if self._kernel_error:
-                    self._check_due.set()
-                await self._read_due.wait(self.period_s)
-                await asyncio.sleep(self._read_at + _CURRENT_S - monotonic())
+            try:
+                await self._read_periodically()
+            finally:
+                self._reader.forget()
+
+    async def _read_periodically(self) -> None:
+        while self._config.tailscale is not None:
+            self._read_due.clear()
+            await self.refresh()
+            if self._kernel_error:
+                self._check_due.set()
+            await self._read_due.wait(self.period_s)
+            await asyncio.sleep(self._read_at + _CURRENT_S - monotonic())
 
     def _announce(self, policy: TailnetPolicy) -> None:
         if policy.unknown_rules > (self.policy.unknown_rules if self.policy is not None else 0):

@@ -2,7 +2,7 @@
 
 - Up to Tailscale 1.102, any user gets the map in the first message of the LocalAPI's event stream.
 - Later versions give the map only to root. The systemd unit vagus-netmap.socket then runs `tailscale debug netmap` for
-  the agent, which gets no other privilege that way.
+  the agent, which gets no other privilege that way. The unit also shows when that map is outdated.
 
 The LocalAPI's `debug-packet-filter-rules` is not used, because it can return outdated rules.
 """
@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import defaultdict
+from collections.abc import Callable
 from contextlib import suppress
 from functools import lru_cache, partial
 from ipaddress import ip_network
@@ -22,6 +23,7 @@ from msgspec import Struct
 from vagus_agent.collectors import http
 from vagus_agent.config import TailscaleConfig
 from vagus_agent.overlay import localapi
+from vagus_agent.overlay.helper_watch import HelperWatch
 from vagus_agent.overlay.policy import EVERYWHERE, AccessRule, DeviceIdentity, TailnetDevice, TailnetPolicy, parse_rule
 from vagus_protocol.json_text import from_json
 from vagus_runtime import threads
@@ -90,24 +92,53 @@ class _NoSource(Exception):
     """Neither source gave a network map."""
 
 
-async def read_policy(tailscale: TailscaleConfig, root_socket: str = ROOT_SOCKET) -> PolicyReading:
-    """Ask tailscaled for this node's access rules. This function never raises."""
+class PolicyReader:
+    """Repeats the last reading while the root helper shows that its map is current, and calls `on_outdated` after."""
+
+    def __init__(self, on_outdated: Callable[[], None], root_socket: str = ROOT_SOCKET) -> None:
+        self._root_socket = root_socket
+        self._watch = HelperWatch(on_outdated)
+        self._reading = PolicyReading()
+
+    async def read(self, tailscale: TailscaleConfig) -> PolicyReading:
+        """Return this node's access rules. This method never raises."""
+        if self._watch.is_current and (policy := self._reading.policy) is not None:
+            # The preferences are local, so the helper does not see them change.
+            with suppress(OSError, http.HttpError, msgspec.MsgspecError, ValueError):
+                prefs = await _read_prefs(tailscale)
+                if (prefs.shields_up, _own_routes(prefs)) == (policy.shields_up, policy.routes):
+                    return self._reading
+        self.forget()
+        self._reading = await read_policy(tailscale, self._root_socket, self._watch)
+        if self._reading.policy is None:
+            self.forget()
+        return self._reading
+
+    def forget(self) -> None:
+        """End the helper, so that the next reading gets a new map."""
+        self._watch.stop()
+
+
+async def read_policy(
+    tailscale: TailscaleConfig, root_socket: str = ROOT_SOCKET, watch: HelperWatch | None = None
+) -> PolicyReading:
+    """Ask tailscaled for this node's access rules, and let `watch` follow the root helper. Never raises."""
     try:
         if not await _is_running(tailscale):
             return PolicyReading(shields_up=(await _read_prefs(tailscale)).shields_up)
-        reading = await _read_while_running(tailscale, root_socket)
+        reading = await _read_while_running(tailscale, root_socket, watch)
         # Ask again, because a node that has just been logged out can have an empty map, or none.
         return reading if await _is_running(tailscale) else PolicyReading(shields_up=reading.shields_up)
     except (OSError, http.HttpError, msgspec.MsgspecError):
         return PolicyReading()
 
 
-async def _read_while_running(tailscale: TailscaleConfig, root_socket: str) -> PolicyReading:
+async def _read_while_running(tailscale: TailscaleConfig, root_socket: str, watch: HelperWatch | None) -> PolicyReading:
     reading = PolicyReading()
     try:
         prefs = await _read_prefs(tailscale)
         reading = PolicyReading(shields_up=prefs.shields_up)
-        if (network_map := await _read_map(tailscale, root_socket)).cached:
+        if (network_map := await _read_map(tailscale, root_socket, watch)).cached:
             return reading
         # A large tailnet has thousands of addresses, and parsing them must not delay the probes.
         return await threads.run("access", partial(_to_reading, network_map, prefs))
@@ -132,7 +163,7 @@ async def _is_running(tailscale: TailscaleConfig) -> bool:
     return from_json(await _get(tailscale, "status?peers=false"), _BackendStatus).backend_state == "Running"
 
 
-async def _read_map(tailscale: TailscaleConfig, root_socket: str) -> _NetworkMap:
+async def _read_map(tailscale: TailscaleConfig, root_socket: str, watch: HelperWatch | None) -> _NetworkMap:
     with suppress(OSError, http.HttpError, msgspec.MsgspecError):
         async with asyncio.timeout(_MAP_TIMEOUT_S):
             events = await localapi.get(tailscale.socket, _EVENT_STREAM, first_line=True)
@@ -143,6 +174,8 @@ async def _read_map(tailscale: TailscaleConfig, root_socket: str) -> _NetworkMap
             reader, writer = await asyncio.open_unix_connection(root_socket)
             with http.aborting(writer):
                 output = await http.read_body(reader, {}, localapi.MAX_RESPONSE_BYTES)
+                if watch is not None:
+                    watch.start(writer.get_extra_info("socket").dup())
         return from_json(output, _NetworkMap)
     except TimeoutError:
         cause = f"did not answer in {_MAP_TIMEOUT_S:g} s"
@@ -186,12 +219,16 @@ def _to_policy(network_map: _NetworkMap, prefs: _AccessPrefs) -> TailnetPolicy:
     return TailnetPolicy(
         rules=tuple(rule for rule in rules if rule is not None and rule.sources and rule.targets),
         addresses=tuple(str(ip_network(text).network_address) for text in network_map.self_node.addresses or ()),
-        # vagus never moves an exit node's traffic, so the backup does not need to admit it.
-        routes=tuple(str(ip_network(text)) for text in prefs.advertise_routes or () if text not in EVERYWHERE),
+        routes=_own_routes(prefs),
         devices=tuple(map(_to_device, network_map.peers or ())),
         shields_up=prefs.shields_up,
         unknown_rules=sum(rule is None for rule in rules),
     )
+
+
+def _own_routes(prefs: _AccessPrefs) -> tuple[str, ...]:
+    # vagus never moves an exit node's traffic, so the backup does not need to admit it.
+    return tuple(str(ip_network(text)) for text in prefs.advertise_routes or () if text not in EVERYWHERE)
 
 
 def _to_device(node: _Node) -> TailnetDevice:

@@ -93,7 +93,8 @@ CALM_TAILSCALE_S: Final = 30.0
 TAILSCALE_GAPS_S: Final = 20.0
 # Look up a MagicDNS name without /etc/hosts.
 MAGIC_DNS_S: Final = 60.0
-# Read the access rules. A changed rule must apply within 30 s, and tailscaled announces no change.
+# Read the access rules. A changed rule must apply within 30 s, and tailscaled announces no change. While the root
+# helper shows that its last map is current, only the preferences are read.
 ACCESS_RULES_S: Final = 15.0
 # See whether Tailscale's interface lacks its addresses.
 LENT_ADDRESS: Final = Period(4.0, 120.0)

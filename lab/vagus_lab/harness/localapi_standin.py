@@ -1,6 +1,6 @@
 """A stand-in for Tailscale's LocalAPI, because the lab's overlay is wireguard-go, which has no such API.
 
-It serves GET /localapi/v0/status, /localapi/v0/prefs and the event stream /localapi/v0/watch-ipn-bus on the Unix
+It serves GET /localapi/v0/status, prefs, metrics and the event stream /localapi/v0/watch-ipn-bus on the Unix
 socket ARGV[1]. The lab writes the overlay's state to the JSON file ARGV[2]:
 
     {"backend": "Running", "self": {...}, "prefs": {...}, "rules": [...],
@@ -25,6 +25,7 @@ import socket
 import struct
 import sys
 import time
+import zlib
 from pathlib import Path
 from typing import Any
 
@@ -113,6 +114,12 @@ def network_map() -> dict[str, Any]:
     }
 
 
+def metrics() -> bytes:
+    """Return the count of updates to the network map. A checksum of the map changes at the same times."""
+    name, value = "controlclient_map_response_map", zlib.crc32(json.dumps(network_map()).encode())
+    return f"# TYPE {name} counter\n{name} {value}\n".encode()
+
+
 def may_read_map(writer: asyncio.StreamWriter) -> bool:
     credentials = writer.get_extra_info("socket").getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, 12)
     return not read_state().get("map_needs_root") or struct.unpack("iII", credentials)[1] == 0
@@ -147,6 +154,8 @@ async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> N
             code, body = "200 OK", json.dumps(status()).encode()
         elif (method, target) == ("GET", "/localapi/v0/prefs") and (prefs := read_state().get("prefs")):
             code, body = "200 OK", json.dumps(prefs).encode()
+        elif (method, target) == ("GET", "/localapi/v0/metrics") and may_read_map(writer):
+            code, body = "200 OK", metrics()
         elif (method, target.partition("?")[0]) == ("GET", "/localapi/v0/watch-ipn-bus"):
             await stream_events(reader, writer)
             return

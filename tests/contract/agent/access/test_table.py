@@ -20,6 +20,7 @@ from vagus_agent.access.plan import plan_access
 from vagus_agent.access.saved import PolicyFile
 from vagus_agent.config import Peer, TailscaleConfig
 from vagus_agent.netfilter.watcher import watch_firewall
+from vagus_agent.overlay import netmap
 from vagus_agent.overlay.netmap import PolicyReading
 from vagus_lab.polling import DEFAULT_TIMEOUT_S
 
@@ -211,10 +212,10 @@ class RunningService:
         self.nodes, self.state_dir = nodes, str(state_dir)
         self.reading, self.warnings, self.failures = PolicyReading(), [], []
 
-        async def read_policy(_settings):
+        async def read_policy(*_):
             return self.reading
 
-        monkeypatch.setattr(service, "read_policy", read_policy)
+        monkeypatch.setattr(netmap, "read_policy", read_policy)
         monkeypatch.setattr(service, "_CURRENT_S", 0.0)
 
     def run(self, scenario, **changes):
