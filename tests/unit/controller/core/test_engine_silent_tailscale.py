@@ -8,7 +8,9 @@ import pytest
 from msgspec.structs import replace
 
 from unit.controller.core.repair_harness import RepairHarness
+from vagus_controller.core.notifications.text import remedy
 from vagus_controller.models.records import Refused
+from vagus_controller.views.snapshot import EngineSnapshot
 from vagus_protocol.messages import LinkState, Relay, RestartOutcome, Tailscale, Transport, Units
 
 BY_HAND = "`sudo systemctl restart tailscaled`"
@@ -133,6 +135,18 @@ def test_stopped_unit_stays_stopped_and_its_alert_has_the_command_once() -> None
     [alert] = fleet.texts
     assert (fleet.orders, alert.count(BY_HAND)) == ([], 1)
     assert "Survival" not in alert
+
+
+@pytest.mark.parametrize("nodes", ["ab", "abc"])
+def test_pages_give_the_command_for_a_stopped_tailscaled_once(nodes: str) -> None:
+    fleet = SilentFleet(nodes)
+    fleet.stop("b")
+    fleet.set_repair("b", refusal=RestartOutcome.UNIT_STOPPED)
+    fleet.run(90)
+    view = EngineSnapshot(fleet.engine, fleet.now).full_view()
+    [incident] = fleet.engine.incidents.tracker.reports(fleet.now)
+    for advice in (view.faults[0].advice, view.pairs[0].summary.advice, remedy(incident)):
+        assert advice.count(BY_HAND) == 1
 
 
 def test_restart_that_brings_no_traffic_is_not_repeated_until_traffic_has_returned(monkeypatch) -> None:

@@ -133,10 +133,14 @@ def test_traffic_is_classified_as_direct_relayed_or_backup(used: str, relay: Rel
     assert shares == {name: 1000 * (name == transport) for name in shares}
 
 
-def test_dead_link_records_packet_loss_but_no_round_trip_time() -> None:
-    values = scaled_values(report("a", links=(link("b", state=LinkState.DOWN, loss_10s=1.0),)), None)
+@pytest.mark.parametrize("state", [LinkState.DOWN, LinkState.SUSPECT])
+def test_dead_link_records_packet_loss_but_no_round_trip_time(state: LinkState) -> None:
+    """An agent keeps reporting the last round trip that it has measured."""
+    values = scaled_values(
+        report("a", links=(link("b", state=state, loss_10s=1.0, rtt_s=0.003, jitter_s=0.001),)), None
+    )
     assert values["loss:b:overlay"] == 1000
-    assert "rtt:b:overlay" not in values
+    assert not {"rtt:b:overlay", "jitter:b:overlay"} & values.keys()
 
 
 def test_extreme_report_values_produce_bounded_samples() -> None:
