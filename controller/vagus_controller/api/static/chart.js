@@ -12,6 +12,8 @@ export const COLOURS = 8;
 const DASHES = [[], [7, 4], [2, 3], [9, 3, 2, 3]];
 const DAY_S = 86400;
 const MOST_BANDS = 3;
+// However wide a chart is, its time axis has at most this many ticks, and at most one a second.
+const MOST_TICKS = 20;
 // A mark is told when the cursor is so near, in CSS pixels.
 const NEAR = 7;
 // The space between the value axis' labels and the plot, and the axis' least width, in CSS pixels. Charts with short
@@ -58,6 +60,7 @@ function timeWords(splits, increment) {
     const day = `${when.getDate()} ${when.toLocaleString('en-GB', { month: 'short' })}`;
     if (increment >= DAY_S) return day;
     const time = `${two(when.getHours())}:${two(when.getMinutes())}`;
+    if (increment < 60) return `${time}:${two(when.getSeconds())}`;
     return index > 0 && when.getHours() === 0 && when.getMinutes() === 0 ? day : time;
   });
 }
@@ -200,7 +203,7 @@ export class Chart {
         y: { range: (_, least, most) => this.#range(least, most) },
       },
       axes: [
-        { ...axis, grid: { show: false }, space: 64 * scale, size: 28 * scale, gap: 8, values: (_, splits, __, ___, increment) => timeWords(splits, increment) },
+        { ...axis, grid: { show: false }, space: (_, __, from, until, width) => Math.max(64 * scale, width / Math.min(until - from, MOST_TICKS)), size: 28 * scale, gap: 8, values: (_, splits, __, ___, increment) => timeWords(splits, increment) },
         { ...axis, space: 1, size: () => this.#axisWidth(axis.font, scale), gap: AXIS_GAP, splits: () => this.#ticks.values, values: () => this.#ticks.labels },
       ],
       cursor: { sync: { key: 'time', filters: { pub: (type) => type === 'mousemove' || type === 'mouseleave' } }, points: { show: false }, y: false, drag: { x: this.chosen !== null, y: false, setScale: false } },
