@@ -74,6 +74,9 @@ function check(field, values) {
   for (const box of boxesOf(field)) box.checked = values.some((value) => sameName(value, box.value));
 }
 
+// Return whether any setting under "Filters and reminders" differs from that of a new channel.
+const hasFilters = (channel) => channel.severities.toSorted().join() !== 'critical,warning' || channel.kinds.length > 0 || channel.sites.length > 0 || !channel.automatic_wait || !channel.automatic_repeat || !channel.recovery;
+
 function open(channel) {
   const { name, service, repeat, wait, recovery, hasQuiet, critical } = form.elements;
   changed = channel;
@@ -93,6 +96,7 @@ function open(channel) {
   if (![...wait.options].some((option) => option.value === waitS)) wait.append(new Option(duration(Number(waitS)), waitS));
   wait.value = waitS;
   recovery.checked = channel?.recovery ?? true;
+  place('channel-filters').open = channel !== null && hasFilters(channel);
   critical.checked = channel?.quiet_severities.includes('critical') ?? true;
   hasQuiet.checked = (channel?.quiet_hours.length ?? 0) > 0;
   for (const box of days.querySelectorAll('input')) box.checked = true;
