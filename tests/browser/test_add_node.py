@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import pytest
-from playwright.sync_api import Page, expect
+from msgspec.structs import replace
+from playwright.sync_api import Locator, Page, expect
 
 from browser import samples
 from browser.axe import serious_violations
@@ -22,9 +23,11 @@ class FakeEnrolment:
     def __init__(self) -> None:
         self.calls: list[tuple[str | bool | None, ...]] = []
         self.failover_refusal = ""
+        self.line_ends_in_s: float | None = None
 
     def joining(self) -> JoiningView:
         lisbon = AddedView(name="pi-lisbon", site="", addresses=(), joined_at=1.0, line_ends_in_s=None, who="ines")
+        lisbon = replace(lisbon, line_ends_in_s=self.line_ends_in_s)
         return JoiningView(possible=True, nodes=(lisbon,), can_monitor=True, failover_refusal=self.failover_refusal)
 
     def add(
@@ -82,6 +85,47 @@ def test_add_node_dialog_shows_an_install_command_that_can_be_copied(
     dialog.get_by_role("button", name="Copy and close").click()
     expect(dialog).to_be_hidden()
     assert page.evaluate("navigator.clipboard.readText()") == LINE
+
+
+def create_line(page: Page, name: str) -> Locator:
+    page.get_by_role("button", name="Add node").click()
+    dialog = page.get_by_role("dialog")
+    dialog.get_by_label("Name").fill(name)
+    dialog.get_by_role("button", name="Create line").click()
+    expect(dialog.get_by_role("status")).to_have_text(f"Waiting for {name} to join…")
+    return dialog
+
+
+def test_dialog_stays_open_after_copying_and_says_when_the_node_has_joined(
+    page: Page, enrolment: FakeEnrolment, site: SiteHarness
+) -> None:
+    page.context.grant_permissions(["clipboard-read", "clipboard-write"])
+    site.publish("fleet", samples.empty())
+    site.open(page, "/")
+    dialog = create_line(page, "pi-lisbon")
+    dialog.get_by_role("button", name="Copy the line").click()
+    expect(page.locator("#toasts")).to_have_text("Copied.")
+    assert page.evaluate("navigator.clipboard.readText()") == LINE
+    site.publish("fleet", samples.healthy())
+    expect(dialog.get_by_role("status")).to_contain_text("pi-lisbon has joined.")
+    expect(dialog.get_by_role("link", name="Open its page")).to_have_attribute("href", "/nodes/pi-lisbon")
+
+
+def test_known_node_has_joined_again_only_once_its_line_is_used(
+    page: Page, enrolment: FakeEnrolment, site: SiteHarness
+) -> None:
+    site.open(page, "/")
+    enrolment.line_ends_in_s = 3600.0
+    dialog = create_line(page, "pi-lisbon")
+    fleet = samples.healthy()
+    restarted = tuple(replace(node, report=replace(node.report, session="new")) for node in fleet.nodes)
+    for _ in range(2):
+        with page.expect_response("**/api/v1/joining"):
+            site.publish("fleet", replace(fleet, nodes=restarted))
+    expect(dialog.get_by_role("status")).to_contain_text("Waiting")
+    dialog.get_by_role("button", name="Cancel").click()
+    enrolment.line_ends_in_s = None
+    expect(page.locator("#toasts")).to_have_text("pi-lisbon has joined.")
 
 
 def test_full_fleet_offers_to_monitor_the_node_with_one_click(

@@ -2,9 +2,11 @@
 
 import { call } from './api.js';
 import { copy } from './clipboard.js';
+import { copyButton } from './commands.js';
 import { ask } from './dialog.js';
 import { h } from './dom.js';
 import { manyMachinesButton } from './joinlines.js';
+import { joinStatus } from './joinwatch.js';
 import { frugalChoice } from './frugal.js';
 import { labelOf } from './labels.js';
 import { remoteUpgradesChoice } from './remoteupgrades.js';
@@ -75,7 +77,7 @@ function wanted() {
         const made = await call('POST', '/joining', { name: name.value.trim(), site: site.value.trim(), endpoint: endpoint.value.trim(), again: again.checked, monitored, allow_upgrades: upgrades.box.checked, frugal: frugal.box.checked });
         const typed = name.value.trim();
         // When this dialog has closed.
-        setTimeout(() => told({ ...made, name: typed === made.name ? typed : `${typed} (${made.name})` }));
+        setTimeout(() => told({ ...made, name: typed === made.name ? typed : `${typed} (${made.name})` }, undefined, joinStatus(made)));
       } catch (error) {
         await load().catch(() => {});
         instead.hidden = !(kind.value === 'failover' && joining.can_monitor && joining.failover_refusal);
@@ -85,11 +87,11 @@ function wanted() {
   });
 }
 
-function told(made, effect = 'The node appears here a few seconds later.') {
+function told(made, effect = 'The node appears here a few seconds later.', status = null) {
   const line = h('code.secret', { tabindex: 0 }, made.line);
   ask({
     title: `Run this on ${labelOf(made.name)}`,
-    consequence: [line, `${effect} This line is shown only once.`],
+    consequence: [h('div.join-line', {}, line, copyButton(made.line, 'Copy the line')), `${effect} This line is shown only once.`, ...(status ? [status] : [])],
     confirm: 'Copy and close',
     async act() {
       if (!(await copy(made.line))) throw new Error('This browser blocks clipboard access. Select the line and copy it.');
