@@ -7,6 +7,7 @@ import { h, icon, redraw, replaceChildren } from './dom.js';
 import { closed, known, sentence } from './format.js';
 import './menu.js';
 import './notifier.js';
+import { newRelease } from './release.js';
 import { begin, drawNow, drawSoon, follow, store, stream } from './store.js';
 import './validation.js';
 
@@ -130,6 +131,7 @@ function drawBanners() {
   } else if (fleet && !fleet.leads) {
     banners.push(banner('standby', 'info', 'This controller is on standby.', `${closed(sentence(fleet.standing))} Use the page of the leading controller for commands.`));
   }
+  if (newRelease()) banners.push(banner('release', 'info', `The controller now runs release ${newRelease()}.`, ['Finish what you are entering, then ', h('a', { href: location.pathname + location.search }, 'reload this page'), '.']));
   document.body.classList.toggle('blind', fleet?.observer.state === 'blind');
   replaceChildren(place('banners'), ...banners);
 }

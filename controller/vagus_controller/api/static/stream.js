@@ -30,6 +30,10 @@ export class Stream {
     return this.#source === null && this.#timer === 0;
   }
 
+  get connected() {
+    return this.#source?.readyState === EventSource.OPEN && !this.stale;
+  }
+
   get stale() {
     return this.silence > STALE_AFTER_S;
   }
