@@ -457,6 +457,33 @@ def troubled() -> FleetView:
     )
 
 
+def recovering() -> FleetView:
+    """Return the troubled fleet after its overlay has begun to answer again, but before it is proven."""
+
+    def answer(pair: PairView) -> PairView:
+        overlay = replace(path_view(*pair.nodes, "overlay", 0.2), proven=False, unproven="it has just come up")
+        return replace(pair, paths=(overlay, *pair.paths[1:])) if pair.assigned == "backup" else pair
+
+    fleet = troubled()
+    return replace(fleet, pairs=tuple(map(answer, fleet.pairs)))
+
+
+def asleep() -> FleetView:
+    """Return the healthy fleet, in which the overlay between Berlin and Osaka was last checked four minutes ago."""
+
+    def sleep(pair: PairView) -> PairView:
+        overlay, *others = pair.paths
+        idle = {"asleep": True, "every_s": 600.0, "loss_10s": None, "loss_60s": None}
+        ends = [
+            replace(end, link=replace(end.link, proven_s=age_s, **idle))
+            for end, age_s in zip(overlay.ends, (420.0, 240.0), strict=True)
+        ]
+        return replace(pair, paths=(replace(overlay, ends=tuple(ends)), *others))
+
+    fleet = healthy()
+    return replace(fleet, pairs=tuple(sleep(pair) if pair.nodes == (BERLIN, OSAKA) else pair for pair in fleet.pairs))
+
+
 def broker_lost() -> FleetView:
     """Return the healthy fleet as shown by a controller that lost its broker 40 s ago."""
     observer = verdict(

@@ -460,3 +460,10 @@ def test_html_in_node_details_is_escaped(page: Page, site: SiteHarness) -> None:
     expect(page.locator("#agent")).to_contain_text("<script>")
     expect(page).to_have_title(re.compile("^constructor"))
     assert page.locator("body img:not(.mark), body script").count() == 0
+
+
+def test_node_page_names_the_board_the_system_and_the_kernel(page: Page, site: SiteHarness) -> None:
+    software = "Debian GNU/Linux 12 (bookworm) · Linux 6.6.51+rpt-rpi-v8"
+    for node, expected in ((samples.BERLIN, f"Raspberry Pi 4 Model B Rev 1.4 · {software}"), (samples.VPS, software)):
+        site.open(page, f"/nodes/{node}")
+        expect(page.locator("#brief .platform")).to_have_text(expected)

@@ -150,6 +150,9 @@ def test_dialog_warns_before_returning_traffic_to_a_primary_path_that_may_not_wo
 ) -> None:
     site.publish("fleet", samples.troubled())
     site.open(page, f"/pairs/{OSAKA}--{VPS}")
+    expect(page.locator("#standing")).to_contain_text("On backup")
+    expect(page.get_by_role("button", name="Fail back to Tailscale")).to_have_count(0)
+    site.publish("fleet", samples.recovering())
     page.get_by_role("button", name="Fail back to Tailscale").click()
     dialog = page.get_by_role("dialog")
     expect(dialog).to_contain_text("Tailscale is not known to work")
@@ -200,3 +203,42 @@ def test_drill_dialog_explains_the_drill_and_starts_it(page: Page, site: SiteHar
     dialog.get_by_role("button", name="Start the drill").click()
     expect(dialog).to_be_hidden()
     assert operator.calls == [("drill", "pair", BERLIN_OSAKA, "before the holidays")]
+
+
+# Returns the time labels that each chart draws when it gets the new width.
+RECORD_TIME_LABELS = """() => {
+  const { fillText, clearRect } = CanvasRenderingContext2D.prototype;
+  CanvasRenderingContext2D.prototype.clearRect = function (...area) {
+    this.canvas.timeLabels = [];
+    clearRect.apply(this, area);
+  };
+  CanvasRenderingContext2D.prototype.fillText = function (text, ...place) {
+    if (/^\\d\\d:\\d\\d/.test(text)) this.canvas.timeLabels?.push(text);
+    fillText.call(this, text, ...place);
+  };
+}"""
+
+
+@pytest.mark.parametrize("seconds", [120, 900])
+def test_wide_chart_has_no_time_label_twice(page: Page, site: SiteHarness, seconds: int) -> None:
+    site.open(page, f"/pairs/{BERLIN_OSAKA}?since={samples.AT - seconds:.0f}&until={samples.AT:.0f}")
+    expect(page.locator("#charts canvas").first).to_be_visible()
+    page.evaluate(RECORD_TIME_LABELS)
+    page.locator("#charts .chart-plot").first.evaluate("plot => { plot.style.width = '2400px'; }")
+    labels = page.wait_for_function("document.querySelector('#charts canvas').timeLabels").json_value()
+    assert 3 < len(labels) == len(set(labels))
+
+
+def test_sleeping_link_is_fine_and_shows_the_age_of_its_last_check(page: Page, site: SiteHarness) -> None:
+    site.open(page, "/")
+    site.publish("fleet", samples.asleep())
+    cell = page.locator(f'#links-pairs tr[data-key="{BERLIN_OSAKA}"] [data-path="overlay"]')
+    expect(cell).to_contain_text("idle, checked 4 min")
+    expect(cell.locator(".path")).to_have_class("path ok")
+    expect(page.locator("#links-count")).to_contain_text("none needs attention · all on Tailscale · 1 idle")
+    site.open(page, f"/nodes/{BERLIN}")
+    expect(page.locator("#links .idle")).to_contain_text(["idle, checked 7 min"])
+    site.open(page, f"/pairs/{BERLIN_OSAKA}")
+    expect(page.locator('#paths [data-key="overlay"]')).to_contain_text("The last check passed 4 min")
+    expect(page.locator('#paths [data-key="backup"]')).to_contain_text("Test packets get through")
+    expect(page.locator("#charts-words")).to_contain_text("This pair is idle.")

@@ -304,6 +304,7 @@ def _end_state_changed(sent: Link | None, link: Link | None) -> bool:
         or sent.relay is not link.relay
         or (sent.transport, sent.relayed_by) != (link.transport, link.relayed_by)
         or sent.peer_state is not link.peer_state
+        or sent.asleep != link.asleep
         or sent.obstacle != link.obstacle
     )
 

@@ -25,8 +25,11 @@ export function copyButton(text, label) {
 /** Render text like `withCode`, with a button after each command. @param {string} text */
 export const withCommands = (text) => split(text).flatMap((part, index) => [...withCode(index % 2 ? `\`${part}\`` : part), isCommand(part, index) && copyButton(part, 'Copy the command')]);
 
-/** Return the advice behind a "What to do" link, or false if it should be shown as it is. @param {string} advice */
-export const foldedAdvice = (advice) => phone.matches && split(advice).some(isCommand) && h('details.fold.remedy', { 'data-key': 'remedy' }, h('summary', {}, 'What to do'), h('p', {}, withCommands(advice)));
+/**
+ * Return the advice behind a "What to do" link, or false if it should be shown as it is.
+ * @param {string} advice @param {boolean} isOneOfSeveral whether other faults stand beside it, which folds it on any screen
+ */
+export const foldedAdvice = (advice, isOneOfSeveral = false) => (isOneOfSeveral ? advice !== '' : phone.matches && split(advice).some(isCommand)) && h('details.fold.remedy', { 'data-key': 'remedy' }, h('summary', {}, 'What to do'), h('p', {}, withCommands(advice)));
 
 /** Render a finding that may end in advice. A phone folds it from the first sentence with a command. @param {string} text */
 export function withAdvice(text) {

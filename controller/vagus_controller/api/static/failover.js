@@ -11,7 +11,8 @@ import { aboutFleet, foldedLedger, merged } from './history.js';
 import { labelOf, pairLabel } from './labels.js';
 import { moveButtons, onMoveClick } from './moves.js';
 import { moveWarnings } from './movewarnings.js';
-import { actualPath, matches, moved, pairUrl, standing, summaryOf } from './pairs.js';
+import { groupHeading, groupPairs, isFoldable } from './pairgroups.js';
+import { actualPath, isCutOff, matches, moved, pairUrl } from './pairs.js';
 import { pathLabel, primaryLabel } from './pathlabels.js';
 import { covering, onPauseClick, pauseMeans, pausesBody } from './pauses.js';
 import { isBusy, progressBody, rehearsal } from './plans.js';
@@ -78,21 +79,31 @@ const assignments = new Table(place('assignments'), {
   label: 'Path of each pair',
   columns: [
     { title: 'Pair', value: (pair) => pair.name, cell: (pair) => h('a.pair-name', { href: pairUrl(pair) }, joined(pair)) },
-    {
-      title: 'State',
-      value: (pair) => standing(pair)[2],
-      cell: (pair) => {
-        const [shape, severity, words] = standing(pair);
-        return h('span.status-line', {}, icon(shape, severity, 14), words);
-      },
-    },
     { title: 'Path that vagus chose', value: (pair) => pair.assigned, cell: (pair) => text(pathLabel(pair.assigned)) },
     { title: 'Path in use', cell: (pair) => actualPath(store.fleet, pair) },
     { title: 'Last move', value: (pair) => pair.since_s, cell: lastMove },
     { title: 'Actions', cell: (pair) => h('div.actions', { 'data-command': true }, moveButtons(pair)) },
   ],
   key: (pair) => pair.name,
-  below: (pair) => (pair.status === 'settled' && pair.origin === 'default' ? null : h('p.muted', {}, withCode(`${summaryOf(pair).text} ${summaryOf(pair).next}`))),
+});
+
+// The groups that the user has folded or unfolded, by key.
+const folds = new Map();
+
+function drawPairs(fleet, pairs, isSelection) {
+  assignments.showGroups(
+    groupPairs(fleet, pairs).map((group) => {
+      const isFolded = isFoldable(group) && (folds.get(group.key) ?? (!isSelection && !isCutOff(group.pairs[0])));
+      return { key: group.key, heading: () => groupHeading(group, isFolded), items: isFolded ? [] : group.pairs };
+    }),
+  );
+}
+
+place('assignments').addEventListener('click', (event) => {
+  const button = event.target.closest('button[data-group]');
+  if (!button) return;
+  folds.set(button.dataset.group, button.getAttribute('aria-expanded') === 'true');
+  drawSoon();
 });
 
 const ORIGINS = { __proto__: null, auto: 'vagus', operator: 'an operator', reflex: 'the agents' };
@@ -115,10 +126,10 @@ function draw(fleet) {
   replaceChildren(place('asked'), h('ul.asked', {}, asked.map(askedLine)));
   replaceChildren(place('progress'), ...progressBody(plans, drills));
   const every = place('all').checked || place('filter').value !== '';
-  const shown = fleet.pairs.filter((pair) => (every || restless(pair)) && matches(place('filter').value, ...pair.nodes, ...pair.nodes.map(labelOf)));
+  const shown = fleet.pairs.filter((pair) => (every || restless(pair) || pair.cut_off || pair.unreachable.length > 0) && matches(place('filter').value, ...pair.nodes, ...pair.nodes.map(labelOf)));
   place('no-pairs').textContent = place('filter').value !== '' ? 'No pair matches the filter.' : 'No pair has moved or is waiting to move.';
   place('no-pairs').hidden = shown.length > 0;
-  assignments.show(shown);
+  drawPairs(fleet, shown, every);
   place('assignments').hidden = shown.length === 0;
   replaceChildren(place('pauses'), ...pausesBody(fleet));
   redraw(place('ledger'), [ledger], () => [foldedLedger(ledger, LATEST)]);
@@ -129,17 +140,21 @@ function draw(fleet) {
 const FAILOVER_FAULTS = new Set(['controller', 'move', 'approval', 'single-path', 'pause']);
 
 function standingBody(fleet) {
-  const lost = fleet.pairs.filter((pair) => pair.cut_off).length;
-  const faults = fleet.faults.filter((fault) => isLinkFault(fault) || FAILOVER_FAULTS.has(fault.kind) || (lost > 0 && fault.kind === 'liveness'));
+  const lost = fleet.pairs.some((pair) => pair.cut_off);
+  const faults = fleet.faults.filter((fault) => isLinkFault(fault) || FAILOVER_FAULTS.has(fault.kind) || (lost && fault.kind === 'liveness'));
   const severity = worst([...fleet.pairs.map((pair) => pair.status_severity), ...faults.map((fault) => fault.severity)].map(known));
-  return [h('p.state-line', {}, icon(severity, severity, 22), h('span', {}, fleet.observer.state === 'blind' ? 'The state of the pairs is unknown' : describePairs(fleet.pairs, lost))), ...faultLines(faults), whatIsNext(fleet.pairs.filter(restless), faults)];
+  return [h('p.state-line', {}, icon(severity, severity, 22), h('span', {}, fleet.observer.state === 'blind' ? 'The state of the pairs is unknown' : describePairs(fleet.pairs))), ...faultLines(faults), whatIsNext(fleet.pairs.filter(restless), faults)];
 }
 
-function describePairs(pairs, lost) {
+function describePairs(pairs) {
   if (!pairs.length) return 'There are no pairs yet';
   const subject = (count) => (pairs.length === 1 ? 'The only pair is' : count === pairs.length ? `All ${count} pairs are` : `${count} of ${pairs.length} pairs ${count === 1 ? 'is' : 'are'}`);
   const away = pairs.filter(moved).length;
-  if (lost) return `${subject(lost)} cut off`;
+  const lost = pairs.filter(isCutOff).length;
+  const gone = pairs.filter((pair) => pair.unreachable.length).length;
+  const have = gone === 1 ? 'has' : 'have';
+  if (lost) return `${subject(lost)} cut off${gone ? `, and another ${gone} ${have} an unreachable node` : ''}`;
+  if (gone) return `${pairs.length === 1 ? 'The only pair' : `${gone} of ${pairs.length} pairs`} ${have} an unreachable node`;
   return away ? `${subject(away)} on the backup` : `${subject(pairs.length)} on ${primaryLabel()}`;
 }
 

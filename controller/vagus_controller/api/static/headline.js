@@ -37,7 +37,7 @@ export function drawHeadline(target, fleet) {
     const folded = others.slice(MOST_ROWS, MOST_ROWS + MOST_FOLDED);
     const rest = countFaults(others.slice(MOST_ROWS + MOST_FOLDED));
     const advice = first?.advice || empty || (severity === 'ok' ? '' : 'nothing.');
-    const remedy = foldedAdvice(advice);
+    const remedy = foldedAdvice(advice, others.length > 0 && Boolean(first.advice));
     const who = first && acknowledgedBy(fleet, first);
     return [
       icon(severity, severity, 36),
@@ -53,8 +53,9 @@ export function drawHeadline(target, fleet) {
           advice && !remedy && h('span.next-step', {}, ' ', h('strong', {}, 'What to do: '), withCommands(advice)),
           who && h('span.muted', {}, ` ${who} is on it.`),
           first && [faultLink(first), ' ', ruleButtonOf(fleet, first)],
+          ' ',
+          remedy,
         ),
-        remedy,
         others.length > 0 && h('ul.faults', {}, others.slice(0, MOST_ROWS)),
         others.length > MOST_ROWS && h('details.fold.more-faults', { 'data-key': 'more' }, h('summary', {}, plural(countFaults(others.slice(MOST_ROWS)), 'more fault')), h('ul.faults', {}, folded), rest > 0 && h('a', { href: '/incidents' }, `${rest} more under Incidents`)),
         ignored.length > 0 && ignoredList(ignored),
@@ -99,7 +100,6 @@ function otherRows(fleet, faults) {
     }
     const facts = remarks(faultFacts(fleet, fault, fleet.heard, details(fault)));
     const advice = isLastKnown(fleet, fault) ? '' : fault.advice;
-    const remedy = foldedAdvice(advice);
-    return [h('li', { 'data-key': `${fault.kind} ${fault.title}` }, sign, h('p', {}, h('strong', {}, withCode(closed(fault.text))), ' ', !remedy && withCommands(advice), ' ', facts, ' ', ruleButtonOf(fleet, fault), remedy))];
+    return [h('li', { 'data-key': `${fault.kind} ${fault.title}` }, sign, h('p', {}, h('strong', {}, withCode(closed(fault.text))), ' ', facts, ' ', ruleButtonOf(fleet, fault), ' ', foldedAdvice(advice, true)))];
   });
 }

@@ -6,7 +6,7 @@ import { h, icon, redraw, replaceChildren, withCode } from './dom.js';
 import { covers } from './faults.js';
 import { ABSENT, closed, duration, known, plural, rank, sentence, share, worst } from './format.js';
 import { labelOf, pairLabel } from './labels.js';
-import { figures, matches, moved, needsAttention, pairUrl, pathShape, pathState, senders, standing, standingAge, summaryOf } from './pairs.js';
+import { figures, idleNote, isAsleep, lastCheck, matches, moved, needsAttention, pairUrl, pathShape, pathState, senders, standing, standingAge, summaryOf } from './pairs.js';
 import { pathLabel, primaryLabel } from './pathlabels.js';
 import { isShownBySite, OTHER_NODES, siteNames } from './sites.js';
 import { transport, transportLines } from './transports.js';
@@ -106,6 +106,8 @@ function counted(pairs, shown) {
   const parts = [plural(pairs.length, 'pair')];
   parts.push(troubled ? `${troubled} ${troubled === 1 ? 'needs' : 'need'} attention` : 'none needs attention');
   if (away || !troubled) parts.push(away ? `${away} on the backup` : `all on ${primaryLabel()}`);
+  const idle = pairs.filter(isAsleep).length;
+  if (idle) parts.push(`${idle} idle`);
   if (shown && shown < pairs.length) parts.push(`${shown} selected`);
   return parts.join(' · ');
 }
@@ -150,6 +152,7 @@ function pathCell(pair, path, name) {
       `span.path.${severity}`,
       {},
       h('span.path-top', {}, icon(pathShape(path), severity, 14), h('span.path-state', {}, sentence(pathState(path))), h('span.path-facts', {}, facts.filter((fact) => fact !== ABSENT).join(' · '))),
+      lastCheck(path) && h('span.muted.idle', {}, idleNote(lastCheck(path), pair)),
       carries
         ? pair.paths.length > 1 && h('span.tag.traffic', {}, carriers.length === 2 ? 'in use' : `${carriers[0]} sends here`)
         : h(`span.standby${path.proven ? '.proven' : ''}`, {}, path.proven ? '✓ ready for traffic' : severity === 'unknown' ? 'state unknown' : 'not ready for traffic'),
@@ -253,7 +256,7 @@ const seals = new WeakMap();
 function seen(pair) {
   let found = seals.get(pair);
   if (found === undefined) {
-    found = [pair.name, pair.observed, pair.severity, ...pair.paths.map((path) => [path.path, path.verdict.state, path.verdict.severity, path.severity, transport(path)])].join(' ');
+    found = [pair.name, pair.observed, pair.severity, ...pair.paths.map((path) => [path.path, path.verdict.state, path.verdict.severity, path.severity, transport(path), Boolean(lastCheck(path))])].join(' ');
     seals.set(pair, found);
   }
   return found;
@@ -292,7 +295,7 @@ function nodeMatrix(pairs, [one, other]) {
 }
 
 function pairLink(pair) {
-  const states = pair.paths.map((path) => `${pathLabel(path.path)} ${path.verdict.state}${path.transport ? `, ${transport(path)}` : ''}${senders(pair, path.path).length ? ', traffic' : ''}`);
+  const states = pair.paths.map((path) => `${pathLabel(path.path)} ${path.verdict.state}${lastCheck(path) ? ', idle' : ''}${path.transport ? `, ${transport(path)}` : ''}${senders(pair, path.path).length ? ', traffic' : ''}`);
   const label = `${pairLabel(pair.name)}: ${states.join('; ')}`;
   return h(
     `a.cell.${pair.severity}`,

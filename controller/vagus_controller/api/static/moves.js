@@ -7,7 +7,7 @@ import { isGone } from './faults.js';
 import { closed, sentence } from './format.js';
 import { labelOf, pairLabel } from './labels.js';
 import { moveWarnings } from './movewarnings.js';
-import { allPathsDown, home, notProven, pairUrl, summaryOf } from './pairs.js';
+import { allPathsDown, home, notProven, pairUrl, pathState, summaryOf } from './pairs.js';
 import { pathLabel, pathName, primaryLabel } from './pathlabels.js';
 import { covering } from './pauses.js';
 import { named, store } from './store.js';
@@ -22,7 +22,7 @@ export function moveButtons(pair) {
   const buttons = pair.paths
     .filter((path) => path.path !== pair.assigned && path.path !== home(pair))
     .map((path) => button(pair, path.path, `Switch over to ${pathLabel(path.path)}`));
-  if (pair.assigned !== home(pair)) buttons.push(button(pair, home(pair), `Fail back to ${pathLabel(home(pair))}`));
+  if (pair.assigned !== home(pair) && pathState(pair.paths[0]) !== 'down') buttons.push(button(pair, home(pair), `Fail back to ${pathLabel(home(pair))}`));
   if (pair.status === 'recommended') buttons.unshift(approve);
   return buttons;
 }

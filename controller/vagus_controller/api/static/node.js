@@ -21,7 +21,7 @@ import { NodeLimits } from './nodelimits.js';
 import { linksBody } from './nodelinks.js';
 import { labelButton, replaceButton, sameBoardNote } from './nodeprofile.js';
 import { OverTime, beside, ofNode } from './overtime.js';
-import { moved, needsAttention, sitesOf } from './pairs.js';
+import { isCutOff, moved, needsAttention, sitesOf } from './pairs.js';
 import { primaryLabel } from './pathlabels.js';
 import { covering, heldList, onPauseClick, pauseButton } from './pauses.js';
 import { MOODS, page, subject } from './shell.js';
@@ -198,8 +198,10 @@ function describe({ liveness: { state }, frugal }, pairs, own) {
 function describeTraffic(pairs) {
   if (!pairs.length) return 'It has no peers.';
   const peers = (count) => (pairs.length === 1 ? 'its only peer' : count === pairs.length ? (count === 2 ? 'both peers' : `all ${count} peers`) : `${count} of ${plural(pairs.length, 'peer')}`);
-  const lost = pairs.filter((pair) => pair.cut_off).length;
-  if (lost) return `Traffic to ${peers(lost)} is down.`;
+  const lost = pairs.filter(isCutOff).length;
+  const gone = pairs.filter((pair) => pair.unreachable.length).length;
+  if (lost) return `Traffic to ${peers(lost)} is down.${gone ? ` ${plural(gone, 'more peer is', 'more peers are')} unreachable.` : ''}`;
+  if (gone) return `Traffic to ${peers(gone)} is down.`;
   const away = pairs.filter(moved).length;
   return away ? `Traffic to ${peers(away)} is on the backup.` : `Traffic to ${peers(pairs.length)} is on ${primaryLabel()}.`;
 }
@@ -208,7 +210,8 @@ function describeTraffic(pairs) {
 function brief(node) {
   const system = node.report?.system;
   const facts = [node.display_name && node.name, node.addresses[0], system && plural(system.cores, 'core'), system?.memory_bytes && bytes(system.memory_bytes)];
-  return h('span', {}, facts.filter(Boolean).join(' · '), !node.stale && system?.uptime_s != null && [' · up ', since(system.uptime_s, node.heard)]);
+  const platform = [agent?.model, agent?.os, agent?.kernel && `Linux ${agent.kernel}`].filter(Boolean);
+  return h('span', {}, facts.filter(Boolean).join(' · '), !node.stale && system?.uptime_s != null && [' · up ', since(system.uptime_s, node.heard)], platform.length > 0 && h('span.platform', {}, platform.join(' · ')));
 }
 
 function who(node) {

@@ -5,7 +5,7 @@ import { h, icon } from './dom.js';
 import { ABSENT, closed, duration, rank, sentence, share, stateLabel } from './format.js';
 import { labelOf } from './labels.js';
 import { nodeUrl } from './nodes.js';
-import { pairUrl, roundTrip, standing } from './pairs.js';
+import { idleNote, pairUrl, roundTrip, standing } from './pairs.js';
 import { pathLabel, pathName } from './pathlabels.js';
 import { transport } from './transports.js';
 
@@ -46,13 +46,13 @@ function row(node, pair, agent) {
     h('th', { scope: 'row', role: 'rowheader' }, h('a', { href: nodeUrl(peer) }, labelOf(peer))),
     cell(1, observed ? pathLabel(observed) : h('span.warn-text', {}, 'no vagus route'), observed && observed !== pair.assigned && h('span.warn-text.below', {}, 'not the assigned path'), reflex && h('span.muted.below', {}, 'moved by the agent')),
     cell(2, h('span.status-line', {}, icon(shape, severity, 14), pathLabel(pair.assigned)), pair.status !== 'settled' && h('span.muted.below', {}, words)),
-    cell(3, h('ul.list', {}, pair.paths.map((path) => pathLine(node, path, end)))),
+    cell(3, h('ul.list', {}, pair.paths.map((path) => pathLine(node, pair, path, end)))),
     cell(4, trial ? trialWords(trial) : ABSENT),
     h('td', { role: 'cell' }, h('a', { href: pairUrl(pair) }, 'Details')),
   );
 }
 
-function pathLine(node, path, end) {
+function pathLine(node, pair, path, end) {
   // The last report of a silent node says nothing about its links now.
   const { link, severity } = node.stale ? { link: null, severity: 'unknown' } : path.ends[end];
   const facts = link ? [roundTrip(link) != null && duration(link.rtt_s), link.state !== 'down' && link.loss_10s != null && `${share(link.loss_10s)} loss`, link.state !== 'down' && (link.transport || link.relay) && transport(link)].filter(Boolean).join(' · ') : 'is in an unknown state';
@@ -60,7 +60,7 @@ function pathLine(node, path, end) {
     'li',
     { 'data-key': path.path },
     icon(link?.state ?? 'unknown', severity, 14),
-    h('span', {}, h('strong', {}, pathLabel(path.path)), link ? ` ${stateLabel(link.state)} ` : ' ', h('span.muted', {}, facts), link?.obstacle && h('span.warn-text.below', {}, withAdvice(closed(sentence(link.obstacle))))),
+    h('span', {}, h('strong', {}, pathLabel(path.path)), link ? ` ${stateLabel(link.state)} ` : ' ', h('span.muted', {}, facts), link?.asleep && h('span.muted.idle', {}, idleNote(link, pair)), link?.obstacle && h('span.warn-text.below', {}, withAdvice(closed(sentence(link.obstacle))))),
   );
 }
 

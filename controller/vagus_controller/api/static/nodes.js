@@ -3,7 +3,7 @@
 import { since } from './ages.js';
 import { withAdvice } from './commands.js';
 import { h, icon } from './dom.js';
-import { ABSENT, bytes, celsius, closed, known, number, plural, rank, sentence, share, SMALL_FLEET, text } from './format.js';
+import { ABSENT, bytes, celsius, closed, known, number, plural, rank, sentence, share, text } from './format.js';
 import { labelOf } from './labels.js';
 import { matches } from './pairs.js';
 import { isShownBySite, OTHER_NODES, siteNames } from './sites.js';
@@ -84,9 +84,7 @@ export class Nodes {
     const sites = site === null ? null : siteNames(fleet.nodes);
     const found = all.filter((node) => matches(filter, node.name, labelOf(node.name), node.site) && (!sites || (sites.get(node.name) ?? OTHER_NODES) === site));
     const places = placesOf(all);
-    // A small fleet fits on a screen, so each node keeps its place. In a large one, the troubled nodes come first.
-    const ranks = new Map(found.map((node) => [node, all.length > SMALL_FLEET ? rank(node.severity) : 0]));
-    found.sort((a, b) => ranks.get(b) - ranks.get(a) || places.get(a.name) - places.get(b.name));
+    found.sort((a, b) => rank(b.severity) - rank(a.severity) || places.get(a.name) - places.get(b.name));
     this.#table.none = (filter || sites) && fleet.nodes.length ? 'No node or site matches the filter.' : 'No node has reported yet.';
     this.#table.first = isShownBySite(fleet) && !sites ? FEW_ROWS : MANY_ROWS;
     this.#table.show(found);

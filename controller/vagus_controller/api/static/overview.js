@@ -6,9 +6,8 @@ import { isGone } from './faults.js';
 import { closed, joinAnd, known, plural, rank, sentence, worst } from './format.js';
 import { when } from './history.js';
 import { labelOf, placeLabel } from './labels.js';
-import { covered, dead, moved } from './pairs.js';
+import { covered, dead, isCutOff, moved } from './pairs.js';
 import { hasEtcd, margin } from './quorum.js';
-import { named } from './store.js';
 import { unreportedNodes } from './unreported.js';
 
 const MOST_INCIDENTS = 5;
@@ -47,7 +46,7 @@ function incidentLine(one, fleet) {
 export function drawVitals(target, fleet, ledger) {
   const answers = [observer(fleet), ...[network(fleet), ...(hasEtcd(fleet) ? [quorum(fleet)] : [])].map((answer) => (fleet.observer.state === 'blind' ? remembered(answer) : answer))];
   const moving = fleet.pairs.filter((pair) => pair.status === 'moving');
-  const blocked = fleet.pairs.filter((pair) => pair.status === 'waiting' && pair.cut_off && !pair.nodes.some((name) => isGone(named(fleet.nodes, name))));
+  const blocked = fleet.pairs.filter((pair) => pair.status === 'waiting' && isCutOff(pair));
   const asked = fleet.pairs.filter((pair) => pair.status === 'recommended');
   redraw(target, [answers.join('\n'), asked.length, worstStatus(asked), moving.length, blocked.length, worstStatus(moving), worstStatus(blocked), fleet.failover_severity, fleet.pauses.map(({ id }) => id), fleet.windows, ledger, fleet.leads, fleet.standing, fleet.mode, fleet.monitor_only], () => [
     ...answers.map((answer) => vital(...answer)),
@@ -82,8 +81,8 @@ function network({ nodes, pairs: all, monitor_only: monitorOnly }) {
   if (!pairs.length && nodes.some((node) => node.frugal)) return ['network', 'Network', 'info', 'Not probed', 'Frugal nodes have no peers.'];
   if (!pairs.length) return ['network', 'Network', 'unknown', 'No pair yet', 'A pair needs two nodes.'];
   const monitored = new Set(nodes.filter((node) => node.monitored).map(({ name }) => name));
-  const [lost, ill, away, bare, single] = [
-    (pair) => pair.cut_off,
+  const lost = all.filter(isCutOff).length;
+  const [ill, away, bare, single] = [
     (pair) => rank(pair.severity) > rank('info') && (pair.paths.length < 2 ? !pair.cut_off : !pair.paths.some(dead)) && !moved(pair),
     moved,
     (pair) => pair.paths.length > 1 && !pair.cut_off && !covered(pair) && !moved(pair),
@@ -91,12 +90,13 @@ function network({ nodes, pairs: all, monitor_only: monitorOnly }) {
   ].map((is) => pairs.filter(is).length);
   const parts = [];
   const absent = all.length - pairs.length;
-  const unreachable = nodes.some((node) => node.liveness.state === 'node down');
+  const unreachable = all.filter((pair) => pair.unreachable.length).length;
   if (away) parts.push(`${plural(away, 'pair is', 'pairs are')} on the backup.`);
   if (ill) parts.push(`${plural(ill, 'pair needs', 'pairs need')} attention.`);
   if (bare) parts.push(`${plural(bare, 'pair has', 'pairs have')} no working backup.`);
   if (single && !monitorOnly) parts.push(`${plural(single, 'pair has', 'pairs have')} no backup path.`);
-  if (absent) parts.push(`${lost ? 'Another ' : ''}${plural(absent, 'pair has', 'pairs have')} ${unreachable ? 'an unreachable node' : 'a stopped agent'}.`);
+  if (unreachable) parts.push(`${lost ? 'Another ' : ''}${plural(unreachable, 'pair has', 'pairs have')} an unreachable node.`);
+  if (absent > unreachable) parts.push(`${plural(absent - unreachable, 'pair has', 'pairs have')} a stopped agent.`);
   const words = parts.length ? parts.join(' ') : lost ? `${lost === 1 ? 'Its' : 'Their'} traffic is on a path that is down.` : monitorOnly || monitored.size ? 'Each one answers probes.' : 'Each one has a working backup.';
   // A stopped agent answers no probes, but its routes may still carry traffic.
   const absentSeverity = !absent ? 'ok' : unreachable ? 'critical' : 'unknown';

@@ -10,7 +10,7 @@ import { labelOf, pairLabel } from './labels.js';
 import { moveButtons, onMoveClick } from './moves.js';
 import { OverTime, ofPair } from './overtime.js';
 import { PairCharts } from './paircharts.js';
-import { actualPath, figures, lastDrill, needsAttention, notProven, ORIGINS, pathShape, pathState, roundTrip, senders, sitesOf, standing, standingAge, stateAge, summaryOf } from './pairs.js';
+import { actualPath, figures, isAsleep, lastCheck, lastDrill, needsAttention, notProven, ORIGINS, pathShape, pathState, roundTrip, senders, sitesOf, standing, standingAge, stateAge, summaryOf } from './pairs.js';
 import { pathLabel, pathName } from './pathlabels.js';
 import { evidence } from './quorum.js';
 import { page, subject } from './shell.js';
@@ -20,6 +20,7 @@ import { Timeline } from './timeline.js';
 import { transport } from './transports.js';
 
 const TIMELINE_ENTRIES = 5;
+const IDLE_CHARTS = 'This pair is idle. Between its checks, the round trip stays at the last result, and packet loss is not measured.';
 
 const place = (id) => document.getElementById(id);
 const asked = subject();
@@ -149,7 +150,7 @@ function pathCard(pair, path) {
     h('p.state-line', {}, icon(pathShape(path), severity, 20), h('span', {}, sentence(pathState(path))), h('span.muted.for', {}, 'for ', since(stateAge(path), pair.heard))),
     pathFacts(path),
     // A path that is down needs no second explanation of why it is not proven.
-    !path.proven && !path.unusable ? h('p.note.warning', {}, icon('warning', 'warning', 16), h('span', {}, withAdvice(notProven(path)))) : h('p', {}, path.proven && path.verdict.severity === 'ok' ? 'Test packets get through in both directions, so this path is proven.' : withAdvice(closed(sentence(path.verdict.reason)))),
+    !path.proven && !path.unusable ? h('p.note.warning', {}, icon('warning', 'warning', 16), h('span', {}, withAdvice(notProven(path)))) : h('p', {}, path.proven && path.verdict.severity === 'ok' ? describeProof(pair, path) : withAdvice(closed(sentence(path.verdict.reason)))),
     h(
       'details.fold',
       { 'data-key': 'measurements' },
@@ -160,7 +161,7 @@ function pathCard(pair, path) {
         h('thead', {}, h('tr', {}, h('td', {}), path.ends.map((end) => h('th', { scope: 'col' }, `seen from ${labelOf(end.node)}`)))),
         h('tbody', {}, FIGURES.map(([title, show]) => h('tr', { 'data-key': title }, h('th', { scope: 'row' }, title), path.ends.map((end) => h('td', {}, end.link ? show(end.link, pair, end.severity) : title === 'State' ? 'no report' : ABSENT))))),
       ),
-      path.idle_interval_s > 1 && h('p.muted.below', {}, `This ${path.metered ? 'metered ' : ''}path is probed every ${duration(path.idle_interval_s)} while idle, so detecting a cut can take that much longer.`),
+      path.idle_interval_s > 1 && !lastCheck(path) && h('p.muted.below', {}, `This ${path.metered ? 'metered ' : ''}path is probed every ${duration(path.idle_interval_s)} while idle, so detecting a cut can take that much longer.`),
       // The evidence has their reasons.
       path.ends.map((end) => [!proof && end.link?.reason, end.link?.obstacle].filter(Boolean).map((words) => h('p.muted.below', {}, withAdvice(`${labelOf(end.node)}: ${closed(words)}`)))),
       proof,
@@ -168,18 +169,24 @@ function pathCard(pair, path) {
   );
 }
 
+function describeProof(pair, path) {
+  const link = lastCheck(path);
+  if (!link) return 'Test packets get through in both directions, so this path is proven.';
+  return ['The last check passed ', since(link.proven_s, pair.heard, 'ago'), `. While the pair is idle, this path is checked every ${duration(link.every_s)}. Traffic wakes it at once.`];
+}
+
 function pathFacts(path) {
   const { rtt, loss } = figures(path);
   if (rtt === null) return null;
   const facts = [`${duration(rtt)} round trip`, loss !== null && `${share(loss)} loss`, path.transport && transport(path)];
-  return h('p.muted', { 'data-key': 'facts' }, path.verdict.state === 'unknown' && 'Last measured: ', facts.filter(Boolean).join(' · '));
+  return h('p.muted', { 'data-key': 'facts' }, (path.verdict.state === 'unknown' || lastCheck(path)) && 'Last measured: ', facts.filter(Boolean).join(' · '));
 }
 
 function drawTime(pair) {
   place('charts-trouble').textContent = time.trouble && `${closed(time.trouble)} Retrying in 15 s.`;
   place('charts-trouble').hidden = time.trouble === '';
   const empty = time.data && !time.data.at.length;
-  place('charts-words').textContent = time.loading ? 'Loading…' : empty ? 'There is no data for this period. The controller was off, or the pair did not exist yet.' : '';
+  place('charts-words').textContent = time.loading ? 'Loading…' : empty ? 'There is no data for this period. The controller was off, or the pair did not exist yet.' : isAsleep(pair) ? IDLE_CHARTS : '';
   place('charts').classList.toggle('loading', time.loading);
   charts.draw(pair);
 }

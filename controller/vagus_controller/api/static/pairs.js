@@ -1,5 +1,6 @@
 // What there is to say of a pair of nodes, from its view; see views.py.
 
+import { since } from './ages.js';
 import { ago, closed, duration, rank, sentence, stateLabel } from './format.js';
 import { labelOf } from './labels.js';
 import { pathLabel, pathName } from './pathlabels.js';
@@ -13,6 +14,9 @@ export const moved = (pair) => pair.assigned !== home(pair) || pair.observed.som
 // A dead link has no round trip, though its agent remembers the last one.
 export const roundTrip = (link) => (link.state === 'down' ? null : link.rtt_s);
 
+// Every count of cut-off pairs uses this. The pairs of an unreachable node are counted apart.
+export const isCutOff = (pair) => pair.cut_off && !pair.unreachable.length;
+
 export const needsAttention = (pair) => rank(pair.severity) > 0;
 
 // Which of the pair's nodes send their traffic by `path` now.
@@ -24,6 +28,18 @@ export function figures(path) {
   const most = (key) => links.reduce((top, link) => (link[key] == null ? top : Math.max(top ?? 0, link[key])), null);
   return { rtt: links.some(({ state }) => state === 'down') ? null : most('rtt_s'), loss: most('loss_10s') };
 }
+
+// The link of a sleeping path that was checked last, or null if the path is probed as usual. A sleeping path is fine, but
+// its figures are those of that check.
+export function lastCheck(path) {
+  const links = path.ends.map((end) => end.link).filter(Boolean);
+  if (!links.length || !links.every((link) => link.asleep) || path.verdict.state === 'unknown' || path.unusable) return null;
+  return links.reduce((newest, link) => ((link.proven_s ?? Infinity) < (newest.proven_s ?? Infinity) ? link : newest));
+}
+
+export const isAsleep = (pair) => pair.paths.some(lastCheck);
+
+export const idleNote = (link, pair) => ['idle, checked ', since(link.proven_s, pair.heard, 'ago')];
 
 // A link that works through a relay looks the same on every network: up, with the relay's shape.
 const worksRelayed = (path) => path.verdict.severity === 'ok' && path.transport === 'relayed';
@@ -53,6 +69,7 @@ export const pairUrl = (pair) => `/pairs/${encodeURIComponent(pair.name)}`;
 // Shape, severity and words of how the pair stands.
 export function standing(pair) {
   const severity = pair.status_severity;
+  if (pair.unreachable.length) return ['down', severity, 'Node unreachable'];
   if (pair.cut_off) return ['down', severity, 'Cut off'];
   if (pair.status === 'settled') return pair.assigned === home(pair) ? [severity === 'ok' ? 'up' : severity, severity, `On ${pathLabel(pair.assigned)}`] : [severity, severity, `On ${pathLabel(pair.assigned)}`];
   return [severity, severity, STANDINGS[pair.status] ?? pair.status];

@@ -33,13 +33,8 @@ export function faultLink(fault) {
  */
 export function faultLines(faults) {
   const shown = faults.slice(0, MAX_FAULTS);
-  const main = shown.find((fault) => fault.advice) ?? shown[0];
-  const others = shown.filter((fault) => fault !== main);
-  return [
-    main && h('p', {}, withCode(closed(main.text)), faultLink(main)),
-    whatToDo(main?.advice),
-    ...others.map((fault) => h('p', {}, h('strong', {}, withCode(closed(fault.text))), ' ', fault.advice !== main.advice && (foldedAdvice(fault.advice) || withCommands(fault.advice)), faultLink(fault))),
-  ];
+  if (shown.length === 1) return [h('p', {}, withCode(closed(shown[0].text)), faultLink(shown[0])), whatToDo(shown[0].advice)];
+  return shown.map((fault) => h('p', { 'data-key': fault.title }, withCode(closed(fault.text)), faultLink(fault), ' ', foldedAdvice(fault.advice, true)));
 }
 
 /**

@@ -15,7 +15,7 @@ export class Table {
   // How many rows are shown at first, and how many more the user has asked for.
   first = BATCH;
   #extra = 0;
-  #items = [];
+  #groups = [];
   #rows = new Map();
   #sort = null;
   #body = [];
@@ -52,39 +52,54 @@ export class Table {
       cell.setAttribute('aria-sort', way === 'asc' ? 'ascending' : way === 'desc' ? 'descending' : 'none');
     });
     this.#extra = 0;
-    this.show(this.#items);
+    this.showGroups(this.#groups);
   }
 
   #more() {
     this.#extra += Math.max(BATCH, this.#extra);
-    this.show(this.#items);
+    this.showGroups(this.#groups);
   }
 
   // Rows say more than their items do: build them anew.
   again() {
     for (const row of this.#rows.values()) row.item = null;
-    this.show(this.#items);
+    this.showGroups(this.#groups);
   }
 
   // The items in the order in which they stand while no column is chosen.
   show(items) {
-    this.#items = items;
-    const shown = this.#sorted().slice(0, this.first + this.#extra);
+    this.showGroups([{ items }]);
+  }
+
+  // `groups`: [{key, heading(), items}]. Each heading spans the table, and sorting keeps the items under their heading.
+  showGroups(groups) {
+    this.#groups = groups;
     const names = new Set();
-    const bodies = shown.map((item) => {
-      const name = this.#key(item);
+    const rowNamed = (name, tag) => {
       names.add(name);
-      let row = this.#rows.get(name);
-      if (!row) {
-        row = { item: null, element: h('tbody', { role: 'rowgroup' }) };
-        this.#rows.set(name, row);
-      }
+      if (!this.#rows.has(name)) this.#rows.set(name, { item: null, element: h(tag, { role: 'rowgroup' }) });
+      return this.#rows.get(name);
+    };
+    const headingBody = ({ key, heading }) => {
+      const { element } = rowNamed(`heading ${key}`, 'tbody.heading');
+      replaceChildren(element, h('tr', { role: 'row' }, h('td', { role: 'cell', colspan: this.#columns.length }, heading())));
+      return element;
+    };
+    const itemBody = (item) => {
+      const row = rowNamed(this.#key(item), 'tbody');
       if (row.item !== item || row.labels !== labelRevision()) {
         row.labels = labelRevision();
         row.item = item;
         replaceChildren(row.element, ...this.#build(item));
       }
       return row.element;
+    };
+    let [room, left] = [this.first + this.#extra, 0];
+    const bodies = groups.flatMap((group) => {
+      const shown = this.#sorted(group.items).slice(0, room);
+      room -= shown.length;
+      left += group.items.length - shown.length;
+      return [...(group.heading ? [headingBody(group)] : []), ...shown.map(itemBody)];
     });
     for (const [name, row] of this.#rows) {
       if (names.has(name)) continue;
@@ -99,19 +114,18 @@ export class Table {
       }
       this.#body = bodies;
     }
-    const left = items.length - shown.length;
     this.more.hidden = left === 0;
     this.more.textContent = `Show more (${left} left)`;
-    this.rest.hidden = items.length > 0;
-    this.table.hidden = items.length === 0;
-    this.rest.textContent = items.length ? '' : this.none;
+    this.rest.hidden = bodies.length > 0;
+    this.table.hidden = bodies.length === 0;
+    this.rest.textContent = bodies.length ? '' : this.none;
   }
 
-  #sorted() {
-    if (!this.#sort) return this.#items;
+  #sorted(items) {
+    if (!this.#sort) return items;
     const { value } = this.#columns[this.#sort.index];
     const sign = this.#sort.way === 'asc' ? 1 : -1;
-    return this.#items
+    return items
       .map((item) => [value(item), item])
       .sort(([a], [b]) => {
         if (a === b) return 0;
