@@ -18,8 +18,8 @@ Pair = tuple[str, str]
 
 
 def is_asleep(pair: Any) -> bool:
-    """Return whether both ends of a pair from the API report that its overlay is asleep."""
-    return all((end["link"] or {}).get("asleep") for end in pair["paths"][0]["ends"])
+    """Return whether both ends of a pair from the API report that one of its paths is asleep."""
+    return any(all((end["link"] or {}).get("asleep") for end in path["ends"]) for path in pair["paths"])
 
 
 def sleeping_pairs(lab: ReferenceLab) -> set[Pair]:
