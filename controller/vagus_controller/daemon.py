@@ -87,6 +87,7 @@ HOME_ASSISTANT_INTERVAL_S: Final = 5.0
 # Seconds between updates of the status line in `systemctl status`. To build the line, the controller examines every
 # faulty pair. That is too slow to do on every tick.
 _STATUS_INTERVAL_S: Final = 2.0
+_RESTING_STATUS_INTERVAL_S: Final = 10.0
 # The controller restarts after a node is removed. The restart is delayed by this many seconds, so that all clients
 # learn of the removal first.
 _RESTART_DELAY_S: Final = 3.0
@@ -457,14 +458,15 @@ class Controller:
             await asyncio.sleep(HOME_ASSISTANT_INTERVAL_S)
 
     async def _tick_loop(self) -> None:
-        due = status_due = monotonic()
+        due = status_due = summary_due = monotonic()
+        uses_tailscale = False
         internet = InternetCheck(lambda: on_the_internet(resolver.RESOLVER.known()), self._engine.on_internet_check)
         while True:
             started = monotonic()
             self._check_clock()
             self._check_certificates(started)
             # Never change the name back: an agent that has just restarted reports nothing about Tailscale.
-            if self._engine.fleet.overlay_is_tailscale():
+            if not uses_tailscale and (uses_tailscale := self._engine.fleet.overlay_is_tailscale()):
                 name_overlay(tailscale=True)
             self._engine.tick(started, self.clock())
             internet.tick(started, is_wanted=self._engine.liveness.contact.wants_internet_check)
@@ -486,8 +488,10 @@ class Controller:
             if started >= status_due:
                 status_due = started + _STATUS_INTERVAL_S
                 self._boards.tick(set(self._joiner.names).difference(self.config.nodes), started)
-                failing = self.operator.delivery_faults()
-                self._notifier.status(with_delivery_faults(*summary(self._engine, started), (), failing)[0])
+                if started >= summary_due or not self._engine.is_resting:
+                    summary_due = started + _RESTING_STATUS_INTERVAL_S * self._engine.is_resting
+                    failing = self.operator.delivery_faults()
+                    self._notifier.status(with_delivery_faults(*summary(self._engine, started), (), failing)[0])
                 self._guide.observe(self._engine, self.notifications.channels(), self._heartbeat.view)
             self._notifier.watchdog()
             self._heartbeat.tick(started, working=self.broker.settled and not self._has_lost_channels())

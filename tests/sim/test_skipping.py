@@ -1,6 +1,6 @@
-"""Tests that skipping unchanged pairs (`core/skipping.py`) changes nothing that the controller does.
+"""Tests that skipping what has not changed (`core/skipping.py`) changes nothing that the controller does.
 
-Each schedule runs twice, once with every pair evaluated every time. Both runs must give the same messages, events,
+Each schedule runs twice, once with everything evaluated every time. Both runs must give the same messages, events,
 decisions, verdicts and notifications, at the same times. A mutant that forgets an input or a timer must be noticed.
 
 PYTHONPATH=tests .venv/bin/python -m sim.test_skipping 1 500     compares these seeds, and prints those that differ
@@ -21,11 +21,14 @@ from msgspec.structs import replace
 from sim.controller import SimController, SimOutbox
 from sim.schedule import FaultSchedule, ScheduledFault, draw
 from sim.world import World
-from vagus_controller.core.assessment import traffic
+from vagus_controller.core import engine as engine_module
+from vagus_controller.core.assessment import conditions, traffic
 from vagus_controller.core.detect.link import detector, evaluation
+from vagus_controller.core.detect.quorum import detector as quorum
 from vagus_controller.core.detect.verdict import Verdict
 from vagus_controller.core.engine import Engine
 from vagus_controller.core.failover import policy
+from vagus_controller.core.fleet.fleet import Fleet
 from vagus_controller.core.skipping import Results
 
 Record = list[tuple[object, ...]]
@@ -75,6 +78,13 @@ SCENARIOS: dict[str, FaultSchedule] = {
         mode="recommend",
         etcd=True,
     ),
+    "faults that end a rest": _scenario(
+        *((at + s, kind, "b") for at in (8.0, 18.0) for s, kind in ((0, "etcd_stops"), (3, "etcd_starts"))),
+        (27.0, "cut_broker", "a", "b", "c"),
+        (36.0, "restore_broker", "a", "b", "c"),
+        *((50.0 + n, "drift", "a", "table") for n in range(5)),
+        etcd=True,
+    ),
 }
 
 
@@ -100,12 +110,14 @@ def _state(engine: Engine, now: float) -> tuple[object, ...]:
         for pair in fleet.pairs()
         for path in fleet.paths_of(pair)
     ]
-    return engine.assessment, engine.links.dead(), engine.links.hindered(), paths
+    etcd = engine.quorum_verdict, engine.quorum.findings
+    return engine.assessment, engine.links.dead(), engine.links.hindered(), paths, etcd
 
 
 def run(plan: FaultSchedule, change: Mutant = lambda _: None) -> Record:
     """Run a schedule of the simulation, and return all that the controllers did."""
     record: Record = []
+    latest: dict[object, Verdict] = {}
     world = ReloadingWorld(plan, lambda *line: record.append(line))
     publish, tick = SimController.publish, Engine.tick
 
@@ -116,8 +128,12 @@ def run(plan: FaultSchedule, change: Mutant = lambda _: None) -> Record:
         note(topic, payload)
         publish(self, topic, payload)
 
-    def noting_verdicts(_: SimOutbox, verdicts: Iterable[Verdict]) -> None:
-        note(*verdicts)
+    def noting_verdicts(outbox: SimOutbox, verdicts: Iterable[Verdict]) -> None:
+        for verdict in verdicts:
+            # A resting controller does not repeat its verdicts.
+            if latest.get((outbox, verdict.key)) != verdict:
+                latest[outbox, verdict.key] = verdict
+                note(verdict)
 
     def noting_tick(self: Engine, now: float, wall: float | None = None) -> None:
         tick(self, now, wall)
@@ -178,6 +194,10 @@ MUTANTS: dict[str, tuple[Mutant, int]] = {
     "policy: messages": (_ignores_input(policy, 0), 1),
     "policy: all timers": (_ignores_timer(policy.FailoverPolicy, "_rests_until"), 0),
     "traffic: verdicts": (_ignores_input(traffic, 1), 1),
+    "quorum: members' reports": (_ignores_input(quorum, 1), 3),
+    "quorum: all timers": (_ignores_timer(quorum.QuorumDetector, "_steady_until"), 3),
+    "conditions: nodes' states": (_ignores_input(conditions, 0), 3),
+    "assessment: the quorum's verdict": (_ignores_input(engine_module, 1), 3),
 }
 
 
@@ -189,6 +209,27 @@ def test_scenario_runs_the_same_with_and_without_skipping(name: str) -> None:
 @pytest.mark.parametrize("seed", _SEEDS)
 def test_random_faults_run_the_same_with_and_without_skipping(seed: int) -> None:
     assert not first_difference(draw(seed, probed=False))
+
+
+def test_healthy_fleet_with_etcd_rests_between_reports() -> None:
+    resting: list[bool] = []
+    evaluated: list[float] = []
+    tick, evaluate = Engine.tick, quorum.QuorumDetector._evaluate
+
+    def counting_tick(self: Engine, now: float, wall: float | None = None) -> None:
+        tick(self, now, wall)
+        resting.append(self.is_resting)
+
+    def counting_evaluate(self: quorum.QuorumDetector, fleet: Fleet, now: float) -> tuple[Verdict, float]:
+        evaluated.append(now)
+        return evaluate(self, fleet, now)
+
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(Engine, "tick", counting_tick)
+        patch.setattr(quorum.QuorumDetector, "_evaluate", counting_evaluate)
+        assert World(_scenario((60.0, "nothing"), etcd=True, calm=True), lambda *_: None).run() is None
+    assert sum(resting) > 0.8 * len(resting)
+    assert len(evaluated) < 0.5 * len(resting)
 
 
 @pytest.mark.parametrize("name", MUTANTS)

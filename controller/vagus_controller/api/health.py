@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from dataclasses import dataclass, field
 from time import monotonic
 from typing import Final
@@ -10,6 +11,7 @@ from vagus_controller.accounts.access import AccessManager
 from vagus_controller.accounts.files import ACCOUNTS_FILE
 from vagus_controller.core.detect.store.facts import FileFault, FileFaultKind
 from vagus_controller.core.engine import Engine
+from vagus_controller.core.skipping import Results
 from vagus_controller.history.archive import Archive
 from vagus_controller.history.event_log import EventLog
 from vagus_controller.history.store import HistoryStore
@@ -48,6 +50,7 @@ class ControllerHealth:
     # Warnings that have already been recorded as events.
     _reported_notes: set[str] = field(default_factory=set, init=False)
     _reported_files: list[FileFault] = field(default_factory=list, init=False)
+    _unmatched: Results[None, list[str]] = field(default_factory=Results, init=False)
 
     def problems(self) -> list[str]:
         """Return the problems that keep this controller from working; the list is empty if it is healthy."""
@@ -76,10 +79,10 @@ class ControllerHealth:
         """
         for database in (*self.store.pop_damaged(), *self.archive.pop_damaged()):
             self.files.on_lost_data(database)
-        files = self._file_faults()
-        self.engine.on_disk_problems(self._disk_problems(), monotonic(), files)
+        files, problems = self._file_faults(), self._disk_problems()
+        self.engine.on_disk_problems(problems, monotonic(), files)
         # The verdict's own event names only the first file.
-        for fault in files if len(files) > 1 or self._reported_files or self._disk_problems() else ():
+        for fault in files if len(files) > 1 or self._reported_files or problems else ():
             if fault not in self._reported_files:
                 self.event_log.event("controller", "store", self.engine.config.name, fault.detail, Severity.WARNING)
         self._reported_files = files
@@ -115,4 +118,8 @@ class ControllerHealth:
         nodes = self.engine.fleet.nodes
         if not self.broker.settled or all(state.presence is None for state in nodes.values()):
             return []
-        return unmatched_warnings(self.engine.config, {name: state.site for name, state in nodes.items()})
+        inputs = self.engine.fleet.state_inputs
+        if (warnings := self._unmatched.get(None, inputs, 0.0)) is None:
+            warnings = unmatched_warnings(self.engine.config, {name: state.site for name, state in nodes.items()})
+            self._unmatched.keep(None, inputs, math.inf, warnings)
+        return warnings

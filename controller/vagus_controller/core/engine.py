@@ -28,6 +28,7 @@ no clock and no randomness, so the same calls always produce the same output.
 
 from __future__ import annotations
 
+import math
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from typing import Final
 
@@ -89,6 +90,7 @@ from vagus_controller.core.notifications.mutes import active_mutes, is_muted
 from vagus_controller.core.notifications.policy import NotificationPolicy
 from vagus_controller.core.outbox import Outbox
 from vagus_controller.core.repair.restarts import Restarts
+from vagus_controller.core.skipping import Results
 from vagus_controller.models.labels import use_labels
 from vagus_controller.models.profiles import NodeProfile
 from vagus_controller.models.records import DrillView, LastDrill, LedgerEntry, RestartView, Severity
@@ -260,6 +262,9 @@ class Engine:
         )
         self.incidents = IncidentManager(tracker, notification_policy, outbox)
         self._disk_verdict: Verdict | None = None
+        # Whether the last tick found everything as well as the tick before, and so skipped the assessment.
+        self.is_resting = False
+        self._all_well: Results[None, bool] = Results()
         # The share of `history.max_mb` that the chart data uses. The caller keeps it up to date.
         self.history_used = 0.0
         self._predecessor = Predecessor()
@@ -842,14 +847,22 @@ class Engine:
             *(*self.load.pop_updates(), *self.machines.pop_updates(), self.certificates.verdict),
             *self._conditions.evaluate(self.drills.unfit(), restored, now, self.assessment.unconfirmed),
         )
-        self._assessor.update(verdicts, now)
-        self.incidents.policy.on_assessment(self.assessment)
-        self.outbox.verdicts(self._grace.filter(verdicts, now))
+        self._assess(verdicts, now)
         self.incidents.uncounted = count_elections(
             self.config.fleet, self.quorum, self.assessment, self.incidents.tracker, now
         )
         self.incidents.tick(now, wall, leads=self.leadership.leads, epoch=self.leadership.epoch)
         self.outbox.changed()
+
+    def _assess(self, verdicts: tuple[Verdict, ...], now: float) -> None:
+        """Rate the verdicts and pass them on, unless they only repeat that all is well."""
+        self.is_resting = self._assessor.is_calm and bool(self._all_well.get(None, verdicts, now))
+        if self.is_resting:
+            return
+        self._assessor.update(verdicts, now)
+        self.incidents.policy.on_assessment(self.assessment)
+        self.outbox.verdicts(self._grace.filter(verdicts, now))
+        self._all_well.keep(None, verdicts, math.inf, self._assessor.is_calm and not self._grace.is_holding)
 
     def _peer_evidence(self) -> PeerEvidence:
         def is_down(node: str) -> bool:
@@ -942,6 +955,8 @@ class Engine:
         self._disk_verdict = store_verdict(previous, self.config.name, problems, now, files)
         if self._disk_verdict is not previous:
             self._assessor.update([self._disk_verdict], now)
+        elif self.is_resting:
+            return
         self.outbox.verdicts([self._disk_verdict])
 
     def shift_time(self, by_s: float, since: float) -> list[int]:

@@ -6,6 +6,7 @@ rules that do not apply to the backup.
 
 from __future__ import annotations
 
+import math
 from collections.abc import Collection, Iterator, Mapping
 from typing import Final
 
@@ -18,6 +19,7 @@ from vagus_controller.core.detect.verdict import Facts, Verdict, VerdictKind, ne
 from vagus_controller.core.failover.policy import FailoverPolicy
 from vagus_controller.core.fleet import access
 from vagus_controller.core.fleet.fleet import Fleet, Pair
+from vagus_controller.core.skipping import Results
 from vagus_controller.models.records import Severity
 
 # The two other differences are no problems of their own: an unreachable node has a verdict already, and a Node without
@@ -44,6 +46,8 @@ class Conditions:
         self._unobserved_at: dict[Key, float] = {}
         # The peers that each node's pods could not reach.
         self._pod_peers: dict[str, tuple[str, ...]] = {}
+        # Whether no node reports changed routes or a problem with its access rules.
+        self._nodes_are_well: Results[None, bool] = Results()
 
     def evaluate(
         self, unfit: Mapping[Pair, str], restored: Collection[Verdict], now: float, unconfirmed: Collection[Pair] = ()
@@ -140,7 +144,15 @@ class Conditions:
                 if kind == "pods":
                     self._pod_peers[each.node] = each.subjects
                 yield self._verdict(kind, each.node, each.kind.value, each.severity, text.difference(each), now)
-        nodes = self._fleet.nodes
+        nodes, inputs = self._fleet.nodes, self._fleet.state_inputs
+        if self._nodes_are_well.get(None, inputs, now):
+            return
+        has_drift = any(state.observed is not None and state.observed.drift for state in nodes.values())
+        problems = access.find_problems(nodes.values())
+        is_well = not (has_drift or any(problem.severity in ALERTING for problem in problems))
+        self._nodes_are_well.keep(None, inputs, math.inf, is_well)
+        if is_well:
+            return
         for name, state in nodes.items():
             if state.observed is not None and state.observed.drift and not state.stopped_cleanly:
                 facts = text.drift(name, state.observed.drift[0])

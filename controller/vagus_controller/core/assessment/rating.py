@@ -56,6 +56,13 @@ class Assessor:
         self._clocks = OutageClocks(fleet)
         self._topology = fleet.topology
 
+    @property
+    def is_calm(self) -> bool:
+        """Whether every verdict is OK, or only a remark about a machine. The assessment then stays empty."""
+        return all(
+            each.kind in ("load", "machine") and classify_verdict(each) != "bad" for each in self._verdicts.values()
+        )
+
     def update(self, verdicts: Iterable[Verdict], now: float) -> None:
         for verdict in verdicts:
             if verdict.severity is Severity.OK:

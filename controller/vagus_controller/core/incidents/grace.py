@@ -52,6 +52,10 @@ class GracePeriods:
         # The results of `_is_excused` in the current tick.
         self._excused: dict[str, bool] = {}
 
+    @property
+    def is_holding(self) -> bool:
+        return bool(self._held)
+
     def filter(self, verdicts: Iterable[Verdict], now: float) -> list[Verdict]:
         """Return the verdicts to report now, including earlier ones whose grace period has ended."""
         self._excused = {}

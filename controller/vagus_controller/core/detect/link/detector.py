@@ -96,6 +96,8 @@ class LinkDetector:
         self._unhealthy: dict[Pair, None] = {}
         # Whether all of a pair's links were healthy at its last check.
         self._results: Results[Pair, bool] = Results()
+        # The statuses of the working links that the current tick has checked. The failover policy asks for them next.
+        self._checked_links: Results[Key, LinkStatus] = Results()
         self._dead: set[Pair] = set()
         self._hindered: set[Pair] = set()
         self._silent: set[str] = set()
@@ -118,6 +120,8 @@ class LinkDetector:
 
     def measured_status(self, fleet: Fleet, pair: Pair, path: str, now: float) -> LinkStatus:
         """Call `measure`, and return the link's status."""
+        if (link := self._checked_links.get((pair, path), (now, *fleet.inputs_of(pair)), now)) is not None:
+            return link
         link_ends = self.measure(fleet, pair, path, now)
         return self._cache[pair, path].evaluator.evaluate(fleet, self._settings, link_ends, now)
 
@@ -185,7 +189,7 @@ class LinkDetector:
         self.checked = list(
             dict.fromkeys((*islice(self._changed, _MAX_PAIRS_PER_TICK), *islice(self._unhealthy, _MAX_PAIRS_PER_TICK)))
         )
-        self.updates = []
+        self.updates, self._checked_links = [], Results()
         for queued in self.checked:
             self._changed.pop(queued, None)
             self._unhealthy.pop(queued, None)
@@ -247,6 +251,8 @@ class LinkDetector:
             cache.evaluator.classifier.update_counters(link_ends)
             link = cache.evaluator.evaluate(fleet, self._settings, link_ends, now)
             cache.evaluator.record(fleet, link)
+            if link.condition is Condition.UP:
+                self._checked_links.keep(key, (now, *fleet.inputs_of(pair)), math.inf, link)
             if link.connection != cache.connection:
                 self._set_connection(key, link.connection)
             verdict = _build_verdict(fleet, link, cache)

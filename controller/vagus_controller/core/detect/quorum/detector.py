@@ -35,6 +35,7 @@ The following problems are reported in every state:
 
 from __future__ import annotations
 
+import math
 import re
 from collections import Counter, deque
 from typing import Final
@@ -72,6 +73,7 @@ from vagus_controller.core.detect.verdict import UNKNOWN_S, QuorumFacts, Verdict
 from vagus_controller.core.fleet.fleet import Fleet
 from vagus_controller.core.fleet.node import NodeState
 from vagus_controller.core.fleet.oom import ETCD
+from vagus_controller.core.skipping import Results
 from vagus_controller.models.records import SEVERITY_ORDER, Severity
 from vagus_protocol.messages import Etcd, EtcdMember
 
@@ -84,6 +86,7 @@ _FORGET_TERM_S: Final = 60.0
 # k3s appends a suffix to member names: the member on node pi1 is called "pi1-3f2a91bc".
 _K3S_SUFFIX: Final = re.compile(r"-[0-9a-f]{8}$")
 
+_WELL: Final = ("healthy", Severity.OK)
 _SEVERITY: Final = {
     "none": Severity.OK,
     "healthy": Severity.OK,
@@ -160,6 +163,7 @@ class QuorumDetector:
         # The time since which members have been following different leaders.
         self._split_since: float | None = None
         self.findings = QuorumFindings()
+        self._results: Results[str, Verdict] = Results()
 
     def members(self, fleet: Fleet) -> frozenset[str]:
         """Return the nodes that run a voting etcd member, as of the last `evaluate`."""
@@ -182,10 +186,23 @@ class QuorumDetector:
         )
 
     def evaluate(self, fleet: Fleet, now: float) -> Verdict:
+        """Return the verdict. A healthy cluster is evaluated again only when a member reports or is late."""
+        inputs = fleet.state_inputs, {node: fleet.nodes[node].revision for node in self._member_nodes}
+        if (verdict := self._results.get(self._subject, inputs, now)) is not None:
+            self._leadership_at = now
+            self.elections.record_unchanged(now)
+            return verdict
+        verdict, until = self._evaluate(fleet, now)
+        self._results.keep(self._subject, inputs, until, verdict)
+        return verdict
+
+    def _evaluate(self, fleet: Fleet, now: float) -> tuple[Verdict, float]:
+        """Return the verdict, and until when it is valid if no member reports and no node's state changes."""
         self._quality = fleet.config.failover.quality
         hosts = [state for state in fleet.nodes.values() if state.runs_etcd]
         if not (hosts or self._membership) and self._verdict is not None and self._verdict.state == "none":
-            return self._verdict
+            return self._verdict, math.inf
+        was_well = self._verdict is not None and (self._verdict.state, self._verdict.severity) == _WELL
         reports = {state.name: etcd for state in hosts if (etcd := _fresh_etcd_report(fleet, state, now)) is not None}
         self._answered |= {name: fleet.nodes[name].session for name, etcd in reports.items() if etcd.answering}
         # Pass all nodes, not only the nodes known to run etcd. A node that died before this controller started has
@@ -229,7 +246,19 @@ class QuorumDetector:
         self._verdict = next_verdict(
             self._verdict, "quorum", self._subject, state, severity, reason, evidence, now, facts
         )
-        return self._verdict
+        is_well = was_well and (state, severity) == _WELL and not (findings or notes)
+        return self._verdict, self._steady_until(fleet, hosts, voters, now) if is_well else now
+
+    def _steady_until(self, fleet: Fleet, hosts: list[NodeState], voters: list[Voter], now: float) -> float:
+        """Return until when a healthy cluster stays so without a message. Return `now` while any other timer runs."""
+        is_steady = (
+            all(voter.status is VoterStatus.READS for voter in voters)
+            and self._member_nodes == {state.name for state in hosts}
+            and self._leadership_at == now
+            and self.elections.is_calm(now)
+            and not self._secession.has_disagreement
+        )
+        return min(fleet.fresh_until((node, node), now) for node in self._member_nodes) if is_steady else now
 
     def _severity(self, fleet: Fleet, state: str, voters: list[Voter], now: float) -> Severity:
         conditions = {voter.condition for voter in voters}

@@ -73,6 +73,7 @@ class ElectionWatch:
         self._planned_at = -math.inf
         # When each shortage of the last `_CAUSE_S` seconds was last seen.
         self._starved: dict[StarvedMember, float] = {}
+        self._observed_at = -math.inf
 
     def add(self, now: float) -> None:
         self.recent.append(Election(now, QuorumCauses()))
@@ -81,7 +82,19 @@ class ElectionWatch:
     def is_churning(self) -> bool:
         return len(self.recent) >= _CHURN_ELECTIONS
 
+    def is_calm(self, now: float) -> bool:
+        """Return whether there is no recent election, and no member was restarting or booting at `now`."""
+        return not self.recent and self._planned_at < now
+
+    def record_unchanged(self, now: float) -> None:
+        """Remember that the shortages of the last `observe` still last."""
+        for each, at in self._starved.items():
+            if at == self._observed_at:
+                self._starved[each] = now
+        self._observed_at = now
+
     def observe(self, fleet: Fleet, voters: Sequence[Voter], timers: EtcdTimers, now: float) -> None:
+        self._observed_at = now
         if self._has_planned_change(fleet, voters, now):
             self._planned_at = now
         while self.recent and abs(self.recent[-1].at - self._planned_at) <= NEAR_S:

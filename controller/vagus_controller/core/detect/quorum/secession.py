@@ -19,6 +19,10 @@ class SecessionWatch:
     def __init__(self) -> None:
         self._since: float | None = None
 
+    @property
+    def has_disagreement(self) -> bool:
+        return self._since is not None
+
     def check(self, reports: Mapping[str, Etcd], now: float) -> set[str]:
         """Return the nodes of the smaller cluster if there are two. `reports` holds each node's current report."""
         running = {node: etcd for node, etcd in reports.items() if etcd.answering and etcd.member_id}
