@@ -55,6 +55,7 @@ CASES = {
     "new agent": "slow-loop:oslo:0:1600 agent-stop:oslo:800:10",
     "reboot": "slow-loop:oslo:0:1700 reboot:oslo:800:60",
     "silent peer": "peer-check-fails:oslo:100:900 broker-cut:oslo:300:300",
+    "silent checker": "peer-check-fails:oslo:100:900 broker-cut:berlin:300:300",
     "shared server": "coordination:berlin:0:1900 coordination:oslo:100:2500",
 }
 
@@ -124,7 +125,7 @@ MUTANTS: list[tuple[str, str, Patch]] = [
     ("false-recovery", "hanging disk", never_hidden("full-disk")),
     ("false-recovery", "hanging systemd", never_hidden("failed-service")),
     ("false-recovery", "unreadable memory", never_hidden("out-of-memory")),
-    ("false-recovery", "silent peer", never_hidden("failing-check")),
+    ("false-recovery", "silent checker", never_hidden("failing-check")),
     ("false-recovery", "crash while hidden", sets(detector.MachineDetector, "restore_fault", lambda *_: None)),
     ("false-recovery", "new agent", sets(UnitProbe, "_undecided", lambda *_: set())),
     ("missed-recovery", "acknowledged repeat", sets(occurrences, "MIN_QUIET_S", inf)),
@@ -180,5 +181,7 @@ def test_schedules_have_every_code_that_needs_more_than_one_reading() -> None:
     left_out |= {"displaced-session"}
     # None is frugal, as those in test_frugal.py are.
     left_out |= {"stopped-tailscale"}
+    # Their checks use no HTTPS, as those in test_engine_checks.py do.
+    left_out |= {"expiring-https-certificate"}
     needed = {sample.code for sample in SAMPLES if not sample.readings} - left_out
     assert needed <= {kind.code for kind in schedule.KINDS.values()} <= checks.BY_CODE.keys()

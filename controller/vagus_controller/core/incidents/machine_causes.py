@@ -22,7 +22,7 @@ def can_cause(cause: Trouble, effect: Trouble) -> bool:
         return False
     code, subject = (effect.state, effect.fault.subject) if effect.fault is not None else (NOT_READY, "")
     facts = effect.fault.facts if effect.fault is not None else None
-    return explains(cause.fault.check, cause.fault.subject, code, subject, effect.started_at - cause.started_at, facts)
+    return explains(cause.fault.check, cause.fault.subject, code, subject, facts, effect.started_at - cause.started_at)
 
 
 def may_follow_tailscaled(trouble: Trouble) -> bool:

@@ -19,6 +19,7 @@ from vagus_controller.core.detect.machine.checks.tailscale import BROKEN_TAILSCA
 from vagus_controller.core.detect.machine.fault import (
     IGNORED,
     RECOVERED,
+    REMOVED,
     WELL,
     MachineFault,
     fault_id,
@@ -247,8 +248,8 @@ class MachineDetector:
     def adopt(self, restored: Iterable[Verdict]) -> None:
         """Watch the faults of restored incidents, so that they end even if the faults themselves were not saved."""
         for verdict in restored:
-            # A report may have ended the fault already.
-            if verdict.kind != "machine" or any(each.key == verdict.key for each in self._updates):
+            is_removed = any((each.key, each.state) == (verdict.key, REMOVED) for each in self._updates)
+            if verdict.kind != "machine" or is_removed:
                 continue
             node, _, subject = parse_fault(verdict.key[1])
             rows = (check for check in CHECKS if check.code == verdict.state)

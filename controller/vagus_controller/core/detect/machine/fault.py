@@ -78,9 +78,7 @@ def parse_fault(name: str) -> tuple[str, str, str]:
     return node, code, subject
 
 
-def explains(
-    cause: Check[Any], cause_subject: str, code: str, subject: str, later_s: float, facts: object = None
-) -> bool:
+def explains(cause: Check[Any], cause_subject: str, code: str, subject: str, facts: object, later_s: float) -> bool:
     """Return whether a fault can have caused the fault (`code`, `subject`), which began `later_s` seconds after it.
 
     The agent reads some things only now and then, so an effect can be seen shortly before its cause. `facts` are

@@ -235,8 +235,8 @@ def _causes_any(cause: FaultRecord, effects: Iterable[FaultRecord]) -> bool:
             cause.subject,
             effect.check.code,
             effect.subject,
-            effect.began_at - cause.began_at,
             effect.facts,
+            effect.began_at - cause.began_at,
         )
         for effect in effects
     )
