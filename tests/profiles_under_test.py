@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from pathlib import Path
 
 from vagus_controller.api.joining_routes import DisabledEnrolment
@@ -17,12 +17,19 @@ from vagus_controller.settings.store import SettingsStore
 class ProfileParts(DisabledEnrolment):
     """Also serves as the enrolment, in which every node has joined with a join line."""
 
-    def __init__(self, folder: Path, engine: Engine, settings: SettingsStore, now: Callable[[], float]) -> None:
+    def __init__(
+        self,
+        folder: Path,
+        engine: Engine,
+        settings: SettingsStore,
+        now: Callable[[], float],
+        move_checks: Callable[[str, str], Awaitable[None]] | None = None,
+    ) -> None:
         self.engine, self._now = engine, now
         self.store = ProfileStore(folder, engine.set_profiles, now)
         self.store.read()
         engine.set_profiles(self.store.profiles)
-        self.editor = ProfileEditor(engine, self.store, settings, self, now)
+        self.editor = ProfileEditor(engine, self.store, settings, self, now, move_checks)
         self.boards = BoardWatch(engine.fleet, self.store)
 
     def tick(self) -> None:

@@ -30,6 +30,9 @@ from vagus_controller.api.health import ControllerHealth
 from vagus_controller.api.join_site import serve_joining
 from vagus_controller.api.operator import LiveOperator
 from vagus_controller.api.stream import ChangeFeed
+from vagus_controller.checks.editor import CheckEditor
+from vagus_controller.checks.listing import CheckListing
+from vagus_controller.checks.store import CheckStore
 from vagus_controller.clock.drill_schedule import DrillSchedule
 from vagus_controller.clock.jumps import handle_clock_jump
 from vagus_controller.clock.timekeeper import Timekeeper
@@ -202,6 +205,8 @@ class Controller:
         )
         self.state = StatePersistence(self._store, self._engine, self._availability)
         self._guide = self.state.guide
+        self._checks = CheckStore(config.http.accounts, self._engine.checks.set, self.clock)
+        self._check_listing = CheckListing(self._engine, self._checks, self.state.check_uptime, monotonic, self.clock)
         self._checklist = Checklist(
             self._engine,
             lambda state: self._store.save_state("upgrade-steps", state),
@@ -260,6 +265,7 @@ class Controller:
             joiner=self._joiner,
             shared_joiner=self._shared_joiner,
             profiles=self._profiles,
+            checks=self._checks,
             settings=self._settings,
             dispatcher=self.notifications.dispatcher,
             heartbeat=self._heartbeat,
@@ -322,7 +328,9 @@ class Controller:
         checked = asyncio.ensure_future(self._check_files(accounts))
         profiles = asyncio.ensure_future(threads.run("profiles", self._profiles.read))
         profiles.add_done_callback(lambda _done: self._engine.set_profiles(self._profiles.profiles))
-        await asyncio.wait([accounts, settings, profiles, restored, checked], timeout=START_TIMEOUT_S)
+        checks = asyncio.ensure_future(threads.run("checks", self._checks.read))
+        checks.add_done_callback(lambda _done: self._checks.send_orders())
+        await asyncio.wait([accounts, settings, profiles, checks, restored, checked], timeout=START_TIMEOUT_S)
         if settings.done():
             self._apply_config(self._settings.config)
         else:
@@ -389,7 +397,8 @@ class Controller:
             self.clock.save()
             self._archive.stop()
             await self.notifications.stop()
-            await asyncio.wait([asyncio.ensure_future(self._profiles.flush())], timeout=START_TIMEOUT_S)
+            flushes = [asyncio.ensure_future(table.flush()) for table in (self._profiles, self._checks)]
+            await asyncio.wait(flushes, timeout=START_TIMEOUT_S)
             self._deliveries.save()
             self.state.save_incidents_whole()
             self._store.stop()
@@ -418,6 +427,7 @@ class Controller:
             access.on_clock_jump(gap_s)
         self._health.access = access
         http = self.config.http
+        check_editor = CheckEditor(self._engine, self._checks, self.state.check_uptime, monotonic)
         app = create_app(
             self.operator,
             self._store,
@@ -437,7 +447,11 @@ class Controller:
             checklist=self._checklist,
             upgrades=self._upgrades,
             rollout=self._rollout,
-            profiles=ProfileEditor(self._engine, self._profiles, self._settings, self._membership, monotonic),
+            profiles=ProfileEditor(
+                self._engine, self._profiles, self._settings, self._membership, monotonic, check_editor.move_all
+            ),
+            checks=self._check_listing,
+            check_editor=check_editor,
         )
         await serve(app, http)
 
@@ -481,6 +495,8 @@ class Controller:
             if (mutes := self._engine.handover.pop_mutes()) is not None:
                 self._mutes_task = asyncio.ensure_future(self._settings.follow_mutes(mutes))
             self._profiles.tick(self._replica)
+            self._checks.tick(self._replica)
+            self._check_listing.tick()
             self._membership.tick(started)
             self._departures.tick(started)
             self._deliveries.save_if_changed()

@@ -8,15 +8,19 @@ from __future__ import annotations
 
 import math
 import random
+import tempfile
 import time
 import zlib
 from collections.abc import Callable, Iterable, Mapping
 from ipaddress import ip_address
 from itertools import combinations
+from pathlib import Path
 from typing import Any
 
+import msgspec
 from msgspec.structs import replace
 
+from checks_under_test import CheckParts
 from sim import settings
 from sim.agent import SimAgent
 from sim.broker import SimBroker
@@ -29,13 +33,27 @@ from sim.scheduler import Scheduler
 from vagus_agent import config as agent
 from vagus_agent.overlay.checks import TailscaleConnection
 from vagus_controller import config as controller
+from vagus_controller.checks.store import CheckDocument, state_file
 from vagus_controller.core.engine import TICK_S
 from vagus_controller.history.availability import Availability, AvailabilityMeter, AvailabilitySample
 from vagus_controller.models.records import IncidentView, LedgerEntry
+from vagus_controller.models.service_checks import StoredCheck
 from vagus_controller.models.views import FleetView
 from vagus_controller.views.snapshot import EngineSnapshot
+from vagus_protocol.checks import revision
 from vagus_protocol.codec import decode, encode
-from vagus_protocol.messages import Disk, Relay, Report, System, Tailscale, Throttling, Units
+from vagus_protocol.messages import (
+    CheckFailure,
+    CheckOrder,
+    Disk,
+    Relay,
+    Report,
+    Service,
+    System,
+    Tailscale,
+    Throttling,
+    Units,
+)
 from vagus_protocol.path_names import name_overlay
 
 Sites = Mapping[str, tuple[str, ...]]
@@ -88,7 +106,8 @@ class MetricsController(SimController):
     """A simulated controller that adds machine metrics to incoming reports.
 
     To simulate a load spike, set a node's number of running tasks in `tasks`. `failed_units` holds each node's failed
-    systemd units, and `disk_used` the used share of its root file system.
+    systemd units, and `disk_used` the used share of its root file system. Every check passes, unless `failures` has its
+    target. `own_checks` holds the results of the checks in each node's agent.toml.
     """
 
     def __init__(self, *arguments: Any) -> None:
@@ -96,6 +115,8 @@ class MetricsController(SimController):
         self.tasks: dict[str, int] = {}
         self.failed_units: dict[str, tuple[str, ...]] = {}
         self.disk_used: dict[str, float] = {}
+        self.failures: dict[str, Service] = {}
+        self.own_checks: dict[str, tuple[Service, ...]] = {}
 
     def received(self, topic: str, payload: bytes, retained: bool) -> None:
         if topic.endswith("/report") and isinstance(report := decode(payload, Report), Report):
@@ -107,7 +128,28 @@ class MetricsController(SimController):
         if (used := self.disk_used.get(report.node)) is not None:
             system = replace(system, disks=(Disk(mount="/", used=used, free_bytes=int(32 * _GIB * (1 - used))),))
         units = Units(failed=self.failed_units.get(report.node, ()))
-        return replace(report, system=system, units=units, tailscale=Tailscale(backend_state="Running"))
+        assert self.engine is not None
+        ordered = self.engine.checks.for_node(report.node)
+        results = (self._run_check(order, revision(order)) for order in ordered.orders or ())
+        return replace(
+            report,
+            system=system,
+            units=units,
+            tailscale=Tailscale(backend_state="Running"),
+            services=(*self.own_checks.get(report.node, ()), *results),
+            check_trials=tuple(self._run_check(trial.check, trial.id) for trial in ordered.trials),
+        )
+
+    def _run_check(self, order: CheckOrder, order_id: str) -> Service:
+        failure = self.failures.get(order.target)
+        if (
+            failure is None
+            or (failure.failure == CheckFailure.UNTRUSTED_CERTIFICATE and order.accept_self_signed)
+            or (order.status is not None and failure.status == order.status)
+        ):
+            latency_s = 0.002 + zlib.crc32(order.target.encode()) % 60 / 1000
+            return Service(name=order.name, order=order_id, ok=True, latency_s=latency_s)
+        return replace(failure, name=order.name, order=order_id)
 
 
 def _machine_metrics(node: str, now: float, tasks: int | None) -> System:
@@ -183,6 +225,7 @@ class SimulatedFleet(Faults):
         self.controller = self._make_controller(config, rng, invariants)
         self.controllers = {"controller": self.controller}
         self.availability, self._meter = Availability(), AvailabilityMeter()
+        self.checks: CheckParts | None = None
         self.ledger: dict[int, LedgerEntry] = {}
         self._wall_offset_s = time.time() - history_s
         self._set_clock()
@@ -278,14 +321,30 @@ class SimulatedFleet(Faults):
             self.scheduler.run(self.scheduler.now + TICK_S)
             self._last_sample = self._meter.sample(self.controller.engine, self.controller.process.now)
             self.availability.add(self.at, self._last_sample)
+            if self.checks is not None:
+                self.checks.listing.tick()
 
     def skip_time(self, seconds: float) -> None:
         """Advance the wall clock without simulating anything, by repeating the last availability sample."""
         minute = AvailabilitySample(*(60 / TICK_S * value for value in self._last_sample[:-1]))
+        checks = self.checks.listing.current() if self.checks else ()
+        passing = {check.name: check.state == "up" for check in checks if check.state != "unseen"}
         for _ in range(round(seconds / 60)):
             self._wall_offset_s += 60
             self.availability.add(self.at, minute)
+            for at in (self.at - 30, self.at) if self.checks else ():
+                self.checks.uptime.add(passing, at, at)
         self._set_clock()
+
+    def load_checks(self, checks: Mapping[str, StoredCheck]) -> None:
+        """Give the controller these checks, as if it had found them on its disk."""
+        with tempfile.TemporaryDirectory() as folder:
+            state_file(Path(folder)).write(msgspec.json.encode(CheckDocument(checks=dict(checks))))
+            self.open_checks(Path(folder))
+
+    def open_checks(self, folder: Path) -> CheckParts:
+        self.checks = CheckParts(folder, self.controller.engine, lambda: self.controller.process.now, lambda: self.at)
+        return self.checks
 
     def set_path(self, path: str, nodes: Iterable[str], *, cut: bool) -> None:
         """Cut or restore `path` for every pair that includes one of `nodes`."""

@@ -6,21 +6,38 @@ from collections.abc import Callable
 from functools import cache
 
 from browser.reference_fleet import HOMELAB, HUNDRED, ONE_HOME, REFERENCE, THREE, SimulatedFleet, Sites
+from vagus_controller.models.service_checks import StoredCheck
+from vagus_protocol.messages import Service
 from vagus_protocol.path_names import name_overlay
 
 _HOUR_S = 3600
+_CHECKS = {
+    "Home Assistant": "http://192.168.1.20:8123",
+    "Photos": "https://photos.example.org",
+    "Pi-hole": "192.168.1.2:53",
+    "Router": "https://192.168.1.1",
+}
 
 
 def _after_a_day(sites: Sites, remaining_s: float, site: str = "berlin") -> SimulatedFleet:
     """Return a fleet with a day of history, in which `site` lost Tailscale for 40 minutes, nine hours ago.
 
+    The fleet has a few checks, and one of them failed for that time too.
+
     `remaining_s` is how many seconds the caller will simulate afterwards.
     """
-    fleet = SimulatedFleet(sites, history_s=24 * _HOUR_S + 40 * 60 + remaining_s + 170)
+    fleet = SimulatedFleet(sites, history_s=24 * _HOUR_S + 40 * 60 + remaining_s + 180)
+    nodes = [node for members in sites.values() for node in members if node != "vps"]
+    fleet.load_checks(
+        {name: StoredCheck(target=_CHECKS[name], node=node) for name, node in zip(_CHECKS, nodes, strict=False)}
+    )
+    fleet.run(10)
     fleet.skip_time(15 * _HOUR_S)
     fleet.set_path("overlay", sites[site], cut=True)
+    fleet.controller.failures[_CHECKS["Photos"]] = Service(name="", ok=False)
     fleet.run(10)
     fleet.skip_time(40 * 60)
+    fleet.controller.failures.clear()
     fleet.set_path("overlay", sites[site], cut=False)
     fleet.run(140)
     fleet.skip_time(9 * _HOUR_S)

@@ -21,6 +21,7 @@ from static_snapshot import StaticSnapshot
 from unit.controller.core.survival.survival_harness import SurvivalHarness, troubled_fleet
 from vagus_controller.api.app import create_app, serve
 from vagus_controller.api.stream import ChangeFeed
+from vagus_controller.checks.listing import CheckListing
 from vagus_controller.config import Config
 from vagus_controller.history.availability import Availability
 from vagus_controller.models.records import (
@@ -35,6 +36,7 @@ from vagus_controller.models.records import (
     Refused,
     RestartView,
 )
+from vagus_controller.models.service_checks import ServiceCheckView
 from vagus_controller.models.shared_lines import SharedEnrolment
 from vagus_controller.models.survival import KubernetesView, SurvivalView
 from vagus_controller.models.views import (
@@ -226,6 +228,22 @@ class FakeHistory:
         return next((view for view in self._operator.incident_views if view.id == incident_id), None)
 
 
+class LoadedChecks:
+    """Stands in for the `CheckListing` of whichever simulated fleet has been loaded last."""
+
+    listing: CheckListing | None = None
+    has_public = False
+
+    def current(self) -> list[ServiceCheckView]:
+        return self.listing.current() if self.listing else []
+
+    def with_history(self, *arguments: Any, **options: Any) -> list[ServiceCheckView]:
+        return self.listing.with_history(*arguments, **options) if self.listing else []
+
+    def public(self, days: int) -> list[Any]:
+        return []
+
+
 class SiteHarness:
     """Runs the real web application in a thread. It can be stopped and restarted on the same port."""
 
@@ -235,6 +253,7 @@ class SiteHarness:
         self.shared_lines: SharedEnrolment | None = None
         self.upgrades: Upgrades | None = None
         self.guide = Guide()
+        self._checks = LoadedChecks()
         self.checklist: Checklist | None = None
         # Extra `[http]` settings, applied at the next start.
         self.http: dict[str, Any] = {}
@@ -279,6 +298,7 @@ class SiteHarness:
             upgrades=self.upgrades,
             guide=self.guide,
             checklist=self.checklist,
+            checks=self._checks,
         )
         tasks = [
             asyncio.create_task(serve(app, http)),
@@ -336,6 +356,7 @@ class SiteHarness:
         operator.ledger_entries = sorted(fleet.ledger.values(), key=lambda entry: -entry.id)
         operator.incident_views = sorted(fleet.incidents(), key=lambda incident: -incident.id)
         operator.event_entries, operator.channel_views = [], ()
+        self._checks.listing = fleet.checks and fleet.checks.listing
         self.availability.restore(fleet.availability.dump())
         self.publish("fleet", replace(fleet.view(), fleet="homelab"))
 

@@ -44,7 +44,8 @@ SETTINGS: Final = {
     "/notifications": "service quiet state waiting sent last_sent_at",
     "/heartbeat": "state last_sent_at",
     "/thresholds": "",
-    "/health-rules": "",
+    # The previous release has no label for the subject of a newer check.
+    "/health-rules": "covers",
     "/windows": "",
     "/mutes": "",
     "/pauses": "expires_s",
@@ -173,6 +174,7 @@ def test_rollback_and_second_upgrade_keep_everything(
         secrets = usage.add_accounts(api)
         usage.add_channels(api, webhook, monitor)
         usage.add_rules(api)
+        usage.add_checks(api)
         usage.move_traffic(api, nodes)
         usage.order_upgrades(api, nodes)
         usage.answer_incidents(api)
@@ -206,6 +208,8 @@ def test_rollback_and_second_upgrade_keep_everything(
         assert channel(api, "changed")["state"] == "works"
         assert read_settings(api) == settings
         assert api.send("PATCH", "/nodes/invited", site=SITES["c"])["label"] == "Küche"
+        checks = [(each["name"], each["node"], each["public"], each["status"]) for each in api.get("/checks")]
+        assert checks == [("Küche", "b", False, 401), ("NAS", "a", True, 401)]
         assert not list(controller.folder.glob("*.damaged"))
         assert api.get("/join-lines") == join_lines
         assert_fleet_is_kept(controller, api, history, secrets)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from browser import samples
 from reference_tables.table import code_list, table
-from vagus_controller.api.metrics import _FleetCollector
+from vagus_controller.api.metrics import _CheckCollector, _FleetCollector
 from vagus_protocol.metrics import METRICS, SENSORS, Sensor
 
 
@@ -30,5 +30,5 @@ def exported_metrics() -> dict[str, tuple[tuple[str, ...], str]]:
     assert view.quorum.margin is not None
     return {
         family.name + "_total" * (family.type == "counter"): (tuple(family._labelnames), family.documentation)  # type: ignore[attr-defined]
-        for family in _FleetCollector(view, 0, 0).collect()
+        for family in (*_FleetCollector(view, 0, 0).collect(), *_CheckCollector(()).collect())
     }

@@ -19,6 +19,7 @@ from vagus_controller.accounts.access import AccessManager
 from vagus_controller.api.account_routes import account_routes
 from vagus_controller.api.auth import SESSION_COOKIE, AuthMiddleware, SiteOrigin
 from vagus_controller.api.channel_routes import channel_routes
+from vagus_controller.api.check_routes import check_routes
 from vagus_controller.api.guide_routes import guide_routes
 from vagus_controller.api.head import with_head_support
 from vagus_controller.api.heartbeat_routes import heartbeat_routes
@@ -37,6 +38,8 @@ from vagus_controller.api.status_page import status_routes
 from vagus_controller.api.stream import ChangeFeed
 from vagus_controller.api.upgrade_routes import upgrade_routes
 from vagus_controller.api.validation import store_body
+from vagus_controller.checks.editor import CheckEditor
+from vagus_controller.checks.listing import CheckListing
 from vagus_controller.config import HttpConfig
 from vagus_controller.history.availability import Availability
 from vagus_controller.joining.profile_editor import ProfileEditor
@@ -92,6 +95,8 @@ def create_app(
     guide: Guide | None = None,
     checklist: Checklist | None = None,
     profiles: ProfileEditor | None = None,
+    checks: CheckListing | None = None,
+    check_editor: CheckEditor | None = None,
 ) -> Litestar:
     """Build the Litestar application.
 
@@ -115,14 +120,15 @@ def create_app(
                     guide_routes(guide or Guide()),
                     joining_routes(enrolment or DisabledEnrolment(), operator, profiles),
                     profile_routes(profiles),
+                    check_routes(checks, check_editor),
                     shared_line_routes(shared_lines, profiles),
                     upgrade_routes(upgrades or Upgrades(), rollout or RolloutProcess(http), checklist),
                 ),
             ),
-            *monitoring_routes(operator, changes, problems, notes),
+            *monitoring_routes(operator, changes, problems, notes, checks.current if checks else tuple),
             *login_routes(access, site, http.session_s, urlsplit(http.oidc.issuer).hostname or "" if http.oidc else ""),
             *oidc,
-            *status_routes(http.public_status, operator, charts, clock),
+            *status_routes(http.public_status, operator, charts, clock, checks),
             *cast("Sequence[ControllerRouterHandler]", page_routes(http.ssh_tunnel(settings.config.join))),
         ],
         middleware=[AuthMiddleware(access, site)],

@@ -9,6 +9,8 @@ from typing import Final
 
 from vagus_controller.accounts.access import AccessManager
 from vagus_controller.accounts.files import ACCOUNTS_FILE
+from vagus_controller.checks import store as check_store
+from vagus_controller.checks.store import CheckStore
 from vagus_controller.core.detect.store.facts import FileFault, FileFaultKind
 from vagus_controller.core.engine import Engine
 from vagus_controller.core.skipping import Results
@@ -41,6 +43,7 @@ class ControllerHealth:
     joiner: Joiner
     shared_joiner: SharedJoiner
     profiles: ProfileStore
+    checks: CheckStore
     settings: SettingsStore
     dispatcher: Dispatcher
     heartbeat: HeartbeatSender
@@ -94,7 +97,8 @@ class ControllerHealth:
                 self.event_log.warn(self.engine.config.name, note, "store")
 
     def _disk_problems(self) -> list[str]:
-        lists = (each.problem for each in (self.joiner, self.shared_joiner, self.profiles) if each.is_loaded)
+        files = (self.joiner, self.shared_joiner, self.profiles, self.checks)
+        lists = (each.problem for each in files if each.is_loaded)
         return [problem for problem in (self.store.problem, self.archive.problem, *lists) if problem]
 
     def _file_faults(self) -> list[FileFault]:
@@ -105,6 +109,7 @@ class ControllerHealth:
             registry_file.FILE_NAME: "" if self.joiner.is_loaded else self.joiner.problem,
             shared_lines_file.FILE_NAME: "" if self.shared_joiner.is_loaded else self.shared_joiner.problem,
             profile_store.FILE_NAME: "" if self.profiles.is_loaded else self.profiles.problem,
+            check_store.FILE_NAME: "" if self.checks.is_loaded else self.checks.problem,
         }
         unloaded = [FileFault(name, FileFaultKind.UNREADABLE, error) for name, error in errors.items() if error]
         return unloaded + [fault for fault in self.files.faults if not errors.get(fault.name)]

@@ -19,6 +19,7 @@ from prometheus_client.registry import Collector
 
 from vagus_controller.history.figures import scaled_values, unscale
 from vagus_controller.models.records import Severity
+from vagus_controller.models.service_checks import ServiceCheckView
 from vagus_controller.models.views import ChannelView, FleetView, NodeView, PairView
 from vagus_protocol.messages import Link, LinkState
 from vagus_protocol.metrics import METRICS
@@ -27,10 +28,32 @@ MAX_PAIRS: Final = 2000
 CONTENT_TYPE: Final = "text/plain; version=0.0.4"
 
 
-def render_metrics(fleet: FleetView, subscribers: int, problems: int, channels: Iterable[ChannelView] = ()) -> bytes:
+def render_metrics(
+    fleet: FleetView,
+    subscribers: int,
+    problems: int,
+    channels: Iterable[ChannelView] = (),
+    checks: Iterable[ServiceCheckView] = (),
+) -> bytes:
     registry = CollectorRegistry(auto_describe=False)
     registry.register(_FleetCollector(fleet, subscribers, problems, channels))
+    registry.register(_CheckCollector(checks))
     return generate_latest(registry)
+
+
+class _CheckCollector(Collector):
+    def __init__(self, checks: Iterable[ServiceCheckView]) -> None:
+        self._checks = checks
+
+    def collect(self) -> Iterator[Metric]:
+        states = _gauge("vagus_check_state", "1 for the check's state: up, down or unseen", "check", "node", "state")
+        times = _gauge("vagus_check_response_seconds", "Response time of a check that is up", "check", "node")
+        # Prometheus rejects a repeated series, and agent.toml may use the name of a stored check.
+        for check in {(check.name, check.node): check for check in self._checks}.values():
+            states.add_metric([check.name, check.node, check.state], 1)
+            if check.response_s is not None:
+                times.add_metric([check.name, check.node], check.response_s)
+        yield from (states, times)
 
 
 class _FleetCollector(Collector):

@@ -17,6 +17,7 @@ from vagus_controller.accounts.access import TooManyAttempts, WrongCredentials
 from vagus_controller.accounts.passwords import HasherBusy
 from vagus_controller.api.page import render_template
 from vagus_controller.api.validation import describe_errors, wants_page
+from vagus_controller.checks.editor import InvalidCheckError
 from vagus_controller.models.records import Refused, View
 from vagus_controller.storage.state_file import SaveError
 
@@ -75,6 +76,10 @@ def _on_refused(_request: Request[Any, Any, Any], error: Refused) -> Response[Pr
     return problem_response(409, str(error))
 
 
+def _on_invalid_check(_request: Request[Any, Any, Any], error: InvalidCheckError) -> Response[Problem]:
+    return problem_response(400, str(error))
+
+
 def _on_wrong_credentials(_request: Request[Any, Any, Any], _error: WrongCredentials) -> Response[Problem]:
     return problem_response(403, "wrong password")
 
@@ -130,6 +135,7 @@ def _on_internal_error(request: Request[Any, Any, Any], error: Exception) -> Res
 
 EXCEPTION_HANDLERS: Final[ExceptionHandlersMap] = {
     Refused: _on_refused,
+    InvalidCheckError: _on_invalid_check,
     WrongCredentials: _on_wrong_credentials,
     TooManyAttempts: _on_too_many_attempts,
     HasherBusy: _on_busy,

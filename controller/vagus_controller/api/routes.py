@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import difflib
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import Annotated, Any, Final, Literal
 
 from litestar import delete, get, post
@@ -58,6 +58,7 @@ from vagus_controller.models.records import (
     RestartView,
     View,
 )
+from vagus_controller.models.service_checks import ServiceCheckView
 from vagus_controller.models.survival import KubernetesView, SurvivalView
 from vagus_controller.models.views import (
     ACCOUNT_ACTIONS,
@@ -441,7 +442,11 @@ def api_routes(operator: Operator, history: HistoryReader, changes: ChangeFeed) 
 
 
 def monitoring_routes(
-    operator: Operator, changes: ChangeFeed, problems: ProblemSource, notes: ProblemSource
+    operator: Operator,
+    changes: ChangeFeed,
+    problems: ProblemSource,
+    notes: ProblemSource,
+    checks: Callable[[], Sequence[ServiceCheckView]],
 ) -> tuple[HTTPRouteHandler, ...]:
     @get("/healthz", sync_to_thread=False, include_in_schema=False, opt={"public": True})
     def healthz() -> Response[HealthView]:
@@ -454,7 +459,7 @@ def monitoring_routes(
         current_problems = problems()
         fleet, channels = operator.fleet(), operator.channels()
         return await asyncio.to_thread(
-            metrics.render_metrics, fleet, changes.subscribers, len(current_problems), channels
+            metrics.render_metrics, fleet, changes.subscribers, len(current_problems), channels, checks()
         )
 
     return (healthz, prometheus)

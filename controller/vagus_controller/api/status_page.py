@@ -1,7 +1,8 @@
-"""Renders the public status page from `[http.public_status]`, as HTML that needs no sign-in, script or API.
+"""Renders the public status page as HTML that needs no sign-in, script or API.
 
-The page contains only text from the configuration and this file, numbers, times, and incident titles if enabled. It is
-rebuilt at most every few seconds, however many requests arrive.
+The page exists if `[http.public_status]` is set, or if a check is public. It contains only text from the configuration
+and this file, the names of public checks, numbers, times, and incident titles if enabled. It is rebuilt at most every
+few seconds, however many requests arrive.
 """
 
 from __future__ import annotations
@@ -11,19 +12,22 @@ import contextlib
 import html
 import ipaddress
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from datetime import UTC, datetime
 from enum import IntEnum
 from typing import Final
 
 from litestar import get
+from litestar.exceptions import NotFoundException
 from litestar.handlers import HTTPRouteHandler
 from litestar.response import Response
 
 from vagus_controller.api.page import render_template
+from vagus_controller.checks.listing import CheckListing, PublicCheck
 from vagus_controller.config import PublicStatusConfig, StatusGroup
 from vagus_controller.models.chart_views import ChartSource
 from vagus_controller.models.names import name_key
+from vagus_controller.models.phrases import uptime_percent
 from vagus_controller.models.views import FleetView, NodeView, Operator, PairView
 
 PAGE_TTL_S: Final = 5.0
@@ -35,6 +39,7 @@ _DOWN_STATE: Final = "node down"
 # The node states that the status page shows as unknown: the agent was stopped, or we have no information. A node that
 # has only lost its connection to the broker is shown as working, because its peers still reach it.
 _UNKNOWN_STATES: Final = ("offline", "unknown")
+_CHECKS_ONLY: Final = PublicStatusConfig(title="Services", uptime_days=30)
 
 
 class GroupStatus(IntEnum):
@@ -54,6 +59,7 @@ _LABELS: Final = {
     GroupStatus.PARTIAL_OUTAGE: ("warning", "Partial outage"),
     GroupStatus.DOWN: ("critical", "Down"),
 }
+_CHECK_STATUSES: Final = {"up": GroupStatus.OK, "down": GroupStatus.DOWN, "unseen": GroupStatus.UNKNOWN}
 _HEADLINES: Final = {
     GroupStatus.OK: "All systems operational",
     GroupStatus.UNKNOWN: "The status of some systems is unknown",
@@ -110,12 +116,22 @@ def uptime(present: list[set[int]], hours: set[int]) -> float | None:
     return sum(shares) / len(shares) if shares else None
 
 
-def render(status: PublicStatusConfig, fleet: FleetView, uptimes: dict[str, float | None], at: float) -> str:
+def render(
+    status: PublicStatusConfig,
+    fleet: FleetView,
+    uptimes: dict[str, float | None],
+    at: float,
+    checks: Sequence[PublicCheck] = (),
+) -> str:
     """Render the status page. `uptimes` maps each group's name to its uptime."""
-    statuses = [(group, group_status(fleet, group_members(fleet, group))) for group in status.group]
-    worst = max((value for _, value in statuses), default=group_status(fleet, fleet.nodes))
+    entries = [
+        (group.name, group_status(fleet, group_members(fleet, group)), uptimes.get(group.name))
+        for group in status.group
+    ]
+    entries += [(check.name, _CHECK_STATUSES[check.state], check.uptime) for check in checks]
+    worst = max((state for _, state, _ in entries), default=group_status(fleet, fleet.nodes))
     severity = _LABELS[worst][0]
-    rows = "".join(_render_row(status, group, state, uptimes.get(group.name)) for group, state in statuses)
+    rows = "".join(_render_row(status, *entry) for entry in entries)
     title = html.escape(status.title)
     return render_template(
         "status",
@@ -129,21 +145,16 @@ def render(status: PublicStatusConfig, fleet: FleetView, uptimes: dict[str, floa
     )
 
 
-def _render_row(status: PublicStatusConfig, group: StatusGroup, state: GroupStatus, share: float | None) -> str:
+def _render_row(status: PublicStatusConfig, name: str, state: GroupStatus, share: float | None) -> str:
     severity, label = _LABELS[state]
     uptime_html = ""
     if status.uptime_days:
         uptime_text = (
-            "No uptime data yet" if share is None else f"{_format_percent(share)} up, {status.uptime_days} days"
+            "No uptime data yet" if share is None else f"{uptime_percent(share)} up, {status.uptime_days} days"
         )
         uptime_html = f'<span class="muted">{uptime_text}</span>'
-    name = f'<span class="name">{html.escape(group.name)}</span>'
-    return f'<li>{name}{uptime_html}<span class="word {severity}">{_render_icon(severity, 18)}{label}</span></li>'
-
-
-def _format_percent(share: float) -> str:
-    """Format a share as a percentage, rounding down so that only perfect uptime shows as 100 %."""
-    return "100 %" if share == 1 else f"{int(share * 10_000) / 100:.2f} %"
+    head = f'<span class="name">{html.escape(name)}</span>'
+    return f'<li>{head}{uptime_html}<span class="word {severity}">{_render_icon(severity, 18)}{label}</span></li>'
 
 
 def _render_incidents(fleet: FleetView) -> str:
@@ -193,7 +204,10 @@ def _render_time(at: float) -> str:
 class StatusPage:
     """Caches the rendered status page and the groups' uptimes."""
 
-    def __init__(self, status: PublicStatusConfig, operator: Operator, charts: ChartSource) -> None:
+    def __init__(
+        self, status: PublicStatusConfig, operator: Operator, charts: ChartSource, checks: CheckListing | None = None
+    ) -> None:
+        self._checks = checks
         self._status = status
         self._operator = operator
         self._charts = charts
@@ -210,7 +224,8 @@ class StatusPage:
             if self._status.uptime_days and self._uptime_task is None and now - self._uptimes_at >= UPTIME_TTL_S:
                 self._uptimes_at = now
                 self._uptime_task = asyncio.create_task(self._refresh_uptimes(fleet, at))
-            self._text = render(self._status, fleet, self._uptimes, at)
+            checks = self._checks.public(self._status.uptime_days) if self._checks else ()
+            self._text = render(self._status, fleet, self._uptimes, at, checks)
             self._rendered_at = now
         return self._text
 
@@ -239,15 +254,18 @@ class StatusPage:
 
 
 def status_routes(
-    status: PublicStatusConfig | None, operator: Operator, charts: ChartSource, clock: Callable[[], float]
+    status: PublicStatusConfig | None,
+    operator: Operator,
+    charts: ChartSource,
+    clock: Callable[[], float],
+    checks: CheckListing | None = None,
 ) -> tuple[HTTPRouteHandler, ...]:
-    """Return the route for /status, or no routes if the status page is disabled."""
-    if status is None:
-        return ()
-    page = StatusPage(status, operator, charts)
+    page = StatusPage(status or _CHECKS_ONLY, operator, charts, checks)
 
     @get("/status", include_in_schema=False, opt={"public": True})
     async def public_status() -> Response[str]:
+        if status is None and not (checks and checks.has_public):
+            raise NotFoundException
         text = page.text(time.monotonic(), clock())
         return Response(text, media_type="text/html", headers={"Cache-Control": f"public, max-age={int(PAGE_TTL_S)}"})
 

@@ -85,6 +85,9 @@ class ApiClient:
         except httpx.InvalidURL as error:
             raise CtlError(f"{url}: {error}; --url should look like http://127.0.0.1:8118", 2) from None
 
+    def set_timeout(self, timeout_s: float) -> None:
+        self._http.timeout = httpx.Timeout(timeout_s)
+
     def request(self, method: str, path: str, body: dict[str, Any] | None = None, **params: Any) -> bytes:
         """Send a request and return the response body, which is JSON or empty. Raise `CtlError` on failure."""
         query = {key: value for key, value in params.items() if value is not None}

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 COMMAND_GROUPS: Final = {
-    "See what is happening": ("status", "watch", "nodes", "links", "quorum", "why", "events"),
+    "See what is happening": ("status", "watch", "nodes", "checks", "links", "quorum", "why", "events"),
     "Handle incidents": ("incidents", "incident", "ack", "note", "resolve", "mute", "unmute", "health", "repair"),
     "Move traffic": ("switchover", "failback", "approve", "plans", "pause", "resume"),
     "Prepare for a failure": ("survival", "kubernetes", "drill", "drills"),
@@ -51,6 +51,12 @@ EXAMPLES: Final[dict[str, tuple[tuple[str, str], ...]]] = {
         ("Add a node behind a home router", "nodes add tokyo --site tokyo"),
         ("Get a new line after replacing the node's SD card", "nodes add tokyo --again"),
     ),
+    "checks": (("List the checks", "checks"), ("Check a web server", "checks add Photos https://photos.example.org")),
+    "checks add": (
+        ("Check a web server", "checks add Photos https://photos.example.org"),
+        ("Check a router from a node in its network", "checks add Router 192.168.1.1:53 --node tokyo"),
+    ),
+    "checks change": (("Put a check on the public status page", "checks change Photos --public"),),
     "notify": (("Add a channel", "notify add phone"), ("Check that messages arrive", "notify test phone")),
     "notify add": (
         ("Add a channel that receives every incident", "notify add phone"),

@@ -26,6 +26,7 @@ from vagus_controller.ctl import (
 )
 from vagus_controller.ctl import watch as watching
 from vagus_controller.ctl.accounts import read_secret, tokens, users
+from vagus_controller.ctl.checks import checks
 from vagus_controller.ctl.client import EXIT_FORBIDDEN, ApiClient, CtlError, UnknownRoute, decode
 from vagus_controller.ctl.health import health
 from vagus_controller.ctl.heartbeat import heartbeat
@@ -751,6 +752,7 @@ def resolve(
 notify = typer.Typer(invoke_without_command=True, rich_markup_mode=None, context_settings=_CONTEXT_SETTINGS)
 app.command()(upgrade)
 app.add_typer(nodes, name="nodes")
+app.add_typer(checks, name="checks")
 app.add_typer(notify, name="notify")
 app.add_typer(heartbeat, name="heartbeat")
 app.add_typer(users, name="users")

@@ -13,6 +13,7 @@ from vagus_controller.core.engine import Engine
 from vagus_controller.core.moves.plans import OPEN
 from vagus_controller.history import incident_parts
 from vagus_controller.history.availability import Availability
+from vagus_controller.history.check_uptime import CheckUptime
 from vagus_controller.history.open_faults import OpenFaults
 from vagus_controller.history.store import HistoryStore
 from vagus_controller.views.guide import Guide
@@ -31,6 +32,7 @@ class StatePersistence:
         self._store = store
         self._engine = engine
         self._availability = availability
+        self.check_uptime = CheckUptime()
         self._incidents: bytes | None = None
         self._peering = Peering()
         self._faults = OpenFaults(engine.machines, engine.certificates)
@@ -56,6 +58,8 @@ class StatePersistence:
             self._skip("the saved faults of machines and certificates are corrupt (%s): finding them again", error)
         if (saved := load("availability")) is not None and (error := self._availability.restore(saved)):
             self._skip("the availability history is corrupt (%s); starting a new one", error)
+        if (saved := load("check-uptime")) is not None and (error := self.check_uptime.restore(saved)):
+            self._skip("the uptime history of the checks is corrupt (%s); starting a new one", error)
 
     def _skip(self, message: str, detail: object) -> None:
         log.error(message, detail)
@@ -115,6 +119,8 @@ class StatePersistence:
         self._store.save_state("health", self._engine.machines.dump_state(now))
         self._store.save_state("faults", self._faults.dump_state(now))
         self._store.save_state("availability", self._availability.dump())
+        if self.check_uptime.has_changed:
+            self._store.save_state("check-uptime", self.check_uptime.dump())
 
     def tick(self, now: float) -> None:
         if now >= self._baselines_due:

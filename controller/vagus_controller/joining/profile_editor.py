@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 
 from msgspec import UNSET, UnsetType
 from msgspec.structs import replace
@@ -20,7 +20,10 @@ from vagus_install.names import is_reserved
 
 
 class ProfileEditor:
-    """The methods raise `Refused` and `SaveError`. `now` returns the engine's monotonic time."""
+    """The methods raise `Refused` and `SaveError`. `now` returns the engine's monotonic time.
+
+    `move_checks(old, new)` gives one node's checks to another.
+    """
 
     def __init__(
         self,
@@ -29,12 +32,14 @@ class ProfileEditor:
         settings: SettingsStore,
         enrolment: Enrolment,
         now: Callable[[], float],
+        move_checks: Callable[[str, str], Awaitable[None]] | None = None,
     ) -> None:
         self._engine = engine
         self._profiles = profiles
         self._settings = settings
         self._enrolment = enrolment
         self._now = now
+        self._move_checks = move_checks
         self._lock = asyncio.Lock()
 
     def view(self, node: str) -> ProfileView:
@@ -120,6 +125,8 @@ class ProfileEditor:
                 return {old: replace(profile, label=""), new: inherit(profile, self._profiles.get(new))}
 
             await self._settings.transfer_node(old, new, who=who)
+            if self._move_checks is not None:
+                await self._move_checks(old, new)
             await self._profiles.commit(moved)
             self._enrolment.remove(old, who=who)
         self._audit(who, new, f"node {new} has replaced {old}, and taken over its label, site and rules")

@@ -91,6 +91,9 @@ class RegistryReplica:
         # The same for the nodes' profiles.
         self._profiles = ""
         self._received_profiles: dict[str, str] = {}
+        # The same for the checks.
+        self._checks = ""
+        self._received_checks: dict[str, str] = {}
         self.subscriptions = ((topics.node_list(config.fleet, "+"), 1),) if has_standby(config) else ()
 
     def reset_session(self) -> None:
@@ -113,6 +116,14 @@ class RegistryReplica:
         received, self._received_profiles = self._received_profiles, {}
         return list(received.values())
 
+    def set_checks(self, checks: str) -> None:
+        if checks != self._checks:
+            self._checks, self._published = checks, None
+
+    def pop_checks(self) -> list[str]:
+        received, self._received_checks = self._received_checks, {}
+        return list(received.values())
+
     def receive(self, topic: str, payload: bytes) -> str:
         """Keep another controller's node list for the next merge. Return "", or the reason for rejecting the list."""
         if not payload:
@@ -122,6 +133,8 @@ class RegistryReplica:
             return node_list.reason
         if node_list.profiles:
             self._received_profiles[topic] = node_list.profiles
+        if node_list.checks:
+            self._received_checks[topic] = node_list.checks
         if node_list.lines:
             self._received_lines[topic] = node_list.lines
         try:
@@ -151,7 +164,9 @@ class RegistryReplica:
         self._received.clear()
         if combined != self._published:
             content = msgspec.json.encode(combined).decode()
-            nodes = NodeList(v=1, fleet=self._fleet, content=content, lines=self._lines, profiles=self._profiles)
+            nodes = NodeList(
+                v=1, fleet=self._fleet, content=content, lines=self._lines, profiles=self._profiles, checks=self._checks
+            )
             if self._publish(self._topic, seal_node_list(nodes, self._key)):
                 self._published = combined
         return combined

@@ -75,3 +75,8 @@ def sentence(clause: str, names: Container[str] = ()) -> str:
 
 def rescued_packets(number: int) -> str:
     return f"copies carried {count(number, 'packet')} that would have been lost"
+
+
+def uptime_percent(share: float) -> str:
+    """Format a share as a percentage, rounding down so that only perfect uptime shows as 100 %."""
+    return "100 %" if share == 1 else f"{int(share * 10_000) / 100:.2f} %"

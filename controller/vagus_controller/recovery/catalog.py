@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from vagus_controller.accounts import files as accounts
+from vagus_controller.checks import store as checks
 from vagus_controller.config import Config
 from vagus_controller.joining import profile_store, registry_file, shared_lines_file
 from vagus_controller.notify import resolver
@@ -23,6 +24,7 @@ def all_files(config: Config) -> list[StateFile]:
         *(each for file, version in versioned for each in (file, fallback_file(file, version))),
         *((registry_file.state_file(folder), shared_lines_file.state_file(folder)) if config.join else ()),
         profile_store.state_file(folder),
+        checks.state_file(folder),
         *settings.url_files(folder),
         accounts.token_file(config.http.token_file),
         accounts.first_password_file(folder),

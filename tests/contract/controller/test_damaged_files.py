@@ -21,6 +21,7 @@ from contract.stored.record import sign_in
 from contract.webhook_receiver import WebhookReceiver
 from file_damage import DAMAGE, damage
 from vagus_controller.accounts.files import accounts_file
+from vagus_controller.checks.store import state_file as check_file
 from vagus_controller.core.detect.store.facts import FileFaultKind
 from vagus_controller.history.store import HistoryStore
 from vagus_controller.joining import provision, registry_file, shared_lines_file
@@ -74,6 +75,8 @@ def used(tmp_path_factory: pytest.TempPathFactory) -> Iterator[UsedController]:
     with Mosquitto() as broker:
         controller = UsedController(broker, tmp_path_factory.mktemp("used"))
         try:
+            # The API would need a node that reports.
+            check_file(controller.state).write(b'{"checks": {"NAS": {"target": "nas.example:80", "node": "tokyo"}}}\n')
             with controller.running() as api:
                 url = controller.inbox.url.replace("127.0.0.1", "localhost")
                 api.send("POST", "/notifications", name="phone", url=url, wait_s=0)
@@ -134,6 +137,7 @@ def test_controller_starts_with_every_file_damaged_and_notifies(controller: Used
         assert {user["name"] for user in api.get("/users")} == {"operator", usage.USER[0]}
         assert sorted(line["state"] == "revoked" for line in api.get("/join-lines")) == [False, True]
         assert [(node["name"], node["site"]) for node in api.get("/joining")["nodes"]] == [("tokyo", "Home")]
+        assert [check["name"] for check in api.get("/checks")] == ["NAS"]
         until(lambda: title in str(controller.inbox.received), lambda: controller.log, every_s=0.1)
         assert kind == "one bit" or "vagus.db" in str(controller.inbox.received)
         reported = str(fetch_events(controller)) + controller.health()

@@ -37,6 +37,7 @@ class ScriptedNodes:
         self.dead: set[str] = set()
         self.system: dict[str, dict[str, Any]] = {node: {} for node in SITES}
         self.report: dict[str, dict[str, Any]] = {node: {} for node in SITES}
+        self._trials: dict[str, tuple[m.Service, ...]] = dict.fromkeys(SITES, ())
         self._folder, self._mqtt, self._join_url = controller.folder, mqtt, join_url
         fleet_key = bytes.fromhex((controller.folder / "fleet.key").read_text())
         self._keys = {node: node_key(fleet_key, node) for node in SITES}
@@ -74,7 +75,9 @@ class ScriptedNodes:
             member = m.Member(name=node, addresses=addresses, paths=dict.fromkeys(build.PATHS, ()))
             card = seal_card(m.Card(v=1, fleet=_FLEET, member=member), self._keys[node])
             peers = sorted(SITES.keys() - {node})
-            presence = build.presence(node, *peers, site=SITES[node], addresses=addresses, card=card)
+            presence = build.presence(
+                node, *peers, site=SITES[node], addresses=addresses, card=card, accepts_checks=True
+            )
             self._mqtt.publish(topics.node(_FLEET, node, "presence"), encode(presence), retain=True)
         self._thread.start()
 
@@ -95,7 +98,14 @@ class ScriptedNodes:
             for peer in sorted(SITES.keys() - {node})
             for path in build.PATHS
         )
-        report = build.report(node, number, links=links, system=build.system(**self.system[node]), **self.report[node])
+        report = build.report(
+            node,
+            number,
+            links=links,
+            system=build.system(**self.system[node]),
+            check_trials=self._trials[node],
+            **self.report[node],
+        )
         self._mqtt.send(topics.node(_FLEET, node, "report"), encode(report))
 
     def _follow(self, topic: str, payload: bytes) -> None:
@@ -103,6 +113,8 @@ class ScriptedNodes:
         desired = open_sealed(payload, self._keys[node], _FLEET, node) if node in SITES else None
         if not isinstance(desired, m.Desired):
             return
+        trials = (m.Service(name=trial.check.name, order=trial.id, ok=True) for trial in desired.check_trials)
+        self._trials[node] = tuple(trials)
         term = {"epoch": desired.epoch, "generation": desired.generation}
         observed = build.observed(
             node,

@@ -114,6 +114,15 @@ def add_rules(api: ApiRecorder) -> None:
     api.send("POST", "/mutes", scope="node", target="c", for_s=_DAY_S)
 
 
+def add_checks(api: ApiRecorder) -> None:
+    fields = {"target": "https://nas.example/?key=1", "node": "a", "accept_self_signed": True, "status": 401}
+    assert api.send("POST", "/check-trials", name="NAS", **fields)["ok"]
+    for name in ("NAS", "changed", "removed"):
+        api.send("POST", "/checks", name=name, public=True, **fields)
+    api.send("PATCH", "/checks/changed", name="Küche", public=False, **fields | {"node": "b"})
+    api.send("DELETE", "/checks/removed")
+
+
 def move_traffic(api: ApiRecorder, nodes: ScriptedNodes) -> None:
     """Leave the pair a--b pinned to the backup, and the node c paused."""
 

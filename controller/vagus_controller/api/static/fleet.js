@@ -2,6 +2,7 @@
 
 import { offer } from './addnode.js';
 import * as api from './api.js';
+import { CheckList } from './checks.js';
 import { h, redraw, replaceChildren } from './dom.js';
 import { loadGuide } from './guide.js';
 import { loadUpgradeSteps } from './upgradesteps.js';
@@ -40,6 +41,7 @@ let ledger = [];
 
 const place = (id) => document.getElementById(id);
 const nodes = new Nodes(place('nodes'));
+const checks = new CheckList(place('checks'), place('add-first-check'));
 const strip = new Strip(place('strip'), place('strip-range'));
 
 // In pixels of the usual text size: on a large screen the picture grows with the text.
@@ -55,6 +57,7 @@ function load() {
   loadUpgradeSteps();
   loadHistory();
   strip.load();
+  checks.load();
 }
 
 async function loadHistory() {
@@ -94,6 +97,7 @@ function hideEmptyCards(fleet) {
   const count = fleet.nodes.length + unreportedNodes(fleet).length;
   place('map-card').hidden = count < MAP_FROM && !fleet.pairs.some((pair) => pair.cut_off);
   place('strip-card').hidden = !fleet.nodes.length;
+  place('add-first-check').hidden = !fleet.nodes.length;
   place('links-card').hidden = !fleet.pairs.length;
   place('quorum-card').hidden = !hasEtcd(fleet);
   place('ledger-card').hidden = !ledger.length && place('history-trouble').hidden;
@@ -122,6 +126,7 @@ function draw(fleet) {
   if (isShownBySite(fleet)) drawSiteTiles(place('map'), fleet, ui);
   else if (!place('map-card').hidden) drawMap(place('map'), fleet, (width ||= mapWidth()));
   strip.follow(fleet);
+  checks.draw();
 }
 
 // The address names the chosen site, so that the browser's Back button returns to it from a node's page.

@@ -122,6 +122,7 @@ function assignments(node, { state, reason }) {
 
 export function servicesBody(node) {
   const services = node.report?.services ?? [];
+  if (node.stale) return [none('The node is not reporting, so the state of its checks is unknown.')];
   return [
     h('ul.list', {}, services.map((one) => h('li', { 'data-key': `${one.name} ${one.peer ?? ''}` }, icon(one.ok ? 'ok' : 'down', one.ok ? 'ok' : 'warning', 14), h('span.grow', {}, h('strong', {}, one.name), one.peer ? ` at ${labelOf(one.peer)}` : '', one.ok ? '' : `: ${closed(one.reason || 'no answer')}`), h('span.muted', {}, one.ok ? duration(one.latency_s) : '')))),
   ];

@@ -1,0 +1,121 @@
+"""Routes that list, try, add, change and remove the checks of services."""
+
+from __future__ import annotations
+
+from typing import Annotated
+
+from litestar import delete, get, patch, post
+from litestar.handlers import HTTPRouteHandler
+from litestar.params import FromPath, QueryParameter, RequestBody
+from msgspec import UNSET, UnsetType
+from msgspec.structs import asdict
+
+from vagus_controller.api.auth import ApiRequest, get_identity
+from vagus_controller.api.routes import RequestModel, not_found
+from vagus_controller.checks.editor import CheckEditor
+from vagus_controller.checks.listing import CheckListing
+from vagus_controller.joining.naming import holder_of
+from vagus_controller.models.labels import node_label
+from vagus_controller.models.names import fold
+from vagus_controller.models.records import Refused
+from vagus_controller.models.service_checks import CheckTrialView, ServiceCheckView, StoredCheck, UptimeRange
+
+Period = Annotated[UptimeRange, QueryParameter(name="range", description="The period of `uptime` and `slots`.")]
+
+
+class CheckTrialAsk(RequestModel, frozen=True, kw_only=True):
+    """A check to run once. `target` is a URL or HOST:PORT. Without a `node`, vagus chooses one.
+
+    Without an expected HTTP `status`, redirects are followed, and any status below 400 passes.
+    """
+
+    name: str = "trial"
+    target: str
+    node: str = ""
+    accept_self_signed: bool = False
+    status: int | None = None
+
+
+class CheckAsk(CheckTrialAsk, frozen=True, kw_only=True):
+    """A new check, with the fields of a trial. A `public` check shows its name, state and uptime on /status."""
+
+    name: str
+    public: bool = False
+
+
+class CheckChangeAsk(RequestModel, frozen=True, kw_only=True):
+    """New values for a check. A field that is left out stays as it is. An empty `node` lets vagus choose one."""
+
+    name: str | UnsetType = UNSET
+    target: str | UnsetType = UNSET
+    node: str | UnsetType = UNSET
+    accept_self_signed: bool | UnsetType = UNSET
+    status: int | UnsetType | None = UNSET
+    public: bool | UnsetType = UNSET
+
+
+def check_routes(listing: CheckListing | None, editor: CheckEditor | None) -> tuple[HTTPRouteHandler, ...]:
+    def enabled() -> CheckEditor:
+        if editor is None:
+            raise Refused("changing checks is not enabled on this controller")
+        return editor
+
+    def views(period: UptimeRange = "24h", *, shows_targets: bool = True) -> list[ServiceCheckView]:
+        return listing.with_history(period, shows_targets=shows_targets) if listing else []
+
+    def view_of(name: str) -> ServiceCheckView:
+        return next(view for view in views() if view.name == name and not view.in_file)
+
+    def find(typed: str) -> str:
+        names = enabled().checks
+        if name := typed if typed in names else next((name for name in names if fold(name) == fold(typed)), ""):
+            return name
+        if own := next((view for view in views() if fold(view.name) == fold(typed)), None):
+            raise Refused(f'the check "{own.name}" is set in agent.toml on {node_label(own.node)}: change it there')
+        raise not_found("check", typed, names)
+
+    def find_node(typed: str) -> str:
+        labels = enabled().labels()
+        if not typed or typed in labels:
+            return typed
+        if node := holder_of(typed, labels):
+            return node
+        raise not_found("node", typed, labels)
+
+    def stored(data: CheckTrialAsk, *, public: bool = False) -> StoredCheck:
+        return StoredCheck(
+            target=data.target,
+            node=find_node(data.node),
+            accept_self_signed=data.accept_self_signed,
+            status=data.status,
+            public=public,
+        )
+
+    @get("/checks", sync_to_thread=False, summary="The checks, with their state, response time and uptime")
+    def list_checks(request: ApiRequest, period: Period = "24h") -> list[ServiceCheckView]:
+        return views(period, shows_targets=get_identity(request).role == "operator")
+
+    @post("/check-trials", status_code=200, summary="Run a check once without saving it, and wait for the result")
+    async def try_check(request: ApiRequest, data: RequestBody[CheckTrialAsk]) -> CheckTrialView:
+        return await enabled().try_once(data.name, stored(data), who=request.state.who)
+
+    @post("/checks", summary="Add a check")
+    async def add_check(request: ApiRequest, data: RequestBody[CheckAsk]) -> ServiceCheckView:
+        return view_of(await enabled().add(data.name, stored(data, public=data.public), who=request.state.who))
+
+    @patch("/checks/{name:str}", summary="Change a check")
+    async def change_check(
+        request: ApiRequest, name: FromPath[str], data: RequestBody[CheckChangeAsk]
+    ) -> ServiceCheckView:
+        name = find(name)
+        fields = {field: value for field, value in asdict(data).items() if value is not UNSET}
+        # A check may stay on a node that has been removed.
+        if data.node is not UNSET and data.node != enabled().checks[name].node:
+            fields["node"] = find_node(data.node)
+        return view_of(await enabled().change(name, fields.pop("name", name), fields, who=request.state.who))
+
+    @delete("/checks/{name:str}", summary="Remove a check and its uptime history")
+    async def remove_check(request: ApiRequest, name: FromPath[str]) -> None:
+        await enabled().remove(find(name), who=request.state.who)
+
+    return list_checks, try_check, add_check, change_check, remove_check

@@ -1,0 +1,1 @@
+"""The checks that the owner adds on the page, with vagusctl or through the API."""

@@ -1,0 +1,198 @@
+"""Carries out the owner's requests to try, add, change and remove a check."""
+
+from __future__ import annotations
+
+import unicodedata
+from asyncio import Lock, sleep
+from collections import Counter, defaultdict
+from collections.abc import Callable
+from typing import Final
+
+from msgspec.structs import replace
+
+from vagus_controller.checks.listing import safe_address
+from vagus_controller.checks.store import REMOVED, CheckStore
+from vagus_controller.checks.suggestion import CheckRunner, is_loopback, suggest_node
+from vagus_controller.core.checks.status import CheckState
+from vagus_controller.core.checks.text import describe_state
+from vagus_controller.core.engine import Engine
+from vagus_controller.history.check_uptime import CheckUptime
+from vagus_controller.models.labels import node_label
+from vagus_controller.models.names import fold
+from vagus_controller.models.records import Refused
+from vagus_controller.models.service_checks import CheckTrialView, StoredCheck
+from vagus_protocol.checks import MAX_CHECKS, MAX_CHECKS_PER_NODE, CheckTarget, parse_target, validate
+
+# Seconds between two looks for the result of a trial.
+_POLL_S: Final = 0.1
+
+
+class InvalidCheckError(Exception):
+    """The name, the target or the status breaks a rule. The message says which."""
+
+
+class CheckEditor:
+    """The methods raise `InvalidCheckError`, `Refused` and `SaveError`. `now` returns the engine's monotonic time.
+
+    A check without a `node` gets the suggested one.
+    """
+
+    def __init__(self, engine: Engine, store: CheckStore, uptime: CheckUptime, now: Callable[[], float]) -> None:
+        self._engine = engine
+        self._store = store
+        self._uptime = uptime
+        self._now = now
+        self._lock = Lock()
+
+    @property
+    def checks(self) -> dict[str, StoredCheck]:
+        if not self._store.is_loaded:
+            raise Refused(self._store.problem)
+        return self._store.checks
+
+    def labels(self) -> dict[str, str]:
+        """Return the label of every node, or "" if it has none."""
+        nodes = self._engine.fleet.nodes
+        return {name: state.profile.label for name, state in nodes.items() if name not in self._engine.removed}
+
+    async def try_once(self, name: str, check: StoredCheck, *, who: str) -> CheckTrialView:
+        name, check = self._validated(name, check)
+        self._require_reporting(check.node)
+        trial = self._engine.checks.start_trial(check.node, check.order(name), self._now())
+        self._audit(who, check.node, f"check of {safe_address(check.target)} tried from {node_label(check.node)}")
+        while (result := self._engine.checks.trial_result(trial, self._now())) is None:  # noqa: ASYNC110
+            await sleep(_POLL_S)
+        return CheckTrialView(
+            node=check.node,
+            ok=result.ok,
+            response_s=result.latency_s,
+            reason=result.reason,
+            failure=result.failure,
+            status=result.status,
+        )
+
+    async def add(self, name: str, check: StoredCheck, *, who: str) -> str:
+        """Return the name under which the check is stored."""
+        async with self._lock:
+            name, check = self._validated(name, check)
+            if len(self.checks) >= MAX_CHECKS:
+                raise Refused(f"the fleet has {MAX_CHECKS} checks, which is the limit: remove one first")
+            self._require_free_name(name, check.node)
+            self._require_usable(check.node)
+            await self._store.commit(lambda: {name: check})
+        self._uptime.forget(name)
+        public = ", on the public status page" if check.public else ""
+        text = f'check "{name}" added: {safe_address(check.target)} from {node_label(check.node)}{public}'
+        self._audit(who, check.node, text)
+        return name
+
+    async def change(self, old_name: str, name: str, fields: dict[str, object], *, who: str) -> str:
+        """Set the given fields of a check, and return its new name."""
+        async with self._lock:
+            if (before := self.checks.get(old_name)) is None:
+                raise Refused(f'the check "{old_name}" has just been removed or renamed')
+            name, check = self._validated(name, replace(before, **fields))
+            if (name, check.node) != (old_name, before.node):
+                self._require_free_name(name, check.node, old_name)
+            if check.node != before.node:
+                self._require_usable(check.node)
+            await self._store.commit(lambda: {old_name: REMOVED} | {name: check})
+        self._uptime.rename(old_name, name)
+        if changes := _describe_changes(before, check, name if name != old_name else ""):
+            self._audit(who, check.node, f'check "{old_name}" changed: {changes}')
+        return name
+
+    async def remove(self, name: str, *, who: str) -> None:
+        async with self._lock:
+            node = self._store.get(name).node
+            await self._store.commit(lambda: {name: REMOVED})
+        self._uptime.forget(name)
+        self._audit(who, node, f'check "{name}" removed')
+
+    async def move_all(self, old: str, new: str) -> None:
+        """Give the checks of the node `old` to the node that replaces it."""
+        async with self._lock:
+            moved = {name: replace(check, node=new) for name, check in self._store.checks.items() if check.node == old}
+            if moved and self._counts()[new] + len(moved) > MAX_CHECKS_PER_NODE:
+                raise Refused(
+                    f"{old} and {new} together have more than the {MAX_CHECKS_PER_NODE} checks that one node can run: "
+                    "move some to another node first"
+                )
+            if moved:
+                await self._store.commit(lambda: moved)
+
+    def _validated(self, name: str, check: StoredCheck) -> tuple[str, StoredCheck]:
+        name, check = " ".join(unicodedata.normalize("NFC", name).split()), replace(check, target=check.target.strip())
+        if problem := validate(check.order(name)):
+            raise InvalidCheckError(problem.message[0].lower() + problem.message[1:])
+        return name, check if check.node else replace(check, node=self._suggest(check.target))
+
+    def _require_free_name(self, name: str, node: str, old_name: str = "") -> None:
+        for other in self.checks:
+            if other != old_name and fold(other) == fold(name):
+                raise Refused(f'there is already a check named "{other}": choose another name, or change that check')
+        for status in self._engine.checks.statuses(self._now()):
+            if status.order is None and status.node == node and fold(status.name) == fold(name):
+                raise Refused(f'agent.toml on {node_label(node)} has a check named "{name}": choose another name')
+
+    def _require_reporting(self, node: str) -> None:
+        if self._engine.checks.obstacle(node, self._now()) is CheckState.UNSEEN:
+            raise Refused(f"{node_label(node)} is not reporting: wait until it is back, or choose another node")
+
+    def _require_usable(self, node: str) -> None:
+        self._require_reporting(node)
+        if obstacle := self._find_obstacle(node, self._counts()):
+            raise Refused(obstacle)
+
+    def _find_obstacle(self, node: str, counts: Counter[str]) -> str:
+        """Return why the node cannot run another check, or ""."""
+        if (state := self._engine.checks.obstacle(node, self._now())) is not None:
+            return describe_state(state, node)
+        if counts[node] >= MAX_CHECKS_PER_NODE:
+            return f"{node_label(node)} runs {MAX_CHECKS_PER_NODE} checks, which is the limit: choose another node"
+        return ""
+
+    def _counts(self) -> Counter[str]:
+        return Counter(check.node for check in self._store.checks.values())
+
+    def _suggest(self, target: str) -> str:
+        engine, counts = self._engine, self._counts()
+        obstacles = {node: self._find_obstacle(node, counts) for node in sorted(self.labels())}
+        if not obstacles:
+            raise Refused("a check runs on a node, and the fleet has none: add a node first")
+        if all(obstacles.values()):
+            raise Refused(f"no node can run the check. {next(iter(obstacles.values()))}")
+        host = _host(target)
+        if is_loopback(host) and len(obstacles) > 1:
+            raise Refused(f"{host} is a different machine on every node: choose the node that runs the service")
+        reached = defaultdict(list)
+        for status in engine.checks.statuses(self._now()):
+            if status.state is CheckState.UP:
+                reached[status.node].append(_host(status.target))
+
+        def candidate(node: str) -> CheckRunner:
+            return CheckRunner(node, engine.fleet.homes.of(node), engine.fleet.is_frugal(node), tuple(reached[node]))
+
+        owner = engine.checks.host_of(target)
+        candidates = [candidate(node) for node, obstacle in obstacles.items() if not obstacle]
+        return suggest_node(host, candidates, candidate(owner) if owner else None, engine.config.name)
+
+    def _audit(self, who: str, node: str, text: str) -> None:
+        self._engine.outbox.decision(who, "settings", node, text)
+
+
+def _host(target: str) -> str:
+    parsed = parse_target(target)
+    return parsed.host if isinstance(parsed, CheckTarget) else ""
+
+
+def _describe_changes(before: StoredCheck, after: StoredCheck, new_name: str) -> str:
+    texts = {
+        "target": f"new target {safe_address(after.target)}",
+        "node": f"runs from {node_label(after.node)}",
+        "accept_self_signed": f"{'accepts' if after.accept_self_signed else 'rejects'} a self-signed certificate",
+        "status": f"expects status {after.status}" if after.status else "expects any status below 400",
+        "public": f"{'put on' if after.public else 'taken off'} the public status page",
+    }
+    changed = [text for field, text in texts.items() if getattr(before, field) != getattr(after, field)]
+    return ", ".join([f'renamed to "{new_name}"', *changed] if new_name else changed)

@@ -1,0 +1,118 @@
+"""Lists the checks with their results and uptime, for the API, the metrics and the public status page."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Final, NamedTuple
+from urllib.parse import urlsplit
+
+from msgspec.structs import replace
+
+from vagus_controller.checks.store import REMOVED, CheckStore
+from vagus_controller.core.checks.status import CheckState, CheckStatus
+from vagus_controller.core.checks.text import describe_cause, describe_state
+from vagus_controller.core.engine import Engine
+from vagus_controller.history.check_uptime import DAY_S, HALF_HOUR_S, CheckUptime, uptime_share
+from vagus_controller.models.records import Severity
+from vagus_controller.models.service_checks import ServiceCheckView, UptimeRange
+
+# For each period that a client can request: the seconds per slot, and the number of slots.
+_RANGES: Final = {"24h": (HALF_HOUR_S, 48), "30d": (DAY_S, 30)}
+# Seconds between two samples for the uptime. An ordered check has a new result only every 30 s.
+_SAMPLE_INTERVAL_S: Final = 5.0
+
+
+class PublicCheck(NamedTuple):
+    """All that the public may know about a check."""
+
+    name: str
+    state: str
+    uptime: float | None
+
+
+def safe_address(target: str) -> str:
+    """Return a target without the parts that may be secret: the username, the password, the path and the query."""
+    try:
+        url = urlsplit(target if "://" in target else f"//{target}")
+    except ValueError:
+        return ""
+    hidden = "/…" if url.path.strip("/") or url.query else ""
+    return f"{url.scheme}{'://' if url.scheme else ''}{url.netloc.rpartition('@')[2]}{hidden}"
+
+
+class CheckListing:
+    """`now` returns the engine's monotonic time, and `clock` the Unix time."""
+
+    def __init__(
+        self,
+        engine: Engine,
+        store: CheckStore,
+        uptime: CheckUptime,
+        now: Callable[[], float],
+        clock: Callable[[], float],
+    ) -> None:
+        self._engine = engine
+        self._store = store
+        self._uptime = uptime
+        self._now = now
+        self._clock = clock
+        self._sample_due = 0.0
+
+    def tick(self) -> None:
+        """Add the checks' present states to their uptime."""
+        if (now := self._now()) >= self._sample_due:
+            self._sample_due = now + _SAMPLE_INTERVAL_S
+            passing = {_uptime_key(view): view.state == "up" for view in self.current() if view.state != "unseen"}
+            self._uptime.add(passing, now, self._clock())
+
+    def current(self) -> list[ServiceCheckView]:
+        """Return the checks by name, without their uptime and their whole target."""
+        views = map(self._view, self._engine.checks.statuses(self._now()))
+        return sorted(views, key=lambda view: (view.name.casefold(), view.node))
+
+    def with_history(self, period: UptimeRange, *, shows_targets: bool) -> list[ServiceCheckView]:
+        (step_s, count), at, views = _RANGES[period], self._clock(), []
+        for view in self.current():
+            slots = self._uptime.slots(_uptime_key(view), step_s, count, at)
+            target = self._store.get(view.name).target if shows_targets and not view.in_file else ""
+            views.append(replace(view, target=target, step_s=step_s, slots=slots, uptime=uptime_share(slots)))
+        return views
+
+    @property
+    def has_public(self) -> bool:
+        return any(check.public for check in self._store.entries.values())
+
+    def public(self, days: int) -> list[PublicCheck]:
+        at = self._clock()
+        return [
+            PublicCheck(view.name, view.state, uptime_share(self._uptime.slots(view.name, DAY_S, days, at)))
+            for view in self.current()
+            if view.public
+        ]
+
+    def _view(self, status: CheckStatus) -> ServiceCheckView:
+        stored = REMOVED if status.order is None else self._store.get(status.name)
+        view = ServiceCheckView(
+            name=status.name,
+            node=status.node,
+            address=safe_address(status.target),
+            in_file=status.order is None,
+            accept_self_signed=stored.accept_self_signed,
+            status=stored.status,
+            public=stored.public,
+            state="unseen",
+            severity=Severity.UNKNOWN,
+        )
+        if status.result is None or status.state not in (CheckState.UP, CheckState.DOWN):
+            return replace(view, reason=describe_state(status.state, status.node))
+        if status.state is CheckState.UP:
+            return replace(view, state="up", severity=Severity.OK, response_s=status.result.latency_s)
+        reason = status.result.reason or "no answer"
+        if cause := describe_cause(status):
+            reason += f"; {cause}"
+        return replace(view, state="down", severity=Severity.WARNING, reason=reason)
+
+
+def _uptime_key(view: ServiceCheckView) -> str:
+    """A stored check keeps its history when it moves to another node. Its name cannot contain a slash."""
+    return f"{view.node}/{view.name}" if view.in_file else view.name

@@ -1,0 +1,64 @@
+"""Keeps the checks in `checks.json`. Release 0.8 leaves this file alone."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Callable, Mapping
+from pathlib import Path
+from typing import Final
+
+import msgspec
+
+from vagus_controller.joining.replica import RegistryReplica
+from vagus_controller.joining.replicated_table import ReplicatedTable
+from vagus_controller.models.service_checks import StoredCheck
+from vagus_controller.storage import formats
+from vagus_controller.storage.state_file import StateFile
+from vagus_protocol.messages import CheckOrder
+
+FILE_NAME: Final = "checks.json"
+VERSION: Final = 1
+REMOVED: Final = StoredCheck()
+
+
+class CheckDocument(msgspec.Struct, frozen=True, kw_only=True):
+    v: int = VERSION
+    checks: dict[str, StoredCheck] = {}
+
+
+def state_file(directory: Path) -> StateFile:
+    """The file is secret, because a URL may contain a token."""
+    validate = formats.document_validator(CheckDocument, VERSION, "checks")
+    return StateFile(directory, FILE_NAME, validate, is_permanent=True)
+
+
+class CheckStore(ReplicatedTable[StoredCheck]):
+    """Calls `order` with each node's checks after every change."""
+
+    DOCUMENT, VERSION, FIELD = CheckDocument, VERSION, "checks"
+    CONTENT = "checks"
+    WHILE_UNREADABLE = "the checks cannot be changed, and the nodes keep those that they have"
+
+    def __init__(
+        self, directory: Path, order: Callable[[Mapping[str, list[CheckOrder]]], None], clock: Callable[[], float]
+    ) -> None:
+        super().__init__(state_file(directory), REMOVED, lambda _entries: self.send_orders(), clock)
+        self._order = order
+
+    @property
+    def checks(self) -> dict[str, StoredCheck]:
+        """The checks by name, without the removed ones."""
+        return {name: check for name, check in self.entries.items() if check.target}
+
+    def send_orders(self) -> None:
+        """Order the checks, unless the file is unreadable: an empty list would stop them on every node."""
+        if self.is_loaded:
+            orders = defaultdict(list)
+            for name, check in sorted(self.checks.items()):
+                orders[check.node].append(check.order(name))
+            self._order(dict(orders))
+
+    def tick(self, others: RegistryReplica) -> None:
+        """Exchange the checks with the other controllers, and save any that have changed."""
+        if self.is_loaded:
+            self._exchange(others.pop_checks(), others.set_checks if others.subscriptions else None)

@@ -1,0 +1,74 @@
+"""The owner's checks of services, as the controller stores them and as the API shows them."""
+
+from __future__ import annotations
+
+from typing import Literal
+
+from msgspec import Struct
+
+from vagus_controller.models.records import Severity, View
+from vagus_protocol.messages import CheckOrder
+
+UptimeRange = Literal["24h", "30d"]
+
+
+class StoredCheck(Struct, frozen=True, kw_only=True, omit_defaults=True):
+    """A check, which is stored under its name. One without a `target` has been removed."""
+
+    target: str = ""
+    node: str = ""
+    accept_self_signed: bool = False
+    status: int | None = None
+    public: bool = False
+    # When the check last changed, in Unix milliseconds. Between controllers, the later change wins.
+    changed_ms: int = 0
+
+    def order(self, name: str) -> CheckOrder:
+        return CheckOrder(name=name, target=self.target, accept_self_signed=self.accept_self_signed, status=self.status)
+
+
+class UptimeSlot(View, frozen=True, kw_only=True):
+    """For how long a check passed and failed in the interval that starts `at`. The rest of it was unseen."""
+
+    at: int
+    up_s: float
+    down_s: float
+    severity: Severity
+
+
+class ServiceCheckView(View, frozen=True, kw_only=True):
+    """A check and its latest result. `uptime` is the share of the seen time in which it passed."""
+
+    name: str
+    # The node that runs the check.
+    node: str
+    # The target without its path and query, which may contain a token.
+    address: str = ""
+    # The whole target. It is "" for viewers, and for a check from agent.toml.
+    target: str = ""
+    # Whether the check comes from the node's agent.toml, and so cannot be changed here.
+    in_file: bool = False
+    accept_self_signed: bool = False
+    # The expected HTTP status. Without one, any status below 400 passes.
+    status: int | None = None
+    public: bool = False
+    state: Literal["up", "down", "unseen"]
+    severity: Severity
+    # Why the check is down or unseen.
+    reason: str = ""
+    response_s: float | None = None
+    uptime: float | None = None
+    step_s: int = 0
+    slots: tuple[UptimeSlot, ...] = ()
+
+
+class CheckTrialView(View, frozen=True, kw_only=True):
+    """The result of running a check once. `failure` is a code such as "untrusted-certificate" or "status"."""
+
+    node: str
+    ok: bool
+    response_s: float | None = None
+    reason: str = ""
+    failure: str = ""
+    # The HTTP status of the response.
+    status: int | None = None

@@ -1,0 +1,195 @@
+"""Tests checks on the page, with vagusctl and through the API, against the real engine."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+from unittest import mock
+
+import httpx
+import pytest
+from playwright.sync_api import BrowserContext, Page, expect
+
+import wording
+from accounts_under_test import PASSWORD, VIEWER, VIEWER_PASSWORD
+from browser.axe import serious_violations
+from browser.gallery import capture
+from browser.gallery.site import COLUMNS, TOKEN, GallerySite, run_vagusctl
+from browser.gallery.situations import Situation
+from browser.reference_fleet import ONE_HOME
+from vagus_controller.api import status_page
+from vagus_controller.api.app import create_app
+from vagus_controller.models.views import HistoryQuery
+from vagus_protocol.messages import CheckFailure, Service
+
+SECRET_URL = "https://photos.example/s3cret-path?token=s3cret"
+ROUTER = "https://192.168.1.1"
+SELF_SIGNED = Service(name="", ok=False, failure=CheckFailure.UNTRUSTED_CERTIFICATE, reason="self-signed <b>cert</b>")
+REFUSED = Service(name="", ok=False, failure=CheckFailure.REFUSED, reason="nas:22 refused the connection")
+LOGIN = Service(name="", ok=False, failure=CheckFailure.STATUS, status=401, reason="nas:80 returned 401")
+
+
+@pytest.fixture
+def home(tmp_path: Path) -> Iterator[GallerySite]:
+    """Provide three nodes in one home. Virtual time passes while a trial waits for its result."""
+
+    def with_checks(live: Any, store: Any, *arguments: Any, **options: Any) -> Any:
+        parts = sites[0].fleet.open_checks(tmp_path)
+        return create_app(live, store, *arguments, **options, checks=parts.listing, check_editor=parts.editor)
+
+    def make_site(*arguments: Any) -> GallerySite:
+        sites.append(GallerySite(*arguments))
+        return sites[0]
+
+    async def run_fleet(_seconds: float) -> None:
+        sites[0].fleet.run(1)
+
+    sites: list[GallerySite] = []
+    with (
+        mock.patch("browser.gallery.site.create_app", with_checks),
+        mock.patch.object(capture, "GallerySite", make_site),
+        mock.patch("vagus_controller.checks.editor.sleep", run_fleet),
+        mock.patch.object(status_page, "PAGE_TTL_S", 0.0),
+        capture.play(Situation(lambda _site: None, sites=ONE_HOME)) as site,
+    ):
+        site.fleet.controller.failures |= {ROUTER: SELF_SIGNED, "nas:22": REFUSED, "http://nas": LOGIN}
+        yield site
+
+
+@pytest.fixture
+def api(home: GallerySite) -> Iterator[httpx.Client]:
+    with httpx.Client(base_url=f"{home.url}/api/v1", headers={"Authorization": f"Bearer {TOKEN}"}) as client:
+        yield client
+
+
+def open_fleet(context: BrowserContext, home: GallerySite, user: str = "operator", password: str = PASSWORD) -> Page:
+    context.request.post(f"{home.url}/login", form={"user": user, "password": password})
+    home.stream()
+    page = context.new_page()
+    page.goto(home.url)
+    page.wait_for_selector("#content:not([hidden])")
+    return page
+
+
+def test_owner_adds_changes_and_removes_checks_on_a_phone(context: BrowserContext, home: GallerySite) -> None:
+    page = open_fleet(context, home)
+    page.set_viewport_size({"width": 360, "height": 740})
+    dialog, rows = page.get_by_role("dialog"), page.locator(".checks > li")
+
+    def fill(name: str, target: str) -> None:
+        dialog.get_by_label("Name", exact=True).fill(name)
+        dialog.get_by_label("URL or host:port").fill(target)
+        dialog.get_by_role("button", name="Try and add").click()
+
+    expect(page.locator("#checks")).to_be_hidden()
+    page.get_by_role("button", name="Add check").click()
+    fill("Router", "192.168.1.1")
+    expect(dialog.get_by_role("alert")).to_contain_text("The target must be a URL or host:port")
+    expect(dialog.get_by_label("Accept a self-signed")).to_be_hidden()
+    fill("Router", ROUTER)
+    expect(dialog.get_by_role("status")).to_have_text("Down from pi-1: self-signed <b>cert</b>.")
+    expect(dialog.get_by_label("Run from")).to_have_value("pi-1")
+    assert serious_violations(page) == []
+    dialog.get_by_label("Accept a self-signed").check()
+    dialog.get_by_role("button", name="Try and add").click()
+    expect(dialog.get_by_role("status")).to_have_text(re.compile(r"Up: it answered pi-1 in .* ms\. The check is added"))
+
+    dialog.get_by_role("button", name="Add another").click()
+    fill("NAS", "http://nas")
+    dialog.get_by_label("Expect status 401").check()
+    dialog.get_by_role("button", name="Try and add").click()
+    dialog.get_by_role("button", name="Add another").click()
+    fill("SSH", "nas:22")
+    dialog.get_by_role("button", name="Add anyway").click()
+    expect(dialog).to_be_hidden()
+
+    home.advance(20)
+    page.get_by_role("group", name="Time shown for checks").get_by_text("30 d").click()
+    expect(rows.locator(".check-state")).to_have_text(["Down", "Up", "Up"])
+    expect(rows.locator(".check-uptime")).to_have_text(["0 %uptime", "100 %uptime", "100 %uptime"])
+    expect(rows.first).to_contain_text("refused the connection")
+    expect(rows.last.locator(".check-response")).to_contain_text(" ms")
+    expect(rows.first.locator(".uptime-bar g")).to_have_count(30)
+    expect(rows.first.locator(".uptime-bar .ok")).to_have_count(0)
+    assert page.evaluate("document.documentElement.scrollWidth") == 360
+    assert serious_violations(page) == []
+
+    page.get_by_role("button", name="Change Router").click()
+    expect(dialog.get_by_label("Accept a self-signed")).to_be_checked()
+    dialog.get_by_label("Name", exact=True).fill("Küche")
+    dialog.get_by_label("public status page").check()
+    dialog.get_by_role("button", name="Save").click()
+    expect(rows.filter(has_text="Küche")).to_contain_text(re.compile("public.*100 %"))
+    page.get_by_role("button", name="Change SSH").click()
+    dialog.get_by_role("button", name="Remove").click()
+    page.get_by_role("dialog", name="Remove the check SSH").get_by_role("button", name="Remove").click()
+    expect(rows.locator("strong")).to_have_text(["Küche", "NAS"])
+
+
+def test_viewer_sees_every_check_but_no_secret_and_changes_none(
+    context: BrowserContext, home: GallerySite, api: httpx.Client
+) -> None:
+    own = Service(name="<b>own", ok=True, latency_s=0.1, target="http://ann:s3cret@nas/s3cret")
+    home.fleet.controller.own_checks["pi-2"] = (own,)
+    assert httpx.get(f"{home.url}/status").status_code == 404
+    assert api.post("/check-trials", json={"target": SECRET_URL}).json()["ok"]
+    assert api.post("/checks", json={"name": "Private", "target": "nas:22"}).status_code == 201
+    assert api.post("/checks", json={"name": "Photos", "target": "nas:22", "public": True}).status_code == 201
+    home.advance(20)
+    public = httpx.get(f"{home.url}/status").text
+    assert re.search("Photos.*0.00 % up.*Down", public)
+    assert not re.search("nas|pi-1|refused|Private|b&gt;own", public)
+    assert api.patch("/checks/photos", json={"target": SECRET_URL}).json()["target"] == SECRET_URL
+    assert "set in agent.toml on pi-2" in api.delete("/checks/<b>own").text
+    home.advance(10)
+
+    page = open_fleet(context, home, VIEWER, VIEWER_PASSWORD)
+    expect(page.locator(".checks strong")).to_have_text(["Private", "<b>own", "Photos"])
+    expect(page.locator(".checks > li").nth(1)).to_contain_text("http://nas/… from pi-2, set in agent.toml")
+    expect(page.get_by_role("button", name=re.compile("Add check|Change"))).to_have_count(0)
+    for path in ("/api/v1/checks", "/api/v1/ledger", "/api/v1/events", "/metrics", "/status"):
+        assert "s3cret" not in context.request.get(home.url + path).text(), path
+    assert 'vagus_check_state{check="Private",node="pi-1",state="down"} 1' in api.get(f"{home.url}/metrics").text
+    for method, path in (
+        ("POST", "checks"),
+        ("POST", "check-trials"),
+        ("PATCH", "checks/Photos"),
+        ("DELETE", "checks/Photos"),
+    ):
+        url = f"{home.url}/api/v1/{path}"
+        assert context.request.fetch(url, method=method, data={}, headers={"X-Vagus-Request": "page"}).status == 403
+
+
+def test_vagusctl_tries_a_check_before_it_saves(home: GallerySite) -> None:
+    def ctl(command: str) -> str:
+        output = run_vagusctl(f"checks {command}", home.url)
+        assert max(map(len, output.splitlines())) <= COLUMNS
+        return " ".join(output.split())
+
+    assert "Accept the certificate with --self-signed" in ctl(f"add Router {ROUTER}")
+    assert "--status 401" in ctl("add NAS http://nas")
+    assert "choose the node" in ctl("add Local localhost:80")
+    assert f"{wording.SUGGESTION} pi-" in ctl("add NAS nas:80 --node pi-9")
+    assert "There are no checks" in ctl("")
+    assert ctl(f"add Router {ROUTER} --self-signed --node pi-3").endswith("ms Router added; it runs on pi-3")
+    assert ctl("add SSH nas:22 --force") == "SSH added; it runs on pi-1"
+    assert "already a check named" in ctl("add ssh nas:80")
+    assert "not saved" in ctl("change router --no-self-signed")
+    assert ctl("change router --name 'Main router' --public") == "Main router changed"
+    home.advance(20)
+    assert re.search(r"Main router up \S+ ms 100 % pi-3 https://192.168.1.1 public SSH down .* refused", ctl(""))
+
+    home.fleet.power_off("pi-3")
+    home.advance(60)
+    assert "Main router unseen - 100 %" in ctl("")
+    assert re.search("pi-3 is not reporting.*another node", ctl("add NAS nas:80 --node pi-3"))
+    assert ctl("remove ssh") == "ssh removed"
+    assert "no check 'SSH'" in ctl("remove SSH")
+    entries = [entry for entry in home.fleet.store.ledger(HistoryQuery(100)) if 'check "' in entry.reason]
+    assert [entry.reason for entry in entries[:2]] == [
+        'check "SSH" removed',
+        'check "Router" changed: renamed to "Main router", put on the public status page',
+    ]
+    assert all(entry.who for entry in entries)

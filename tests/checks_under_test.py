@@ -1,0 +1,22 @@
+"""The parts of a controller that store and list checks, around an engine that runs in virtual time."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from pathlib import Path
+
+from vagus_controller.checks.editor import CheckEditor
+from vagus_controller.checks.listing import CheckListing
+from vagus_controller.checks.store import CheckStore
+from vagus_controller.core.engine import Engine
+from vagus_controller.history.check_uptime import CheckUptime
+
+
+class CheckParts:
+    def __init__(self, folder: Path, engine: Engine, now: Callable[[], float], clock: Callable[[], float]) -> None:
+        self.store = CheckStore(folder, engine.checks.set, clock)
+        self.store.read()
+        self.store.send_orders()
+        self.uptime = CheckUptime()
+        self.listing = CheckListing(engine, self.store, self.uptime, now, clock)
+        self.editor = CheckEditor(engine, self.store, self.uptime, now)

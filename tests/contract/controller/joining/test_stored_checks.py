@@ -1,0 +1,88 @@
+"""Tests that the stored checks outlast restarts, damage, a standby controller and a change of nodes."""
+
+from __future__ import annotations
+
+import asyncio
+from pathlib import Path
+
+import pytest
+
+from browser.reference_fleet import ONE_HOME, SimulatedFleet
+from contract.controller.joining.shared_line_harness import Controller
+from profiles_under_test import ProfileParts
+from settings_under_test import make_settings_store
+from vagus_controller.checks.store import FILE_NAME, REMOVED, CheckStore
+from vagus_controller.models.records import Refused
+from vagus_controller.models.service_checks import StoredCheck
+from vagus_protocol.checks import MAX_CHECKS_PER_NODE
+
+NAS = StoredCheck(target="nas.example:80", node="pi-1")
+
+
+def open_store(folder: Path, orders: list[object]) -> CheckStore:
+    store = CheckStore(folder, orders.append, lambda: 1000.0)
+    store.read()
+    store.send_orders()
+    return store
+
+
+def test_standby_saves_and_orders_the_later_change(tmp_path: Path) -> None:
+    hosts, orders = ("a.example.org", "b.example.org"), []
+    first, second = (Controller(tmp_path / host, host, hosts) for host in hosts)
+    stores = {first: open_store(first.folder, []), second: open_store(second.folder, orders)}
+
+    async def send(sender: Controller, receiver: Controller) -> list[str]:
+        stores[sender].tick(sender.replica)
+        sender.send_to(receiver)
+        stores[receiver].tick(receiver.replica)
+        await stores[receiver].flush()
+        return list(open_store(receiver.folder, []).checks)
+
+    async def run() -> None:
+        await stores[first].commit(lambda: {"NAS": NAS})
+        assert await send(first, second) == ["NAS"]
+        await stores[second].commit(lambda: {"NAS": REMOVED})
+        assert await send(first, second) == await send(second, first) == []
+
+    asyncio.run(run())
+    assert orders == [{}, {"pi-1": [NAS.order("NAS")]}, {}]
+    assert (first.folder / FILE_NAME).stat().st_mode & 0o077 == 0
+
+
+@pytest.mark.parametrize("content", ['{"checks": {"NAS"', '{"v": 2}'])
+def test_unusable_file_is_kept_and_stops_no_check(tmp_path: Path, content: str) -> None:
+    file, orders = tmp_path / FILE_NAME, []
+    file.touch(0o600)
+    file.write_text(content)
+    assert not open_store(tmp_path, orders).is_loaded
+    with pytest.raises(Refused, match=FILE_NAME):
+        asyncio.run(SimulatedFleet(ONE_HOME).open_checks(tmp_path).editor.add("NAS", NAS, who="ann"))
+    assert (orders, file.read_text()) == ([], content)
+
+
+def test_checks_follow_a_replacement_and_outlast_a_removal(tmp_path: Path) -> None:
+    fleet = SimulatedFleet(ONE_HOME)
+    checks, engine = fleet.open_checks(tmp_path), fleet.controller.engine
+    profiles = ProfileParts(
+        tmp_path, engine, make_settings_store(tmp_path), lambda: fleet.controller.process.now, checks.editor.move_all
+    )
+    asyncio.run(checks.editor.add("NAS", NAS, who="ann"))
+    fleet.power_off("pi-1")
+    fleet.run(60)
+    asyncio.run(profiles.editor.replace("pi-1", "pi-2", who="ann"))
+    fleet.run(10)
+    assert [(view.node, view.state) for view in fleet.open_checks(tmp_path).listing.current()] == [("pi-2", "up")]
+    engine.remove("pi-2")
+    [view] = checks.listing.current()
+    assert view.state == "unseen"
+    assert "another node" in view.reason
+
+
+def test_full_node_is_refused_and_not_suggested(tmp_path: Path) -> None:
+    checks = SimulatedFleet(ONE_HOME).open_checks(tmp_path)
+    asyncio.run(checks.store.commit(lambda: {f"check {number}": NAS for number in range(MAX_CHECKS_PER_NODE)}))
+    editor = checks.editor
+    with pytest.raises(Refused, match="choose another node"):
+        asyncio.run(editor.add("NAS", NAS, who="ann"))
+    asyncio.run(editor.add("NAS", StoredCheck(target=NAS.target), who="ann"))
+    assert editor.checks["NAS"].node == "pi-2"
