@@ -329,6 +329,12 @@ def test_timer_skips_discovery_while_k3s_only_works(server):
     assert not discovery_inputs.are_unchanged(server, time.monotonic() + discovery_inputs.MAX_AGE_S)
 
 
+def test_k3s_that_is_started_by_hand_starts_discovery(machine):
+    for name, text in process("k3s", "server", "--data-dir", SSD).items():
+        machine.put(name, text)
+    assert not discovery_inputs.are_unchanged(machine, time.monotonic())
+
+
 def test_routes_that_are_withdrawn_again_right_after_their_restoration_are_restored(machine):
     for _ in range(2):
         machine.prefs["AdvertiseRoutes"] = []
