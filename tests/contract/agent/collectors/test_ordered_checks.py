@@ -17,7 +17,7 @@ from typing import Any
 
 import pytest
 
-from contract.agent.collectors.test_services import certificate, http_response, serving
+from contract.agent.collectors.canned_server import http_response, self_signed, serving
 from vagus_agent.collectors import ordered_checks
 from vagus_agent.collectors.check_orders import CheckOrders
 from vagus_agent.collectors.ordered_request import run_order
@@ -25,8 +25,6 @@ from vagus_lab.polling import eventually
 from vagus_protocol import checks
 from vagus_protocol.codec import encode
 from vagus_protocol.messages import CheckFailure, CheckOrder, CheckTrial, Service
-
-__all__ = ["certificate"]
 
 
 class Network:
@@ -158,7 +156,8 @@ def test_hanging_lookups_time_out_and_use_a_bounded_number_of_threads(network: N
     asyncio.run(main())
 
 
-def test_self_signed_certificate_passes_only_if_accepted_and_its_expiry_is_reported(certificate: Path) -> None:
+def test_self_signed_certificate_passes_only_if_accepted_and_its_expiry_is_reported(tmp_path: Path) -> None:
+    certificate = self_signed(tmp_path)
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.load_cert_chain(certificate, certificate.with_suffix(".key"))
 

@@ -4,15 +4,14 @@ from __future__ import annotations
 
 import asyncio
 import ssl
-import subprocess
-from collections.abc import AsyncIterator, Sequence
-from contextlib import asynccontextmanager
+from collections.abc import Sequence
 from ipaddress import ip_address
 from pathlib import Path
 
 import pytest
 
 import wording
+from contract.agent.collectors.canned_server import http_response, self_signed, serving
 from vagus_agent.collectors.services import ServiceChecks, run_check
 from vagus_agent.config import Address, CheckConfig
 from vagus_lab.polling import DEFAULT_TIMEOUT_S, eventually
@@ -22,44 +21,6 @@ from vagus_protocol.messages import Service
 # The node's own addresses, which checks must connect from. The kernel would never choose 127.0.0.9 as a source by
 # itself, so seeing it proves that the check chose it.
 SERVICE_ADDRESSES: tuple[Address, ...] = (ip_address("127.0.0.9"), ip_address("::1"))
-
-
-class CannedServer:
-    """A loopback server that replies with `response` and records each client's address and request."""
-
-    def __init__(self, response: bytes) -> None:
-        self.response = response
-        self.client_addresses: list[str] = []
-        self.requests: list[bytes] = []
-        self.port = 0
-
-    async def serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        self.client_addresses.append(writer.get_extra_info("peername")[0])
-        try:
-            if request := await reader.readline():
-                self.requests.append(request + await reader.readline())
-                writer.write(self.response)
-                await writer.drain()
-            if not self.response:
-                await reader.read()
-        except ConnectionError:
-            pass
-        finally:
-            writer.close()
-
-
-@asynccontextmanager
-async def serving(
-    response: bytes = b"", host: str = "127.0.0.1", context: ssl.SSLContext | None = None
-) -> AsyncIterator[CannedServer]:
-    server = CannedServer(response)
-    async with await asyncio.start_server(server.serve, host, 0, ssl=context) as listener:
-        server.port = listener.sockets[0].getsockname()[1]
-        yield server
-
-
-def http_response(status: str) -> bytes:
-    return f"HTTP/1.1 {status}\r\nContent-Length: 0\r\n\r\n".encode()
 
 
 async def check_service(
@@ -130,25 +91,8 @@ def test_failed_checks_give_descriptive_reasons() -> None:
     asyncio.run(main())
 
 
-@pytest.fixture
-def certificate(tmp_path: Path) -> Path:
-    """Create a self-signed certificate for 127.0.0.1."""
-    result = subprocess.run(
-        [
-            *("openssl", "req", "-x509", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-nodes"),
-            *("-days", "2", "-subj", "/CN=web", "-addext", "subjectAltName=IP:127.0.0.1"),
-            *("-keyout", str(tmp_path / "web.key"), "-out", str(tmp_path / "web.crt")),
-        ],
-        capture_output=True,
-        text=True,
-        timeout=60,
-        check=False,
-    )
-    assert result.returncode == 0, result.stderr
-    return tmp_path / "web.crt"
-
-
-def test_https_check_verifies_the_certificate_against_ca_file(certificate: Path) -> None:
+def test_https_check_verifies_the_certificate_against_ca_file(tmp_path: Path) -> None:
+    certificate = self_signed(tmp_path)
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.load_cert_chain(certificate, certificate.with_suffix(".key"))
 
