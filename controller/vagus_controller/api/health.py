@@ -73,7 +73,16 @@ class ControllerHealth:
         # before they set the URL, so mention the missing URL.
         linkless = config.notify.channel and not config.http.url
         links = [_NO_LINKS] if linkless else []
-        return [*disks, *accounts, *self.settings.notes, *links, *self.heartbeat.notes, *self._unmatched_settings()]
+        orphans = self.checks.describe_orphans(self.engine.removed)
+        return [
+            *disks,
+            *accounts,
+            *self.settings.notes,
+            *links,
+            *orphans,
+            *self.heartbeat.notes,
+            *self._unmatched_settings(),
+        ]
 
     def report(self) -> None:
         """Report this controller's disk problems to the engine, and add each new warning to the event log.

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable
 from typing import Final, NamedTuple
 from urllib.parse import urlsplit
@@ -20,6 +21,8 @@ from vagus_controller.models.service_checks import ServiceCheckView, UptimeRange
 _RANGES: Final = {"24h": (HALF_HOUR_S, 48), "30d": (DAY_S, 30)}
 # Seconds between two samples for the uptime. An ordered check has a new result only every 30 s.
 _SAMPLE_INTERVAL_S: Final = 5.0
+# Seconds between two looks for checks from agent.toml while the fleet has no checks. A look reads every node's report.
+_IDLE_INTERVAL_S: Final = 60.0
 
 
 class PublicCheck(NamedTuple):
@@ -56,13 +59,18 @@ class CheckListing:
         self._uptime = uptime
         self._now = now
         self._clock = clock
-        self._sample_due = 0.0
+        self._sampled_at = -math.inf
+        self._has_checks = False
 
     def tick(self) -> None:
         """Add the checks' present states to their uptime."""
-        if (now := self._now()) >= self._sample_due:
-            self._sample_due = now + _SAMPLE_INTERVAL_S
-            passing = {_uptime_key(view): view.state == "up" for view in self.current() if view.state != "unseen"}
+        now = self._now()
+        if now - self._sampled_at < _SAMPLE_INTERVAL_S:
+            return
+        if self._has_checks or self._store.checks or now - self._sampled_at >= _IDLE_INTERVAL_S:
+            views = self.current()
+            self._sampled_at, self._has_checks = now, bool(views)
+            passing = {_uptime_key(view): view.state == "up" for view in views if view.state != "unseen"}
             self._uptime.add(passing, now, self._clock())
 
     def current(self) -> list[ServiceCheckView]:

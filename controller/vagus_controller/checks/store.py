@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Collection, Mapping
 from pathlib import Path
 from typing import Final
 
@@ -49,6 +49,11 @@ class CheckStore(ReplicatedTable[StoredCheck]):
     def checks(self) -> dict[str, StoredCheck]:
         """The checks by name, without the removed ones."""
         return {name: check for name, check in self.entries.items() if check.target}
+
+    def describe_orphans(self, removed: Collection[str]) -> list[str]:
+        """Return a warning for each of the `removed` nodes that still has checks."""
+        nodes = sorted({check.node for check in self.entries.values() if check.node in removed})
+        return [f"nobody runs the checks of the removed node {node}: move them to another node" for node in nodes]
 
     def send_orders(self) -> None:
         """Order the checks, unless the file is unreadable: an empty list would stop them on every node."""

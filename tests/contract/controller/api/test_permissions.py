@@ -24,13 +24,14 @@ COMMANDS = (
     *("switchover", "failback", "pairs/1/approve", "plans", "drills", "pauses", "joining", "windows", "mutes"),
     *("upgrades", "upgrades/rollout", "upgrades/waiting", "restarts", "peers", "joining/1/failover"),
     *("incidents/1/acknowledge", "incidents/1/note", "incidents/1/resolve"),
-    *("notifications/test", "heartbeat/test", "settings/restore"),
+    *("notifications/test", "heartbeat/test", "settings/restore", "checks", "check-trials"),
 )
 # The allowed callers of each route, and a body valid enough to reach the permission check. Every route that changes
 # state must be listed.
 PERMISSIONS = {
     **{f"post {path}": (OPERATORS, {}) for path in COMMANDS},
-    **{f"delete {path}/1": (OPERATORS, None) for path in ("pauses", "windows", "joining")},
+    **{f"delete {path}/1": (OPERATORS, None) for path in ("pauses", "windows", "joining", "checks")},
+    "patch checks/1": (OPERATORS, {}),
     "post join-lines": (OPERATORS, {}),
     "delete join-lines/1": (OPERATORS, None),
     "delete upgrades/rollout": (OPERATORS, None),

@@ -76,6 +76,8 @@ def test_checks_follow_a_replacement_and_outlast_a_removal(tmp_path: Path) -> No
     [view] = checks.listing.current()
     assert view.state == "unseen"
     assert "another node" in view.reason
+    [warning] = checks.store.describe_orphans(engine.removed)
+    assert "pi-2" in warning
 
 
 def test_full_node_is_refused_and_not_suggested(tmp_path: Path) -> None:
