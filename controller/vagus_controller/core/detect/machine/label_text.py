@@ -11,6 +11,7 @@ _ABBREVIATIONS: Final = {
     "api": "API",
     "cpu": "CPU",
     "dns": "DNS",
+    "https": "HTTPS",
     "io": "I/O",
     "magicdns": "MagicDNS",
     "raid": "RAID",
