@@ -31,7 +31,7 @@ def lab() -> Iterator[ReferenceLab]:
 
 
 def overlay_ends(entry):
-    return [end["link"] or {} for end in entry["paths"][0]["ends"]]
+    return [end["link"] or {} for path in entry["paths"][:1] for end in path["ends"]] or [{}, {}]
 
 
 def asleep(lab):
