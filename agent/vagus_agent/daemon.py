@@ -634,6 +634,7 @@ class Agent:
         self, path: str, carried: Mapping[str, int], subnets: Mapping[str, Sequence[Network]]
     ) -> None:
         self._traffic.record_counters(path, carried, monotonic())
+        self._core.on_tunnel_bytes(path, carried, monotonic())
         self._cluster.set_advertised_subnets(subnets)
         await self._poller.poll()
 

@@ -12,15 +12,17 @@ from collections import defaultdict
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 
-from sim.links import ProbedLinks
+from sim.links import LinkOwner, ProbedLinks
 from sim.network import SimNetwork
 from sim.scheduler import Scheduler
-from vagus_agent.links.prober import ProbeDatagram
+from vagus_agent.links.prober import ProbeDatagram, Prober
 
 OVERLAY = "overlay"
 # Tailscale pings a peer until this many seconds after the last packet. WireGuard's keys last longer.
 _ACTIVE_S, _KEYS_S = 45.0, 120.0
 _RETRY_S, _RETRY_JITTER_S = 5.0, 0.334
+_PACKET_BYTES = 128
+_STATUS_S = 30.0
 _DETOUR_S, _RELAY_DELAY_S = 1.0, 0.08
 
 
@@ -30,6 +32,8 @@ class Session:
     used_at: float = -math.inf
     # The seconds for which Tailscale has been pinging.
     active_s: float = 0.0
+    # The bytes that the tunnel has carried.
+    total: int = 0
     # The number of handshakes that are yet to be lost.
     stalls: int = 0
     # When each end last began a handshake, and the packets that wait for it.
@@ -49,6 +53,23 @@ class SessionLinks(ProbedLinks):
         self.busy.add(frozenset((node, peer)))
         self._begin_handshake(node, peer)
         self._watch_silence(node, peer)
+
+    def send_slight_traffic(self, node: str, peer: str) -> None:
+        """Send too little for the pair to count as busy."""
+        self._begin_handshake(node, peer)
+        session = self.sessions[frozenset((node, peer))]
+        session.total += _PACKET_BYTES
+        session.used_at = self._scheduler.now if self._is_open(node, peer) else session.used_at
+
+    def start(self, owner: LinkOwner) -> Prober:
+        owner.process.after(_STATUS_S, self._read_status, owner)
+        return super().start(owner)
+
+    def _read_status(self, owner: LinkOwner) -> None:
+        node = owner.config.node
+        totals = {peer: self.sessions[frozenset((node, peer))].total for peer in owner.core.links.by_peer}
+        owner.core.on_tunnel_bytes(OVERLAY, totals, owner.process.now)
+        owner.process.after(_STATUS_S, self._read_status, owner)
 
     def _has_traffic(self, node: str, peer: str) -> bool:
         return frozenset((node, peer)) in self.busy
@@ -75,7 +96,7 @@ class SessionLinks(ProbedLinks):
                 self._begin_handshake(node, send.peer)
             else:
                 session.active_s += min(now - session.used_at, _ACTIVE_S)
-                session.used_at = now
+                session.used_at, session.total = now, session.total + _PACKET_BYTES
                 if now - session.opened_at < _DETOUR_S:
                     self._scheduler.after(_RELAY_DELAY_S, self._send_later, node, send)
                 else:

@@ -150,6 +150,29 @@ def test_traffic_wakes_a_pair_and_its_handshake_is_no_cut(stalls):
     assert fleet.run(200, lambda: pair in fleet.asleep()) < 100
 
 
+def test_one_packet_wakes_a_pair_briefly():
+    fleet = Fleet()
+    pair = fleet.cold_pair()
+    fleet.run(100)
+    fleet.links.send_slight_traffic(*pair)
+    assert fleet.run(60, lambda: pair not in fleet.asleep()) <= 30
+    assert fleet.run(300, lambda: pair in fleet.asleep()) <= 150
+    assert fleet.changes == []
+
+
+def test_pair_with_slight_but_steady_traffic_is_watched_as_in_an_awake_fleet():
+    fleet = Fleet()
+    pair = fleet.cold_pair()
+    for _ in range(40):
+        fleet.links.send_slight_traffic(*pair)
+        fleet.run(10)
+    assert pair not in fleet.asleep()
+    assert not any(link.sleep.is_cold(link.schedule.last_sent) for link in fleet.ends(pair))
+    fleet.cut([pair])
+    fleet.links.start_traffic(*pair)
+    assert fleet.run(_QUIET_S, fleet.moved) < 1.0
+
+
 def test_check_survives_three_lost_handshakes():
     fleet = Fleet()
     pair = fleet.cold_pair()

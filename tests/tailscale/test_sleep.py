@@ -52,7 +52,7 @@ def until_cold_pair(lab):
 
     def find():
         entries = (entry for entry in fleet(lab)["pairs"] if all(end.get("asleep") for end in overlay_ends(entry)))
-        return next((each for each in entries if all(200 < end["proven_s"] < 500 for end in overlay_ends(each))), None)
+        return next((each for each in entries if all(200 < end["proven_s"] < 480 for end in overlay_ends(each))), None)
 
     return tuple(until(find, "a pair that has slept for 200 s", _FALL_ASLEEP_S, every_s=5)["nodes"])
 
@@ -70,6 +70,7 @@ def test_tailscale_stops_pinging_the_pairs_that_sleep(lab):
         sleeping = asleep(lab)
         samples.append((len(sleeping & active_on_tailscale(lab)), len(sleeping)))
         time.sleep(10)
+    assert min(count for _, count in samples) >= _MIN_ASLEEP, samples
     # A check keeps Tailscale active for about a tenth of the time.
     assert sum(active for active, _ in samples) < sum(count for _, count in samples) / 4, samples
     for entry in fleet(lab)["pairs"]:

@@ -198,12 +198,19 @@ class AgentCore:
         """Return the next step. For "read", the shell calls `on_traffic`. In any case, it then calls `on_step_done`."""
         if has_news:
             self.wake(wakeups.CONNECTION_CHANGED, now)
+            if any(link.sleep.asleep for link in self.links.all):
+                self.wake(wakeups.SLEEP_DISTURBED, now)
         exposed = self.links.by_peer.keys() - self._protected() - self.links.monitored
         return self.pacer.choose_step(has_news, tunnels_changing, exposed, now)
 
     def on_traffic(self, traffic: Mapping[str, float], members: Collection[str], now: float) -> None:
         self.pacer.on_traffic(traffic, members, now)
         self._set_pace(now)
+
+    def on_tunnel_bytes(self, path: str, totals: Mapping[str, int], now: float) -> None:
+        self.prober.on_tunnel_bytes(path, totals, now)
+        if self.prober.stale:
+            self.outbox.poll_prober()
 
     def on_retransmissions(self, peers: Collection[str], now: float) -> None:
         self.prober.on_retransmissions(peers, now)

@@ -31,6 +31,7 @@ TRAFFIC: Final = Wakeups(
 )
 CONNECTION_CHANGED: Final = Wakeups(hurry=("ports",), seconds=0.0)
 PACE_CHANGED: Final = Wakeups(("copy_conditions",))
+SLEEP_DISTURBED: Final = Wakeups(hurry=("tailscale",), seconds=0.0)
 PAIR_CHECKED: Final = Wakeups(hurry=("route_checks", "pod_pings"), seconds=0.0)
 DECISION_RECEIVED: Final = Wakeups(("copies",))
 LINK_CHANGED: Final = Wakeups(("copies",), (*TRAFFIC.hurry, "traffic", "obstacles", "pod_pings", "tunnels"))

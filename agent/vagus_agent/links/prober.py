@@ -240,6 +240,12 @@ class Prober:
             self._hurry_failover(link, now)
             self.stale = True
 
+    def on_tunnel_bytes(self, path: str, totals: Mapping[str, int], now: float) -> None:
+        """Wake the sleeping pairs that have any traffic at all. `totals` has the tunnel's bytes for each peer."""
+        for link in self.links:
+            if link.path == path and link.sleep.on_counters(totals.get(link.peer, 0), link.schedule.last_sent, now):
+                self.stale |= self._intervals.retune(link, now)
+
     def on_retransmissions(self, peers: Collection[str], now: float) -> None:
         """Test the monitored pairs among `peers`, because TCP has retransmitted to these peers."""
         for link in self.links if peers else ():
@@ -527,8 +533,9 @@ class Prober:
                 elif other is not link:
                     self._start_early_burst(other, now, asked=True)
         elif link.sleep.has_slept:
+            link.sleep.on_peer_probe(now, is_awake=0 < packet.interval_ms < 1000 * sleep.JOIN_AFTER_S)
             if packet.interval_ms and now - link.schedule.last_sent >= sleep.JOIN_AFTER_S:
-                link.probe_soon(now)
+                link.schedule.send_by(now)
                 self.stale = True
         elif (
             packet.interval_ms

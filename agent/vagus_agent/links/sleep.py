@@ -40,6 +40,13 @@ _DETOUR_S: Final = 3.0
 # Tailscale's status describes a sleeping pair only in this span of seconds after a check. It is "idle" or shows the
 # relay before and afterwards.
 _STATUS_FROM_S, _STATUS_UNTIL_S = 5.0, 38.0
+# A pair stays awake for the first time after slight traffic, such as one short connection. If that traffic is found
+# again within `_RECURS_S` of falling asleep, it keeps Tailscale active anyway, and the second time applies.
+_STIRRED_S, _STIRRED_AGAIN_S, _RECURS_S = 60.0, 3600.0, 180.0
+# The tunnel's counters show slight traffic if they grow by more than two keepalives.
+_KEEPALIVE_BYTES: Final = 64
+# Seconds after the last probe by which vagus's other tests, and the keepalives that answer them, are over.
+_OWN_TESTS_S: Final = 50.0
 # A handshake that is not repeated takes this many seconds, plus a round trip.
 _HANDSHAKE_S: Final = 0.3
 
@@ -58,21 +65,52 @@ class Sleep:
     checked_at: float = -inf
     # True once this series has asked the witnesses of both ends whether more than this link has failed.
     has_asked: bool = False
+    # When the peer last probed this link, and when its probes last showed that it keeps the session open.
+    heard_at: float = -inf
+    kept_open_at: float = -inf
+    # The link may not sleep before this time, because it has had slight traffic.
+    stirred_until: float = -inf
+    _asleep_since: float = -inf
+    # The time and the value of the last reading of the tunnel's counters.
+    _counted: tuple[float, int] = (-inf, 0)
 
     def is_cold(self, now: float) -> bool:
-        return self.has_slept and (self.knocking_since is not None or now - self.confirmed_at > _WARM_S)
+        has_expired = now - max(self.confirmed_at, self.kept_open_at) > _WARM_S
+        return self.has_slept and (self.knocking_since is not None or has_expired)
 
     def is_resting(self, now: float) -> bool:
         """Return whether routine tests of the pair must wait, because they would wake Tailscale or get no answer."""
-        return self.is_cold(now) or (self.asleep and now - self.checked_at > _TESTS_S)
+        return self.is_cold(now) or (self._is_silent(now) and now - self.checked_at > _TESTS_S)
 
     def hides_status(self, now: float) -> bool:
         """Return whether Tailscale's status says nothing about how the pair is connected."""
         since_s = now - self.checked_at
-        return since_s < _STATUS_FROM_S or self.is_cold(now) or (self.asleep and since_s > _STATUS_UNTIL_S)
+        return since_s < _STATUS_FROM_S or self.is_cold(now) or (self._is_silent(now) and since_s > _STATUS_UNTIL_S)
 
-    def fall_asleep(self) -> None:
+    def _is_silent(self, now: float) -> bool:
+        return self.asleep and now - self.kept_open_at > _STATUS_UNTIL_S
+
+    def fall_asleep(self, now: float) -> None:
         self.asleep = self.has_slept = True
+        self._asleep_since = now
+
+    def on_peer_probe(self, now: float, *, is_awake: bool) -> None:
+        if is_awake and _DETOUR_S < now - self.heard_at <= _WARM_S:
+            self.kept_open_at = now
+        self.heard_at = now
+
+    def on_counters(self, total: int, probed_at: float, now: float) -> bool:
+        """Record the tunnel's bytes for the peer, and return whether they show traffic of a sleeping pair.
+
+        They count only once vagus's own tests have certainly ended at both ends. `probed_at` is this end's last probe.
+        """
+        (before_at, before), self._counted = self._counted, (now, total)
+        # Tailscale resets the counters of a peer that has been idle for some minutes.
+        grown = total - before if total >= before else total
+        if not self.asleep or grown <= _KEEPALIVE_BYTES or before_at - max(probed_at, self.heard_at) <= _OWN_TESTS_S:
+            return False
+        self.stirred_until = now + (_STIRRED_AGAIN_S if now - self._asleep_since < _RECURS_S else _STIRRED_S)
+        return True
 
     def wake(self, now: float) -> None:
         self.asleep, self.has_slept = False, self.is_cold(now)

@@ -40,7 +40,7 @@ class Sleepers:
                 if other is not link and link.sleep.has_slept:
                     other.probe_after(sleep.KNOCK_S, now)
         elif may_sleep and not link.sleep.has_slept and now - link.since >= sleep.SETTLE_S:
-            link.sleep.fall_asleep()
+            link.sleep.fall_asleep(now)
             every_s = sleep.CHECK_S + (0.0 if starts_checks else sleep.OVERDUE_S)
             # Spread the checks of the fleet's pairs over the whole period.
             share = (self._own_hash + peer.hash) % 1024 / 1024 if starts_checks else 1.0
@@ -48,6 +48,8 @@ class Sleepers:
 
     def _may_sleep(self, link: LinkMonitor, now: float) -> bool:
         if link.peer not in self.allowed or not link.carries or link is not self._primary(link.peer):
+            return False
+        if now < link.sleep.stirred_until:
             return False
         is_sound = link.is_steady(now) and not link.blocked_ports and not link.listing.is_missing
         return is_sound and all(each.state not in (DOWN, UNKNOWN) for each in self._peers[link.peer].links.values())

@@ -27,7 +27,7 @@ def table():
     for link in table.all:
         link.state = UP
     overlay = table.all[0]
-    overlay.sleep.fall_asleep()
+    overlay.sleep.fall_asleep(0.0)
     overlay.sleep.on_knock(999.9)
     assert overlay.sleep.on_answer(999.9, 1000.0, is_slow=False)
     overlay.on_reply(0.1, 999.9, 1000.0, idle=True)
