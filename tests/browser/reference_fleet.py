@@ -67,13 +67,8 @@ REFERENCE: Sites = {"cloud": ("vps",), **home_sites(austin=5, berlin=4, lima=4, 
 THREE: Sites = home_sites(austin=1, berlin=1, tokyo=1)
 # Three Pis without etcd.
 ONE_HOME: Sites = {"berlin": ("pi-1", "pi-2", "pi-3")}
-# A typical owner's machines, for the README's picture.
-HOMELAB: Sites = {
-    "home": ("pihole", "homeassistant", "jellyfin", "nas", "octoprint", "retropie"),
-    "parents": ("adguard", "photoframe", "printer", "restic"),
-    "cabin": ("camera", "heating", "solar", "weather"),
-    "cloud": ("vps",),
-}
+# A small k3s cluster, for the README's picture.
+CLUSTER: Sites = home_sites(austin=5, berlin=4, tokyo=4)
 HUNDRED: Sites = {"cloud": ("vps",), **home_sites(austin=20, berlin=20, lima=19, oslo=20, tokyo=20)}
 MEMBERS = ("austin-1", "berlin-1", "tokyo-1")
 # The site behind carrier-grade NAT, whose pairs with other homes are relayed.
@@ -85,9 +80,6 @@ _COORDINATES = {
     "berlin": (42, 10),
     "lima": (-48, -52),
     "oslo": (40, 48),
-    "home": (10, 6),
-    "parents": (-9, 12),
-    "cabin": (16, -21),
     "tokyo": (5, 92),
 }
 # The largest fleet that is a full mesh, because an agent supports at most 80 peers.

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from functools import cache
 
-from browser.reference_fleet import HOMELAB, HUNDRED, ONE_HOME, REFERENCE, THREE, SimulatedFleet, Sites
+from browser.reference_fleet import CLUSTER, HUNDRED, ONE_HOME, REFERENCE, THREE, SimulatedFleet, Sites
 from vagus_controller.models.service_checks import StoredCheck
 from vagus_protocol.messages import Service
 from vagus_protocol.path_names import name_overlay
@@ -17,10 +17,15 @@ _CHECKS = {
     "Pi-hole": "192.168.1.2:53",
     "Router": "https://192.168.1.1",
 }
+_CLUSTER_CHECKS = {
+    "k3s API": "192.168.1.10:6443",
+    "k3s ingress": "https://apps.example.org",
+    "Photos": _CHECKS["Photos"],
+}
 
 
-def _after_a_day(sites: Sites, remaining_s: float, site: str = "berlin") -> SimulatedFleet:
-    """Return a fleet with a day of history, in which `site` lost Tailscale for 40 minutes, nine hours ago.
+def _after_a_day(sites: Sites, remaining_s: float, checks: Mapping[str, str] = _CHECKS) -> SimulatedFleet:
+    """Return a fleet with a day of history, in which Berlin lost Tailscale for 40 minutes, nine hours ago.
 
     The fleet has a few checks, and one of them failed for that time too.
 
@@ -29,16 +34,16 @@ def _after_a_day(sites: Sites, remaining_s: float, site: str = "berlin") -> Simu
     fleet = SimulatedFleet(sites, history_s=24 * _HOUR_S + 40 * 60 + remaining_s + 180)
     nodes = [node for members in sites.values() for node in members if node != "vps"]
     fleet.load_checks(
-        {name: StoredCheck(target=_CHECKS[name], node=node) for name, node in zip(_CHECKS, nodes, strict=False)}
+        {name: StoredCheck(target=checks[name], node=node) for name, node in zip(checks, nodes, strict=False)}
     )
     fleet.run(10)
     fleet.skip_time(15 * _HOUR_S)
-    fleet.set_path("overlay", sites[site], cut=True)
+    fleet.set_path("overlay", sites["berlin"], cut=True)
     fleet.controller.failures[_CHECKS["Photos"]] = Service(name="", ok=False)
     fleet.run(10)
     fleet.skip_time(40 * 60)
     fleet.controller.failures.clear()
-    fleet.set_path("overlay", sites[site], cut=False)
+    fleet.set_path("overlay", sites["berlin"], cut=False)
     fleet.run(140)
     fleet.skip_time(9 * _HOUR_S)
     return fleet
@@ -68,9 +73,11 @@ def node_cut(make_fleet: FleetFactory = _quiet_day, sites: Sites = REFERENCE) ->
     return fleet
 
 
-def homelab() -> SimulatedFleet:
-    fleet = _after_a_day(HOMELAB, 41, "parents")
-    fleet.set_path("overlay", ["camera"], cut=True)
+def cluster() -> SimulatedFleet:
+    """Simulate a cluster in which an etcd member loses Tailscale, and another node has a load spike."""
+    fleet = _after_a_day(CLUSTER, 41, _CLUSTER_CHECKS)
+    fleet.set_path("overlay", ["tokyo-1"], cut=True)
+    fleet.controller.tasks["berlin-2"] = 25
     fleet.run(41)
     return fleet
 
@@ -108,7 +115,7 @@ SCENES: dict[str, Callable[[], SimulatedFleet]] = {
     "quorum-lost": lambda: quorum_lost(_after_a_day),
     "bad-day": bad_day,
     "one-home": one_home,
-    "homelab": homelab,
+    "cluster": cluster,
     "three": lambda: node_cut(sites=THREE),
     "hundred": lambda: node_cut(sites=HUNDRED),
 }

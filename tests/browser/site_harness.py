@@ -358,7 +358,7 @@ class SiteHarness:
         operator.event_entries, operator.channel_views = [], ()
         self._checks.listing = fleet.checks and fleet.checks.listing
         self.availability.restore(fleet.availability.dump())
-        self.publish("fleet", replace(fleet.view(), fleet="homelab"))
+        self.publish("fleet", replace(fleet.view(), fleet="homelab", version=operator.view.version))
 
     def authenticate(self, context: BrowserContext) -> None:
         """Sign the browser context in as the operator by posting the login form, without loading the page."""

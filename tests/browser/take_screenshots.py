@@ -28,7 +28,7 @@ from vagus_lab.chromium import chromium
 IMAGES = Path(__file__).resolve().parents[2] / "docs" / "images"
 MAX_BYTES = 150_000
 DESKTOP, PHONE = ViewportSize(width=1440, height=900), ViewportSize(width=390, height=844)
-LAPTOP = ViewportSize(width=1280, height=744)
+LAPTOP = ViewportSize(width=1280, height=897)
 # Frames a screenshot of a laptop and one of a phone. The background stays transparent, to suit both themes of a reader.
 SIDE_BY_SIDE = """<body style="margin: 0"><div id="both" style="display: inline-flex; gap: 20px; align-items: start">
 <img src="data:image/png;base64,{}" style="border: 1px solid #b9c1be; border-radius: 12px">
@@ -55,7 +55,7 @@ class Screenshot(NamedTuple):
 
 
 DOCS_SCREENSHOTS = (
-    Screenshot("fleet-light", "homelab", size=LAPTOP, with_phone=True),
+    Screenshot("fleet-light", "cluster", size=LAPTOP, with_phone=True),
     Screenshot("fleet-well", "well"),
     Screenshot("fleet-home-offline", "home-offline"),
     Screenshot("fleet-quorum-lost", "quorum-lost", scheme="dark"),
