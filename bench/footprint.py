@@ -213,7 +213,12 @@ def parse_options(arguments: Sequence[str] | None = None) -> argparse.Namespace:
     parts = ("large", "small", "three")
     parser.add_argument("--parts", nargs="+", choices=parts, default=parts[:2], help="default: large small")
     parser.add_argument("--seconds", type=float, default=480.0, help="how long to measure (default 480)")
-    parser.add_argument("--settle", type=float, default=240.0, help="seconds for idle pairs to fall asleep (240)")
+    parser.add_argument(
+        "--settle",
+        type=float,
+        default=240.0,
+        help="seconds to wait first (default 240); up to half as long again while pairs are falling asleep",
+    )
     parser.add_argument("--peers", type=int, default=17, help="of each agent in the large fleet (default 17)")
     parser.add_argument("--json", type=Path, metavar="FILE")
     options = parser.parse_args(arguments)

@@ -55,6 +55,8 @@ systemctl restart vagus-controller
 _IGNORE_SHARED: Final = "for name in cpu io memory oom '/dev/md*' /; do vagusctl health ignore \"$name\"; done"
 _DISCOVER, _NAMES = "vagus-discover", "vagus-names"
 _START_S, _INSTALL_S = 240.0, 900.0
+# Seconds between the last query and the window. Tailscale pings a peer for 45 s after its pair has fallen asleep.
+_QUIET_S: Final = 50.0
 _STARTED_AT: Final = time.monotonic()
 
 
@@ -155,6 +157,9 @@ class MeasuredFleet:
         size = len(self.members) + 1
         return size * (size - 1) // 2 - sum(all_proven([pair]) for pair in self._ask("links"))
 
+    def count_asleep(self) -> int:
+        return sum(map(is_asleep, self._ask("links")))
+
     # --- measuring ---------------------------------------------------------------------------------------------------
 
     def _read_units(self, name: str) -> dict[str, Usage]:
@@ -186,9 +191,8 @@ class MeasuredFleet:
         for title in incidents:
             _echo(f"open incident among {len(self.members) + 1} nodes: {title}")
         active = fmean(sum(peer["Active"] for peer in status["Peer"].values()) for status in statuses)
-        asleep = sum(map(is_asleep, self._ask("links")))
-        state = {"active_peers": active, "asleep": asleep, "unproven": self.count_unproven(), "incidents": incidents}
-        self.states.append(state)
+        counts = {"asleep": self.count_asleep(), "unproven": self.count_unproven()}
+        self.states.append({"active_peers": active, "incidents": incidents, **counts})
 
     def _cpu_s(self, host: BootedHost, unit: str) -> float:
         usage = self._read_units(host.name).get(unit)
@@ -260,6 +264,19 @@ def _install(stack: ExitStack, sizes: dict[str, int]) -> dict[str, MeasuredFleet
     return fleets
 
 
+def _wait_for_sleep(fleets: list[MeasuredFleet], longest_s: float) -> None:
+    """Wait until each fleet of more than five nodes has sleeping pairs, and their number no longer grows."""
+    deadline, large = time.monotonic() + longest_s, [fleet for fleet in fleets if len(fleet.members) >= 5]
+    before = [0] * len(large)
+    while time.monotonic() < deadline:
+        counts = [fleet.count_asleep() for fleet in large]
+        if all(0 < count <= earlier for count, earlier in zip(counts, before, strict=True)):
+            return
+        _echo(f"sleeping pairs: {', '.join(map(str, counts))}")
+        before = counts
+        time.sleep(15)
+
+
 def _measure(fleets: list[MeasuredFleet], settle_s: float, seconds: float) -> None:
     _echo("waiting until both paths of every pair are proven")
     for fleet in fleets:
@@ -271,11 +288,11 @@ def _measure(fleets: list[MeasuredFleet], settle_s: float, seconds: float) -> No
     settled_at = time.monotonic() + settle_s
     with ThreadPoolExecutor() as pool:
         list(pool.map(MeasuredFleet.time_names, fleets))
-    # The queries come a while before the window, because a connection keeps an agent busy for half a minute.
-    _sleep_until(settled_at - 40)
+    _sleep_until(settled_at - _QUIET_S - 15)
+    _wait_for_sleep(fleets, settle_s / 2)
     for fleet in fleets:
         fleet.note_state()
-    _sleep_until(settled_at)
+    time.sleep(min(_QUIET_S, settle_s))
     _echo(f"measuring for {seconds:.0f} s")
     started_at = time.monotonic()
     for number, half in enumerate((0, 1, None)):
