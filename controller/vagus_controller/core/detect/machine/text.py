@@ -9,7 +9,7 @@ from typing import Any, Final
 from vagus_controller.core.detect.machine.check import Check
 from vagus_controller.core.detect.machine.checks import BY_CODE
 from vagus_controller.core.detect.machine.checks.kubernetes_services import SERVICE_PREFIX
-from vagus_controller.core.detect.machine.checks.service_checks import CHECK_PREFIX
+from vagus_controller.core.detect.machine.checks.service_checks import ALL_CHECKS, CHECK_PREFIX
 from vagus_controller.core.detect.machine.fault import MachineFault
 from vagus_controller.core.detect.machine.label_text import SUBJECT_LABELS
 from vagus_controller.core.detect.machine.variants import MILDER_STAGES, parse_rule, rule_name
@@ -62,9 +62,10 @@ def recovery(code: str, node: str, subject: str) -> str:
 
 def removed(node: str, subject: str) -> str:
     """Return the ending of a fault whose check does not exist any more, or "" if the subject is no check."""
-    if subject.startswith(CHECK_PREFIX):
-        return _fill("{subject} on {node} was removed or changed", node, subject)
-    return _fill("{node} has no checks any more", node, subject) if subject == "checks" else ""
+    template = (
+        "{node} has no checks any more" if subject == ALL_CHECKS else "{subject} on {node} was removed or changed"
+    )
+    return _fill(template, node, subject) if subject.startswith(CHECK_PREFIX) else ""
 
 
 def eased(fault_title: str) -> str:

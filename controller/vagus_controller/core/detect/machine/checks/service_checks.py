@@ -15,6 +15,8 @@ from vagus_protocol import health
 from vagus_protocol.messages import CheckFailure
 
 CHECK_PREFIX: Final = "check:"
+# No check can have this name. A plain word would not do, because release 0.8 rejects a rule with an unknown one.
+ALL_CHECKS: Final = f"{CHECK_PREFIX}(all)"
 FAILING_CHECK: Final = "failing-check"
 _EXPIRING: Final = "expiring-https-certificate"
 _DAY_S: Final = 86_400.0
@@ -104,7 +106,7 @@ def _unrun(seen: Observation) -> Iterator[tuple[str, UnrunChecks]]:
     if ordered := seen.around.checks.ordered(seen.node):
         running = {each.name for each in seen.witnesses.checks.results(seen.node) if each.order}
         if names := tuple(name for name in ordered if name not in running):
-            yield "checks", UnrunChecks(names, seen.around.checks.is_accepted)
+            yield ALL_CHECKS, UnrunChecks(names, seen.around.checks.is_accepted)
 
 
 def _explain_unrun(checks: UnrunChecks) -> str:
@@ -152,7 +154,6 @@ CHECKS: Final[tuple[Check[Any], ...]] = (
         code="blind-spot",
         find=_unrun,
         facts=UnrunChecks,
-        fixed_subject="checks",
         is_hidden=lambda seen, _: seen.around.checks.orders is None,
         is_removed=lambda seen, _: seen.around.checks.ordered(seen.node) == {},
         # A frugal node may need minutes for its next report.

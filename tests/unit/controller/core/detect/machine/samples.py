@@ -223,7 +223,7 @@ SAMPLES = (
         healthy={"services": (Service(name="nas", ok=True, certificate_expires_s=5_000_000.0),)},
     ),
     Sample(
-        *("blind-spot", "UnrunChecks", "checks"),
+        *("blind-spot", "UnrunChecks", "check:(all)"),
         prepare=lambda harness: harness.engine.checks.set({"a": [_ORDER]}),
         healthy={"services": (Service(name=_ORDER.name, ok=True, order=revision(_ORDER)),)},
     ),

@@ -114,7 +114,7 @@ def test_fault_is_short_exported_kept_across_a_restart_and_can_be_ignored(sample
     harness.restart()
     if (
         sample.code in ("refused-address", "left-out", "lost-upgrade", "failed-upgrade", "displaced-session")
-        or sample.subject == "checks"
+        or sample.facts == "UnrunChecks"
     ):
         sample.prepare(harness)
     assert {each.what for each in harness.live(600, fault)} <= {"summary"}
