@@ -73,7 +73,7 @@ def test_owner_labels_moves_replaces_and_adds_a_node(context: BrowserContext, tm
         assert re.search("tokyo-1 +Front door", run_vagusctl("nodes", site.url))
         site.stream()
         page.goto(site.url)
-        expect(page.locator(".node-name")).to_have_text(list(LABELS.values()))
+        expect(page.locator(".node-name")).to_have_text([LABELS[name] for name in ("tokyo-1", "austin-1", "berlin-1")])
         page.get_by_role("button", name="Add node").first.click()
         dialog = page.get_by_role("dialog")
         dialog.get_by_label("Name").fill("Back door")

@@ -348,6 +348,8 @@ def test_large_fleet_pages_have_no_serious_accessibility_violations(page: Page, 
     site.publish("fleet", samples.large(24))
     for path in ("/failover", "/nodes/austin-00", "/pairs/austin-00--berlin-02", "/"):
         site.open(page, path)
+        if path == "/failover":
+            page.get_by_label("Find a pair").fill("austin")
         expect(page.locator("#content")).to_contain_text("austin-00")
         assert serious_violations(page) == []
     page.get_by_role("button", name=re.compile("^austin and berlin: ")).click()
