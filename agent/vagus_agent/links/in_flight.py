@@ -34,7 +34,7 @@ class _Outstanding(Struct):
     patient: bool
     missed: bool = False
     # True for a probe of a cold link, whose loss proves nothing; see `sleep.py`.
-    is_knock: bool = False
+    is_cold: bool = False
     # True once the timeout has been extended because this node's event loop was late, or its line was congested.
     extended: bool = False
 
@@ -50,9 +50,18 @@ class ProbesInFlight:
             deadline += _PATIENCE_S if link.in_use and link.carries else _IDLE_PATIENCE_S
         self.by_seq[seq] = _Outstanding(link, now, int(now * 1e6), deadline, idle, alarm, patient)
 
-    def add_knock(self, link: LinkMonitor, seq: int, now: float) -> None:
-        knock = _Outstanding(link, now, int(now * 1e6), now + _FORGET_S, False, False, False, True, True)
-        self.by_seq[seq] = knock
+    def add_cold(self, link: LinkMonitor, seq: int, now: float) -> None:
+        self.by_seq[seq] = _Outstanding(
+            link,
+            now,
+            int(now * 1e6),
+            now + _FORGET_S,
+            idle=False,
+            alarm=False,
+            patient=False,
+            missed=True,
+            is_cold=True,
+        )
 
     def pop_answered(self, link: LinkMonitor, echo: Packet) -> _Outstanding | None:
         probe = self.by_seq.get(echo.seq)

@@ -313,7 +313,7 @@ class LinkMonitor:
             return
         slower, schedule.idle_interval = idle_interval > schedule.idle_interval, idle_interval
         if self.sleep.has_slept and not self.sleep.asleep:
-            # The link is waking up, and its knocks have their own times.
+            # The link is waking up, and its probes have their own times.
             return
         if not self.burst.running and slower and self.state is not UNKNOWN and not schedule.hurried:
             schedule.resume(now)
@@ -387,7 +387,7 @@ class LinkMonitor:
         elif self.state is UNKNOWN and not self.burst.running:
             self._start_burst(now)
 
-    def on_knocks_lost(self, waited_s: float, now: float, *, is_peer_gone: bool) -> None:
+    def on_connect_timeout(self, waited_s: float, now: float, *, is_peer_gone: bool) -> None:
         """Record that a cold link has not answered for `waited_s` seconds; see `sleep.py`."""
         self._streak, self.misses = 0, self.misses + 1
         self._suspect(LinkSignal.MISS, now, f"no reply for {waited_s:.1f} s after sleeping")

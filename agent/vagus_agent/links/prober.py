@@ -349,8 +349,8 @@ class Prober:
         self._review_due = min(self._review_due, now + _REVIEW_S)
 
     def _poll_link(self, link: LinkMonitor, now: float) -> list[ProbeDatagram]:
-        if (since := link.sleep.knocking_since) is not None and now + COALESCE_S >= self.sleepers.gives_up_at(link):
-            link.on_knocks_lost(now - since, now, is_peer_gone=self.sleepers.is_peer_gone(link))
+        if (since := link.sleep.connecting_since) is not None and now + COALESCE_S >= self.sleepers.gives_up_at(link):
+            link.on_connect_timeout(now - since, now, is_peer_gone=self.sleepers.is_peer_gone(link))
         if link.is_due(now, COALESCE_S):
             rationing.pay_or_postpone(link, self.links, self.budget, now)
         hurried, early_left = link.schedule.hurried, link.burst.early.probes_left
@@ -363,7 +363,7 @@ class Prober:
             sends += self._notify_peer(link, now)
         elif starts_early:
             sends += self._announce_early_burst(link, now)
-        if link.sleep.knocking_since is not None:
+        if link.sleep.connecting_since is not None:
             sends += self._ask_witnesses(link, now) if link.in_use and not link.sleep.has_asked else []
         elif now >= link.wide.due and link.state in ALIVE:
             sends += self._wide_probe(link, now)
@@ -377,7 +377,7 @@ class Prober:
 
     def _probe_witnesses(self, now: float) -> None:
         for witness in self.sleepers.witness_links():
-            witness.probe_after(sleep.KNOCK_S / 4, now)
+            witness.probe_after(sleep.COLD_PROBE_S / 4, now)
         self.stale = True
 
     def _wake_after_witnesses(self, path: str, now: float) -> None:
@@ -596,12 +596,12 @@ class Prober:
             peer.set_boot(packet.boot)
         rtt = max(arrived - probe.sent - packet.hold_us / 1e6, 0.0)
         peer.delay.record(now - probe.sent - rtt, now)
-        if probe.is_knock and not self._on_knock_answered(peer, probe.link, rtt, probe.sent, now):
+        if probe.is_cold and not self._on_cold_echo(peer, probe.link, rtt, probe.sent, now):
             self._apply_peer_views(peer, packet, now)
             return
         self._stalls.on_echo(probe.link, peer.links.values(), rtt, packet.lag_ms / 1000, now)
         probe.link.schedule.peer_wants_s = packet.interval_ms / 1000
-        probe.link.on_reply(rtt, probe.sent, now, idle=probe.idle or probe.is_knock)
+        probe.link.on_reply(rtt, probe.sent, now, idle=probe.idle or probe.is_cold)
         late_s = max(rtt - probe.link.round_trip.floor, 0.0)
         if late_s > _QUEUED_S:
             self.budget.on_late_echo(peer.name, now)
@@ -610,7 +610,7 @@ class Prober:
                 self.stale |= link.on_other_path_reply(probe.sent, now, late_s)
         self._apply_peer_views(peer, packet, now)
 
-    def _on_knock_answered(self, peer: ProbedPeer, link: LinkMonitor, rtt: float, sent: float, now: float) -> bool:
+    def _on_cold_echo(self, peer: ProbedPeer, link: LinkMonitor, rtt: float, sent: float, now: float) -> bool:
         """Return whether the answer counts like that of an ordinary probe."""
         self.stale, is_slow = True, rtt > link.round_trip.timeout
         if link.sleep.on_answer(sent, now, is_slow=is_slow):
@@ -622,8 +622,8 @@ class Prober:
             self.has_checked = True
             return True
         link.last_reply = now
-        if link.sleep.knocking_since is not None:
-            link.schedule.send_by(link.schedule.after_gap(sleep.KNOCK_S / 4, now))
+        if link.sleep.connecting_since is not None:
+            link.schedule.send_by(link.schedule.after_gap(sleep.COLD_PROBE_S / 4, now))
         for other in peer.links.values():
             if other is not link:
                 other.on_other_path_reply(sent, now)
@@ -650,9 +650,11 @@ class Prober:
     ) -> ProbeDatagram:
         probe_id, idle = self._packets.next_id(now), routine and not link.burst.running
         if link.sleep.is_cold(now):
-            self._in_flight.add_knock(link, probe_id[0], now)
-            link.sleep.on_knock(now)
-            link.schedule.send_by(max(min(now + sleep.KNOCK_S, self.sleepers.gives_up_at(link)), now + 2 * COALESCE_S))
+            self._in_flight.add_cold(link, probe_id[0], now)
+            link.sleep.on_cold_probe(now)
+            link.schedule.send_by(
+                max(min(now + sleep.COLD_PROBE_S, self.sleepers.gives_up_at(link)), now + 2 * COALESCE_S)
+            )
         else:
             self._in_flight.add(link, probe_id[0], now, idle=idle, alarm=alarm, hurried=hurried)
         link.sent += 1

@@ -4,9 +4,9 @@ Tailscale pings a peer every 3 s until 45 s after its last packet, which costs f
 *sleeping* link is therefore checked only every `CHECK_S`. The controller says which pairs may sleep, and which are the
 node's *witnesses*. These stay awake, and find a fault of the node, its site or the whole network.
 
-A link that has slept is *cold* until it answers. Its probes are then called *knocks*: a missed knock is no evidence,
-because it may be waiting for a handshake, and neither is a slow one, which may have taken Tailscale's relay. The link
-becomes suspect only when `Sleep.patience` has run out.
+A link that has slept is *cold* until it answers. A missed probe of a cold link is no evidence, because it may be
+waiting for a handshake. Neither is a slow one, which may have taken Tailscale's relay. The link becomes suspect only
+when `Sleep.patience` has run out.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ CHECK_S: Final = 600.0
 # One end starts each check, and the other joins in, because two handshakes that cross both fail. The other end starts a
 # check only when it is this late.
 OVERDUE_S: Final = 30.0
-# When both ends are told to wake up, the other end waits this long for the same reason.
+# If the controller wakes both ends, the other end waits this long for the same reason.
 STAGGER_S: Final = 0.6
 # The other end joins a check if its own last probe is this old. With an older agent, which never sleeps, that is also
 # the time between checks.
@@ -30,7 +30,7 @@ JOIN_AFTER_S: Final = 60.0
 SETTLE_S: Final = 60.0
 # Seconds between probes of a witness. Two witnesses then notice a fault about as soon as all peers of a large fleet.
 WITNESS_S: Final = 6.0
-KNOCK_S: Final = 1.0
+COLD_PROBE_S: Final = 1.0
 # A link that has answered within this many seconds needs no handshake, and Tailscale still knows the way.
 _WARM_S: Final = 40.0
 # vagus's other tests of a sleeping pair run only for this many seconds after a check, while Tailscale is active anyway.
@@ -40,9 +40,9 @@ _DETOUR_S: Final = 3.0
 # Tailscale's status describes a sleeping pair only in this span of seconds after a check. It is "idle" or shows the
 # relay before and afterwards.
 _STATUS_FROM_S, _STATUS_UNTIL_S = 5.0, 38.0
-# A pair stays awake for the first time after slight traffic, such as one short connection. If that traffic is found
-# again within `_RECURS_S` of falling asleep, it keeps Tailscale active anyway, and the second time applies.
-_STIRRED_S, _STIRRED_AGAIN_S, _RECURS_S = 60.0, 3600.0, 180.0
+# A pair stays awake for `_SHORT_WAKE_S` after slight traffic, such as one short connection. Traffic within
+# `_RECURS_S` of falling asleep probably recurs and keeps Tailscale active anyway, so `_LONG_WAKE_S` applies.
+_SHORT_WAKE_S, _LONG_WAKE_S, _RECURS_S = 60.0, 3600.0, 180.0
 # The tunnel's counters show slight traffic if they grow by more than two keepalives.
 _KEEPALIVE_BYTES: Final = 64
 # Seconds after the last probe by which vagus's other tests, and the keepalives that answer them, are over.
@@ -56,27 +56,27 @@ class Sleep:
     asleep: bool = False
     # True from falling asleep until the link is awake and has answered.
     has_slept: bool = False
-    # When the link last answered an ordinary probe, or ended a series of knocks.
+    # When the link last got an answer that measured its round trip.
     confirmed_at: float = -inf
-    # When the current series of knocks began, and when it got its first answer.
-    knocking_since: float | None = None
+    # When the cold link began to probe, and when it got its first answer.
+    connecting_since: float | None = None
     answered_at: float = inf
-    # When the last series of knocks succeeded.
+    # When the cold link last finished connecting.
     checked_at: float = -inf
-    # True once this series has asked the witnesses of both ends whether more than this link has failed.
+    # True once the cold link has asked the witnesses of both ends whether more than this link has failed.
     has_asked: bool = False
     # When the peer last probed this link, and when its probes last showed that it keeps the session open.
     heard_at: float = -inf
     kept_open_at: float = -inf
     # The link may not sleep before this time, because it has had slight traffic.
-    stirred_until: float = -inf
+    awake_until: float = -inf
     _asleep_since: float = -inf
     # The time and the value of the last reading of the tunnel's counters.
     _counted: tuple[float, int] = (-inf, 0)
 
     def is_cold(self, now: float) -> bool:
         has_expired = now - max(self.confirmed_at, self.kept_open_at) > _WARM_S
-        return self.has_slept and (self.knocking_since is not None or has_expired)
+        return self.has_slept and (self.connecting_since is not None or has_expired)
 
     def is_resting(self, now: float) -> bool:
         """Return whether routine tests of the pair must wait, because they would wake Tailscale or get no answer."""
@@ -109,7 +109,7 @@ class Sleep:
         grown = total - before if total >= before else total
         if not self.asleep or grown <= _KEEPALIVE_BYTES or before_at - max(probed_at, self.heard_at) <= _OWN_TESTS_S:
             return False
-        self.stirred_until = now + (_STIRRED_AGAIN_S if now - self._asleep_since < _RECURS_S else _STIRRED_S)
+        self.awake_until = now + (_LONG_WAKE_S if now - self._asleep_since < _RECURS_S else _SHORT_WAKE_S)
         return True
 
     def wake(self, now: float) -> None:
@@ -118,30 +118,30 @@ class Sleep:
     def reset(self) -> None:
         """Return to ordinary probes, whether or not the link has answered."""
         self.asleep = self.has_slept = False
-        self._end_knocks()
+        self._end_connecting()
 
-    def on_knock(self, now: float) -> None:
-        if self.knocking_since is None:
-            self.knocking_since = now
+    def on_cold_probe(self, now: float) -> None:
+        if self.connecting_since is None:
+            self.connecting_since = now
 
     def on_answer(self, sent: float, now: float, *, is_slow: bool) -> bool:
-        """Record the answer to a knock, and return whether it ends the knocking and measures the round trip."""
-        if self.knocking_since is None:
+        """Record the answer to a cold probe, and return whether it ends the cold state and measures the round trip."""
+        if self.connecting_since is None:
             return False
         self.answered_at = min(self.answered_at, now)
         if is_slow and sent < self.answered_at + _DETOUR_S:
             return False
         self.has_slept, self.checked_at = self.asleep, now
-        self._end_knocks()
+        self._end_connecting()
         return True
 
     def patience(self, rtt_s: float, retries: int) -> float:
-        """Return when to stop knocking, if the handshake may be repeated `retries` times."""
-        if self.knocking_since is None:
+        """Return when the cold link becomes suspect, if the handshake may be repeated `retries` times."""
+        if self.connecting_since is None:
             return inf
         if self.answered_at < inf:
-            return self.answered_at + _DETOUR_S + 2 * KNOCK_S + rtt_s
-        return self.knocking_since + _HANDSHAKE_S + 2 * rtt_s + retries * FIRST_WAIT_S
+            return self.answered_at + _DETOUR_S + 2 * COLD_PROBE_S + rtt_s
+        return self.connecting_since + _HANDSHAKE_S + 2 * rtt_s + retries * FIRST_WAIT_S
 
-    def _end_knocks(self) -> None:
-        self.knocking_since, self.answered_at, self.has_asked = None, inf, False
+    def _end_connecting(self) -> None:
+        self.connecting_since, self.answered_at, self.has_asked = None, inf, False

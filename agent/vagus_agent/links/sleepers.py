@@ -38,7 +38,7 @@ class Sleepers:
             schedule.end_checks(now + (0.0 if starts_checks or not is_idle else sleep.STAGGER_S))
             for other in peer.links.values():
                 if other is not link and link.sleep.has_slept:
-                    other.probe_after(sleep.KNOCK_S, now)
+                    other.probe_after(sleep.COLD_PROBE_S, now)
         elif may_sleep and not link.sleep.has_slept and now - link.since >= sleep.SETTLE_S:
             link.sleep.fall_asleep(now)
             every_s = sleep.CHECK_S + (0.0 if starts_checks else sleep.OVERDUE_S)
@@ -49,7 +49,7 @@ class Sleepers:
     def _may_sleep(self, link: LinkMonitor, now: float) -> bool:
         if link.peer not in self.allowed or not link.carries or link is not self._primary(link.peer):
             return False
-        if now < link.sleep.stirred_until:
+        if now < link.sleep.awake_until:
             return False
         is_sound = link.is_steady(now) and not link.blocked_ports and not link.listing.is_missing
         return is_sound and all(each.state not in (DOWN, UNKNOWN) for each in self._peers[link.peer].links.values())
@@ -60,7 +60,7 @@ class Sleepers:
         return DOWN in states and states <= {DOWN, SUSPECT}
 
     def gives_up_at(self, link: LinkMonitor) -> float:
-        """Return when a cold link becomes suspect if no knock is answered."""
+        """Return when a cold link becomes suspect if no probe is answered."""
         is_silent = not self._answers_elsewhere(link)
         # Witnesses that are silent on every path may just have lost power, which says nothing about other peers.
         if self.have_witnesses_failed() and (is_silent or any(map(self._answers_elsewhere, self.witness_links()))):

@@ -28,7 +28,7 @@ def table():
         link.state = UP
     overlay = table.all[0]
     overlay.sleep.fall_asleep(0.0)
-    overlay.sleep.on_knock(999.9)
+    overlay.sleep.on_cold_probe(999.9)
     assert overlay.sleep.on_answer(999.9, 1000.0, is_slow=False)
     overlay.on_reply(0.1, 999.9, 1000.0, idle=True)
     return table
