@@ -12,6 +12,7 @@ import re
 import shlex
 import sys
 from collections.abc import Callable, Iterator
+from pathlib import Path
 
 import pytest
 from playwright.sync_api import Page, expect
@@ -218,3 +219,37 @@ def test_git_pull_and_the_same_command_upgrade_the_fleet_quietly(user: NewUser) 
 
 def test_the_cut_was_the_only_incident(user: NewUser) -> None:
     assert past_incidents(user.hosts["austin"]) == ["Tailscale is down across the fleet"]
+
+
+def test_owner_adds_a_check_on_the_page_and_gets_one_alert_when_the_server_stops(
+    user: NewUser, page: Page, tmp_path: Path
+) -> None:
+    """No command runs on any node during this test."""
+    internet = user.hosts.internet
+    server = internet.spawn([sys.executable, "-um", "http.server", "-d", str(tmp_path), "8091"], name="blog")
+    until(lambda: "8091" in server.tail(), server.tail)
+    page.goto(user.link)
+    page.get_by_role("button", name="Add check").click()
+    form = page.get_by_role("dialog")
+    form.get_by_label("Name", exact=True).fill("Blog")
+    form.get_by_label("URL or host:port").fill(f"http://{INTERNET}:8091/")
+    form.get_by_role("button", name="Try and add").click()
+    expect(form.get_by_role("status")).to_contain_text("Up: it answered")
+    form.get_by_role("button", name="Done").click()
+    expect(page.locator("li[data-state=up]", has_text="Blog")).to_be_visible()
+
+    def alerts() -> list[str]:
+        return [line for line in user.notifications.read_text().splitlines() if "Blog" in line]
+
+    server.kill()
+    page.set_viewport_size({"width": 390, "height": 844})
+    # The check runs every 30 s, and must fail for 2 minutes.
+    until(alerts, user.notifications.read_text, timeout_s=150 + DEFAULT_TIMEOUT_S)
+    reason = f"{INTERNET}:8091 refused the connection"
+    row = page.locator("li[data-state=down]", has_text="Blog")
+    expect(row).to_contain_text(reason)
+    expect(page.locator("#headline")).to_contain_text("Blog")
+    assert page.evaluate("document.documentElement.scrollWidth") <= 390
+    [alert] = alerts()
+    assert "fails on" in alert
+    assert reason in alert
