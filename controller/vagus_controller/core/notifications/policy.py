@@ -10,7 +10,7 @@ In each tick, every incident passes these stages for every channel (see `_run_st
 
 At the end of the tick, `bundles.py` joins the messages about one machine, and `summaries.py` makes up for lost ones.
 
-Each stage owns its state. The stages share only the incidents (`current.py`) and the log of what was sent (`sent.py`).
+Each stage changes only its own state and the log of what was sent (`sent.py`). All read the incidents (`current.py`).
 A notification enters that log after stage 3, so one that stops earlier is due again in the next tick.
 """
 
