@@ -4,8 +4,8 @@ Each fleet has a VPS and nodes in up to four homes. Its hosts boot systemd and r
 setup and the join lines install a release of this clone, with the default settings. Only the alerts about load and
 disks are off, because all hosts share this machine. The fleets run side by side. Keep the machine otherwise idle.
 
-  large   18 nodes, of which one runs etcd
-  small   9 nodes; the difference between the two gives the cost of each further peer
+  large   12 nodes, of which one runs etcd; two cores cannot install 18 beside another fleet
+  small   6 nodes; the difference between the two gives the cost of each further peer
   three   3 nodes; not measured by default
 
 Figures are means over the nodes in homes. Traffic counts both directions, with Ethernet headers. One more host of each
@@ -212,20 +212,20 @@ def parse_options(arguments: Sequence[str] | None = None) -> argparse.Namespace:
     )
     parts = ("large", "small", "three")
     parser.add_argument("--parts", nargs="+", choices=parts, default=parts[:2], help="default: large small")
-    parser.add_argument("--seconds", type=float, default=480.0, help="how long to measure (default 480)")
+    parser.add_argument("--seconds", type=float, default=360.0, help="how long to measure (default 360)")
     parser.add_argument(
         "--settle",
         type=float,
         default=240.0,
         help="seconds to wait first (default 240); up to half as long again while pairs are falling asleep",
     )
-    parser.add_argument("--peers", type=int, default=17, help="of each agent in the large fleet (default 17)")
+    parser.add_argument("--peers", type=int, default=11, help="of each agent in the large fleet (default 11)")
     parser.add_argument("--json", type=Path, metavar="FILE")
     options = parser.parse_args(arguments)
     if options.seconds <= 0 or options.seconds % SCRAPE_S:
         parser.error(f"--seconds must be a multiple of {SCRAPE_S:.0f}, the time between two scrapes")
     if not 2 <= options.peers <= _MOST_PEERS or options.settle < 0:
         parser.error(f"--peers must be from 2 to {_MOST_PEERS}, and --settle at least 0")
-    sizes = {"large": options.peers + 1, "small": 9, "three": 3}
+    sizes = {"large": options.peers + 1, "small": 6, "three": 3}
     options.sizes = {part: sizes[part] for part in options.parts}
     return options

@@ -45,7 +45,7 @@ _MAX_SAMPLED: Final = 100
 _SAMPLED_SHARE: Final = 0.1
 # A healthy pair counts as quiet if all its probe intervals are at least `_QUIET_FROM_S` seconds. A quiet pair is
 # sampled once per probe interval, and at least every `_MAX_QUIET_S` seconds. Two etcd members are never quiet.
-_QUIET_FROM_S, _MAX_QUIET_S = 10.0, 20.0
+_QUIET_FROM_S, _MAX_QUIET_S = 6.0, 50.0
 
 Key = tuple[Pair, str]
 
