@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import math
 import os
 import secrets
 import signal
@@ -472,7 +473,7 @@ class Controller:
             await asyncio.sleep(HOME_ASSISTANT_INTERVAL_S)
 
     async def _tick_loop(self) -> None:
-        due = status_due = summary_due = monotonic()
+        due = status_due = summary_due = watchdog_due = monotonic()
         uses_tailscale = False
         internet = InternetCheck(lambda: on_the_internet(resolver.RESOLVER.known()), self._engine.on_internet_check)
         while True:
@@ -501,6 +502,9 @@ class Controller:
             self._departures.tick(started)
             self._deliveries.save_if_changed()
             self._health.report()
+            if started >= watchdog_due:
+                watchdog_due = started + (self._notifier.watchdog_interval_s or math.inf) / 3
+                self._notifier.watchdog()
             if started >= status_due:
                 status_due = started + _STATUS_INTERVAL_S
                 self._boards.tick(set(self._joiner.names).difference(self.config.nodes), started)
@@ -509,7 +513,6 @@ class Controller:
                     failing = self.operator.delivery_faults()
                     self._notifier.status(with_delivery_faults(*summary(self._engine, started), (), failing)[0])
                 self._guide.observe(self._engine, self.notifications.channels(), self._heartbeat.view)
-            self._notifier.watchdog()
             self._heartbeat.tick(started, working=self.broker.settled and not self._has_lost_channels())
             due = next_tick(due, started, monotonic())
             await asyncio.sleep(due - monotonic())

@@ -173,6 +173,16 @@ def test_pair_with_slight_but_steady_traffic_is_watched_as_in_an_awake_fleet():
     assert fleet.run(_QUIET_S, fleet.moved) < 1.0
 
 
+def test_jitter_that_a_sleeping_link_last_measured_is_no_reason_to_move():
+    fleet = Fleet()
+    pair = fleet.cold_pair()
+    fleet.ends(pair)[0].round_trip.variation = 0.07
+    fleet.run(300)
+    assert fleet.titles() == []
+    assert fleet.ends(pair)[0].round_trip.variation < 0.03
+    assert pair in fleet.asleep()
+
+
 def test_check_survives_three_lost_handshakes():
     fleet = Fleet()
     pair = fleet.cold_pair()

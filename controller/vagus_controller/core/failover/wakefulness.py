@@ -25,7 +25,7 @@ class Wakefulness:
         for verdict in self._liveness.updates:
             if verdict.state != LivenessState.FRESH:
                 plan.doubt(verdict.subject, now)
-        for pair in self._links.checked:
+        for pair in (*self._links.checked, *self._links.sampled):
             self._note_link(pair, now)
         plan.wake(drilled)
         if plan.is_review_due(now):
@@ -37,6 +37,9 @@ class Wakefulness:
         return plan.pop_changed()
 
     def _note_link(self, pair: Pair, now: float) -> None:
+        if pair in self.plan.sleeping and not self._is_healthy(pair):
+            # One old measurement must not pass for a lasting fault.
+            self.plan.wake([pair])
         if self._severity(pair) not in (Severity.WARNING, Severity.CRITICAL):
             self._failing.discard(pair)
         elif pair not in self._failing:
@@ -50,9 +53,11 @@ class Wakefulness:
         is_large = len({node for pair in fleet.pairs() for node in pair}) >= sleep.MIN_NODES
         if fleet.config.failover.keep_awake or not is_large or not fleet.overlay_is_tailscale():
             return []
-        return [
-            pair for pair in fleet.pairs() if self._severity(pair) is Severity.OK and all(map(self._is_fresh, pair))
-        ]
+        return [pair for pair in fleet.pairs() if self._is_healthy(pair) and all(map(self._is_fresh, pair))]
+
+    def _is_healthy(self, pair: Pair) -> bool:
+        is_up = self._severity(pair) is Severity.OK
+        return is_up and not self._links.has_poor_reading(pair, self._fleet.paths_of(pair)[0])
 
     def _severity(self, pair: Pair) -> Severity | None:
         paths = self._fleet.paths_of(pair)

@@ -20,6 +20,7 @@ from typing import Final
 from vagus_controller.config import Config, FailoverConfig
 from vagus_controller.core.detect.link import ends, sight, tailnet, tailnet_text, text
 from vagus_controller.core.detect.link.evaluation import LinkEvaluator
+from vagus_controller.core.detect.link.impairments import Impairment
 from vagus_controller.core.detect.link.status import ANSWERING, DEAD, Condition, Ends, LinkStatus
 from vagus_controller.core.detect.quorum.members import effective_timers
 from vagus_controller.core.detect.thresholds import NO_THRESHOLDS, Thresholds
@@ -45,7 +46,7 @@ _MAX_SAMPLED: Final = 100
 _SAMPLED_SHARE: Final = 0.1
 # A healthy pair counts as quiet if all its probe intervals are at least `_QUIET_FROM_S` seconds. A quiet pair is
 # sampled once per probe interval, and at least every `_MAX_QUIET_S` seconds. Two etcd members are never quiet.
-_QUIET_FROM_S, _MAX_QUIET_S = 6.0, 50.0
+_QUIET_FROM_S, _MAX_QUIET_S = 6.0, 40.0
 
 Key = tuple[Pair, str]
 
@@ -145,6 +146,12 @@ class LinkDetector:
             etcd_limit_s = self.timers.max_rtt_s if self.members.issuperset(pair) else None
             cache.evaluator.classifier.measure(reports, every_s, self._thresholds.for_pair(*pair), etcd_limit_s)
         return link_ends
+
+    def has_poor_reading(self, pair: Pair, path: str) -> bool:
+        """Return whether the link's last measurement shows loss, delay or jitter, however briefly."""
+        cache = self._cache.get((pair, path))
+        impairments = () if cache is None else cache.evaluator.classifier.figures.impairments
+        return any(kind in (Impairment.LOSS, Impairment.SLOW, Impairment.JITTER) for kind in impairments)
 
     def is_quiet(self, pair: Pair) -> bool:
         return pair in self._quiet
