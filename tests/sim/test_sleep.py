@@ -77,7 +77,12 @@ def test_idle_pairs_sleep_and_are_checked_without_disturbing_the_reports():
     assert not set(asleep) & set(combinations(fleet.layout.etcd, 2))
     before = {pair: fleet.links.sessions[frozenset(pair)].active_s for pair in asleep}
     reports = {name: agent.core._report_seq for name, agent in fleet.agents.items()}
+    witnesses = [pair for pair in fleet.pairs if pair not in asleep and frozenset(pair) not in fleet.links.busy]
+    sent = {pair: sum(link.sent for link in fleet.ends(pair)) for pair in witnesses}
     fleet.run(sleep.CHECK_S + 5)
+    # One end of a witness pair mostly listens.
+    for pair in witnesses:
+        assert 1 < (sum(link.sent for link in fleet.ends(pair)) - sent[pair]) * sleep.WITNESS_S / sleep.CHECK_S < 1.7
     for pair in asleep:
         assert 0 < fleet.links.sessions[frozenset(pair)].active_s - before[pair] < 0.17 * sleep.CHECK_S, pair
         assert all(

@@ -541,7 +541,7 @@ class Prober:
             packet.interval_ms
             and link.carries
             and not link.in_use
-            and link.schedule.idle_interval >= pace.LISTENS_FROM_S
+            and (link.schedule.idle_interval >= pace.LISTENS_FROM_S or self.sleepers.is_idle_witness(link))
             and pace.is_listener(self._own_hash, peer.hash)
         ):
             link.listen(now)

@@ -23,6 +23,9 @@ class Sleepers:
     def is_witness(self, link: LinkMonitor) -> bool:
         return link.peer in self.witnesses and link is self._primary(link.peer)
 
+    def is_idle_witness(self, link: LinkMonitor) -> bool:
+        return link.schedule.idle_interval == sleep.WITNESS_S and not link.has_traffic and self.is_witness(link)
+
     def witness_links(self) -> list[LinkMonitor]:
         return [self._primary(peer) for peer in self.witnesses if peer in self._peers]
 
