@@ -25,6 +25,7 @@ def test_broken_store_is_reported_as_a_single_warning_event(tmp_path: Path) -> N
     controller = Controller(tmp_path / "controller.toml", settings, b"k" * 32)
     controller._settings.read()
     controller._profiles.read()
+    controller._checks.read()
     controller._health.access = SimpleNamespace(notes=[], read_error="")
     controller._store.start()
     try:

@@ -121,7 +121,7 @@ INVALID_SETTINGS: list[tuple[str, Any, str]] = [
     ("node", "tokyo--1", 'node: "tokyo--1" is not a valid name: '),
     ("site", "x" * 65, "site: must be at most 64 printable"),
     ("nodee", "x", "nodee: unknown key: did you mean node?"),
-    ("xyzzy", 1, "xyzzy: unknown key: valid keys are addresses, "),
+    ("xyzzy", 1, "xyzzy: unknown key: valid keys are accept_checks, "),
     ("reflex", "sometimes", 'reflex: must be one of "orphaned", "always", "off", not "sometimes"'),
     ("orphaned_after_s", 0, "orphaned_after_s: must be between 1 and 3600, not 0"),
     ("state_dir", "state", 'state_dir: must be an absolute path, not "state"'),

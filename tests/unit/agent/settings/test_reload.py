@@ -55,6 +55,7 @@ RELOADABLE: dict[str, dict[str, Any]] = {
     "reflex": {"reflex": "always"},
     "orphaned_after_s": {"orphaned_after_s": 9.0},
     "automatic": {"automatic": False},
+    "accept_checks": {"accept_checks": False},
     "on_stop": {"on_stop": "clear"},
     "report": {"report": ReportConfig(interval_s=5.0)},
     "checks": {"checks": (CheckConfig(name="db", tcp="10.99.0.2:5432"),)},
