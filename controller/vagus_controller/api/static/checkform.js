@@ -22,7 +22,7 @@ const pathOf = (/** @type {string} */ name) => `/checks/${encodeURIComponent(nam
 class CheckForm {
   #options;
   #name = input({ required: true, placeholder: 'Photos' });
-  #target = input({ required: true, inputmode: 'url', autocapitalize: 'none', spellcheck: 'false', placeholder: 'https://nas.lan or 192.168.1.1:53' });
+  #target = input({ required: true, inputmode: 'url', autocapitalize: 'none', spellcheck: 'false', placeholder: 'http://192.168.1.20 or 192.168.1.1:53' });
   #node = /** @type {HTMLSelectElement} */ (h('select'));
   #public = input({ type: 'checkbox' });
   #selfSigned = input({ type: 'checkbox' });
