@@ -188,6 +188,16 @@ def test_jitter_that_a_sleeping_link_last_measured_is_no_reason_to_move():
     assert pair in fleet.asleep()
 
 
+def test_handshakes_do_not_cross_when_the_backup_of_sleeping_pairs_fails():
+    fleet = Fleet()
+    for wire in fleet.network.wires:
+        if wire[2] == "backup":
+            fleet.network.change(wire, cut=True)
+    fleet.run(100)
+    assert {path for _, path, _ in fleet.downs()} == {"backup"}
+    assert ["the backup" in title for title in fleet.titles()] == [True]
+
+
 def test_check_survives_three_lost_handshakes():
     fleet = Fleet()
     pair = fleet.cold_pair()

@@ -691,9 +691,15 @@ class Prober:
 
     def _notify_peer(self, link: LinkMonitor, now: float) -> list[ProbeDatagram]:
         """Return a probe for every other path to the peer, to report this link's state and test those paths."""
-        others = self._peers[link.peer].links.values()
-        self.budget.spend(now, len(others) - 1)
-        return [self._probe(other, now, alarm=True) for other in others if other is not link]
+        others = [other for other in self._peers[link.peer].links.values() if other is not link]
+        self.budget.spend(now, len(others))
+        sends = []
+        for other in others:
+            if self.sleepers.lets_peer_begin(other, now):
+                other.schedule.send_by(now + sleep.STAGGER_S)
+            else:
+                sends.append(self._probe(other, now, alarm=True))
+        return sends
 
     def _announce_early_burst(self, link: LinkMonitor, now: float) -> list[ProbeDatagram]:
         """Return probes that test the other paths, and ask the peer for an early burst unless it has asked first."""

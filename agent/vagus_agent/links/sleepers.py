@@ -35,7 +35,7 @@ class Sleepers:
             return
         may_sleep = is_idle and self._may_sleep(link, now)
         peer, schedule = self._peers[link.peer], link.schedule
-        starts_checks = not pace.is_listener(self._own_hash, peer.hash)
+        starts_checks = self._starts_checks(link)
         if link.sleep.asleep and not may_sleep:
             link.sleep.wake(now)
             schedule.end_checks(now + (0.0 if starts_checks or not is_idle else sleep.STAGGER_S))
@@ -48,6 +48,13 @@ class Sleepers:
             # Spread the checks of the fleet's pairs over the whole period.
             share = (self._own_hash + peer.hash) % 1024 / 1024 if starts_checks else 1.0
             schedule.start_checks(now + share * every_s, every_s)
+
+    def lets_peer_begin(self, link: LinkMonitor, now: float) -> bool:
+        """Return whether a probe that the peer may be sending too must wait, so that two handshakes do not cross."""
+        return link.sleep.is_cold(now) and link.sleep.connecting_since is None and not self._starts_checks(link)
+
+    def _starts_checks(self, link: LinkMonitor) -> bool:
+        return not pace.is_listener(self._own_hash, self._peers[link.peer].hash)
 
     def _may_sleep(self, link: LinkMonitor, now: float) -> bool:
         if link.peer not in self.allowed or not link.carries or link is not self._primary(link.peer):
