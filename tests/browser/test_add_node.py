@@ -96,7 +96,7 @@ def create_line(page: Page, name: str) -> Locator:
     return dialog
 
 
-def test_dialog_stays_open_after_copying_and_says_when_the_node_has_joined(
+def test_dialog_stays_open_after_copying_and_shows_that_the_node_has_joined(
     page: Page, enrolment: FakeEnrolment, site: SiteHarness
 ) -> None:
     page.context.grant_permissions(["clipboard-read", "clipboard-write"])

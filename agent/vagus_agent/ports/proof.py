@@ -91,7 +91,7 @@ class PeerPathHealth(NamedTuple):
 
     health: Mapping[str, PathHealth]
     current: str
-    # True while the pair sleeps. Every reply would wake Tailscale, so routine tests wait for the pair's next check.
+    # True while the pair sleeps. Replies would wake Tailscale, so routine port tests wait for its next check.
     is_resting: bool = False
 
     def is_alive(self, path: str) -> bool:

@@ -37,7 +37,7 @@ class UptimeSlot(View, frozen=True, kw_only=True):
 
 
 class ServiceCheckView(View, frozen=True, kw_only=True):
-    """A check and its latest result. `uptime` is the share of the seen time in which it passed."""
+    """A check and its latest result. `uptime` is the share of its observed time in which it was up."""
 
     name: str
     # The node that runs the check.

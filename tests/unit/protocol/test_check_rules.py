@@ -1,4 +1,4 @@
-"""The rules for the name and the target of an ordered check."""
+"""Tests the rules for the name and the target of a check that the controller orders."""
 
 from __future__ import annotations
 

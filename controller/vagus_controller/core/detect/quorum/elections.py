@@ -87,7 +87,7 @@ class ElectionWatch:
         return not self.recent and self._planned_at < now
 
     def record_unchanged(self, now: float) -> None:
-        """Remember that the shortages of the last `observe` still last."""
+        """Record that the shortages which the last `observe` found are still present."""
         for each, at in self._starved.items():
             if at == self._observed_at:
                 self._starved[each] = now
