@@ -36,6 +36,8 @@ class Session:
     total: int = 0
     # The number of handshakes that are yet to be lost.
     stalls: int = 0
+    # Until then, the two ends have different keys, and lose every packet.
+    broken_until: float = -math.inf
     # When each end last began a handshake, and the packets that wait for it.
     begun_at: dict[str, float] = field(default_factory=dict)
     waiting: list[tuple[str, ProbeDatagram]] = field(default_factory=list)
@@ -91,6 +93,8 @@ class SessionLinks(ProbedLinks):
             session = self.sessions[frozenset((node, send.peer))]
             if path != OVERLAY or not self.network.interfaces[node, path]:
                 super().send(node, [send])
+            elif now < session.broken_until:
+                continue
             elif not self._is_open(node, send.peer):
                 session.waiting.append((node, send))
                 self._begin_handshake(node, send.peer)

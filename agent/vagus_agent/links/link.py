@@ -380,9 +380,14 @@ class LinkMonitor:
 
         A missed burst probe never starts a new burst. With a long round trip, a burst probe may time out after its
         burst has ended. On a lossy link, each burst would then cause several more bursts.
+
+        A sleeping link gets the time for a new handshake instead, because no traffic waits for it.
         """
         self._streak, self.misses = 0, self.misses + 1
-        if self.state in (UP, DEGRADED) and (idle or alarm):
+        if self.sleep.asleep:
+            self.sleep.forget_session()
+            self.schedule.send_by(now)
+        elif self.state in (UP, DEGRADED) and (idle or alarm):
             self._suspect(LinkSignal.MISS, now, f"no reply within {_format_ms(self.round_trip.timeout)}")
         elif self.state is UNKNOWN and not self.burst.running:
             self._start_burst(now)

@@ -115,6 +115,10 @@ class Sleep:
     def wake(self, now: float) -> None:
         self.asleep, self.has_slept = False, self.is_cold(now)
 
+    def forget_session(self) -> None:
+        """Make the link cold again, because a probe was missed. The session's keys may have expired or be wrong."""
+        self.confirmed_at = self.kept_open_at = -inf
+
     def reset(self) -> None:
         """Return to ordinary probes, whether or not the link has answered."""
         self.asleep = self.has_slept = False
@@ -140,7 +144,9 @@ class Sleep:
         if self.connecting_since is None:
             return inf
         if self.answered_at < inf:
-            return self.answered_at + _DETOUR_S + 2 * COLD_PROBE_S + rtt_s
+            # A new session can break, and only a sleeping pair can afford to wait for the next one.
+            repeats_s = retries * FIRST_WAIT_S if self.asleep else 0.0
+            return self.answered_at + _DETOUR_S + 2 * COLD_PROBE_S + rtt_s + repeats_s
         return self.connecting_since + _HANDSHAKE_S + 2 * rtt_s + retries * FIRST_WAIT_S
 
     def _end_connecting(self) -> None:
