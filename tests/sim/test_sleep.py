@@ -188,6 +188,15 @@ def test_jitter_that_a_sleeping_link_last_measured_is_no_reason_to_move():
     assert pair in fleet.asleep()
 
 
+def test_sleeping_pair_whose_path_has_become_slow_is_reported_after_its_next_check():
+    fleet = Fleet()
+    pair = fleet.cold_pair()
+    for a, b in (pair, pair[::-1]):
+        fleet.network.change((a, b, "overlay"), delay=0.45)
+    assert fleet.run(2 * sleep.CHECK_S, fleet.titles) < sleep.CHECK_S + 330
+    assert [all(node in title for node in pair) for title in fleet.titles()] == [True]
+
+
 def test_handshakes_do_not_cross_when_the_backup_of_sleeping_pairs_fails():
     fleet = Fleet()
     for wire in fleet.network.wires:
@@ -207,6 +216,32 @@ def test_check_survives_three_lost_handshakes():
     fleet.run(30)
     assert fleet.links._is_open(*pair)
     assert (fleet.changes, pair in fleet.asleep()) == ([], True)
+
+
+@pytest.mark.parametrize("end", [0, 1])
+def test_session_that_breaks_right_after_a_check_is_no_cut(end):
+    """A peer may answer two copies of one handshake. WireGuard then needs 15 s to notice that the keys differ."""
+    fleet = Fleet()
+    pair = fleet.cold_pair()
+    link, agent = fleet.ends(pair)[end], fleet.agents[pair[end]]
+    fleet.run(sleep.CHECK_S + 60, lambda: not link.sleep.is_cold(agent.process.now))
+    fleet.links.sessions[frozenset(pair)].broken_until = fleet.scheduler.now + 15.4
+    agent.core.prober.probe_soon(link.peer, link.path, agent.process.now)
+    agent.poll_prober()
+    fleet.run(300)
+    assert (fleet.changes, fleet.titles(), pair in fleet.asleep()) == ([], [], True)
+
+
+def test_one_end_of_a_sleeping_pair_mostly_listens_on_the_backup():
+    fleet = Fleet()
+    pair = fleet.cold_pair()
+    backups = [fleet.agents[node]._links[peer][1] for node, peer in (pair, pair[::-1])]
+    before = [link.sent for link in backups]
+    fleet.run(9 * 54)
+    assert sorted(link.sent - sent for link, sent in zip(backups, before, strict=True)) == [3, 9]
+    for a, b in (pair, pair[::-1]):
+        fleet.network.change((a, b, "backup"), cut=True)
+    assert fleet.run(120, lambda: all(link.state == "down" for link in backups)) < 60
 
 
 @pytest.mark.parametrize(("has_traffic", "limit_s"), [(True, 8.0), (False, sleep.CHECK_S + 20)])

@@ -26,7 +26,8 @@ return to the plain intervals while they are not steady, because measuring loss 
 decides this by itself, and its echoes always carry the plain interval. An end that sends no copies thus keeps probing
 quickly, and warns the other end of a failure.
 
-One end of a quiet pair mostly listens to the other end's probes on the current path; see `LinkMonitor.listen`.
+One end of a quiet pair mostly listens to the other end's probes on the current path, or on the standby paths while the
+pair sleeps; see `LinkMonitor.listen`.
 
 The node's budget (see `budget.py`) pays for the faster probes of a link that is not steady, and may slow them down.
 

@@ -539,7 +539,7 @@ class Prober:
                 self.stale = True
         elif (
             packet.interval_ms
-            and link.carries
+            and (link.carries or self.sleepers.is_asleep(peer.name))
             and not link.in_use
             and (link.schedule.idle_interval >= pace.LISTENS_FROM_S or self.sleepers.is_idle_witness(link))
             and pace.is_listener(self._own_hash, peer.hash)

@@ -20,6 +20,9 @@ class Sleepers:
         self.allowed: Collection[str] = frozenset()
         self.witnesses: Collection[str] = ()
 
+    def is_asleep(self, peer: str) -> bool:
+        return self._primary(peer).sleep.asleep
+
     def is_witness(self, link: LinkMonitor) -> bool:
         return link.peer in self.witnesses and link is self._primary(link.peer)
 
