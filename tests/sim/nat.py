@@ -22,6 +22,8 @@ from vagus_protocol.discovery import Endpoint, pack, unpack
 
 KEY = bytes(32)
 FLOW_S = 30.0
+# A Linux host keeps a flow for `STREAM_S` once it has carried packets both ways, for more than `_STREAM_AFTER_S`.
+STREAM_S, _STREAM_AFTER_S = 120.0, 2.0
 
 
 @dataclass(frozen=True)
@@ -205,7 +207,7 @@ class NatNode:
             self._send(state.endpoint, Sealed(self.name, peer, inner))
 
     def _send(self, to, payload, ttl=64):
-        self.flows[to] = self.world.now
+        self._track(to, is_outgoing=True)
         if endpoints.is_alias(to.address):
             [relay] = [node for node in self.world.relays if to.address in node.aliases.network]
             self.seal(relay.name, Datagram(Endpoint(self.inner, self.port), to, payload))
@@ -217,12 +219,21 @@ class NatNode:
                 assert self.site.kind.hops or not endpoints.is_private(to.address), "a VPS sends to a private address"
                 self.world.route(self.site, packet)
 
+    def _track(self, remote, *, is_outgoing):
+        now = self.world.now
+        began_at, directions, _ = self.flows[remote] if self._knows_flow(remote) else (now, set(), 0.0)
+        is_stream = len(directions) == 2 and now - began_at > _STREAM_AFTER_S
+        self.flows[remote] = began_at, directions | {is_outgoing}, now + (STREAM_S if is_stream else FLOW_S)
+
+    def _knows_flow(self, remote):
+        return remote in self.flows and self.world.now < self.flows[remote][2]
+
     def receive(self, packet):
         now, payload = self.world.now, packet.payload
-        let_in = self.endpoint is not None or now - self.flows.get(packet.source, -inf) < FLOW_S
+        let_in = self.endpoint is not None or self._knows_flow(packet.source)
         if not (self.powered and let_in and packet.to.port == self.port):
             return
-        self.flows[packet.source] = now
+        self._track(packet.source, is_outgoing=False)
         if isinstance(payload, bytes):
             self.recorded.append(payload)
             if self.agent.running and self.can_ping:

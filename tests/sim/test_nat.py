@@ -113,6 +113,19 @@ def test_fleet_of_18_nodes_connects_and_then_sends_few_discovery_pings():
     assert fleet.pings / 153 < 50
 
 
+def test_probes_keep_an_idle_relayed_pair_open_with_few_pings():
+    fleet = settled_fleet(v=VPS, a=SiteSpec(), c=CARRIER_GRADE)
+    fleet.run(600)
+    for node in fleet.nodes.values():
+        node.recorded.clear()
+    fleet.run(1200)
+    # Pings every 20 s from each end would make 120 packets for the relayed peer, beside 60 or more for the VPS.
+    assert len(fleet.nodes["a1"].recorded) < 130
+    for pause_s in (7, 33, 51, 97):
+        fleet.run(pause_s)
+        assert not fleet.dead_pairs()
+
+
 @pytest.mark.parametrize("new_address", [False, True])
 @pytest.mark.parametrize("down_s", [0, 90])
 @pytest.mark.parametrize(("site", "pair"), [("a", "a1 b1"), ("b", "b1 c1"), ("c", "b1 c1"), ("c", "c1 v1")])

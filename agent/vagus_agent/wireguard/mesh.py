@@ -59,6 +59,9 @@ from vagus_protocol.probe import name_hash
 # `_IDLE_S` must stay below 30 s, because routers forget an idle UDP flow after that time. So may a peer's own
 # firewall, even on a LAN.
 _IDLE_S, _BUSY_S = 20.0, 1.0
+# Data from a relayed peer postpones its ping for this many seconds, which covers the pause between two probes. Routers
+# see only the flow to the relay, and a Linux firewall keeps a flow that has carried data both ways for 120 s.
+_RELAYED_IDLE_S: Final = 75.0
 # The pings to idle peers are sent together, at multiples of this many seconds, so that the process wakes up less often.
 _ALIGN_S: Final = 10.0
 # When a node receives a keepalive ping, the node delays its own next ping to this multiple of the ping interval. The
@@ -572,7 +575,7 @@ class Mesh:
             if peer.relayed and peer.next_ping > now + _BUSY_S and not peer.unanswered and len(self._relays()) == 1:
                 # Data is arriving through the relay, so postpone the ping. The agent's link probes already keep the
                 # connection open. A ping could not find a better relay either, because this node knows only one relay.
-                peer.next_ping = now + _IDLE_S
+                peer.next_ping = now + _RELAYED_IDLE_S
         elif state.sent > peer.sent + _KEEPALIVE_BYTES:
             peer.stalls = 1 if peer.stalled_since == inf else peer.stalls + 1
             peer.stalled_since = min(peer.stalled_since, now)
