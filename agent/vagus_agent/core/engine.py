@@ -302,9 +302,12 @@ class AgentCore:
     # --- reports -----------------------------------------------------------------------------------------------------
 
     def may_hold_report(self, etcd: Etcd | None, other: object, now: float) -> bool:
-        """Call this in every report interval. `other` is further state whose changes must be reported at once."""
+        """Call this in every report interval. `other` is further state whose changes must be reported at once.
+
+        News of a sleeping pair waits for the next report, unless it causes an event.
+        """
         state = self.controllers.changes, self.selector.term, dict(self.selector.paths), other
-        self.batcher.observe(self.controllers.calm_load(), self.links.all, etcd, state, now)
+        self.batcher.observe(self.controllers.calm_load(), self.links.awake(), etcd, state, now)
         return self.batcher.is_holding(now)
 
     def hold_report(self, load: System, last: System, now: float) -> bool:

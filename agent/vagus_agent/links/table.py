@@ -40,6 +40,10 @@ class LinkTable:
         paths = self._current_paths()
         return {peer: paths.get(peer, links[0].path) for peer, links in self.by_peer.items() if links}
 
+    def awake(self) -> list[LinkMonitor]:
+        """Return the links of the pairs that do not sleep."""
+        return [link for links in self.by_peer.values() if links and not links[0].sleep.asleep for link in links]
+
     def is_resting(self, peer: str, now: float) -> bool:
         """Return whether the pair sleeps, and routine tests must wait for its next check."""
         return any(link.sleep.is_resting(now) for link in self.by_peer.get(peer, ()))

@@ -70,7 +70,7 @@ WITHOUT_PEERS: Final = Period(300.0, 300.0)
 # Look at the kernel's totals for signs of new traffic.
 TRAFFIC_GLANCE: Final = Period(1.0, 2.0)
 # Adapt the probe intervals and check the conditions for copies. While anything happens, each glance does so.
-CALM_PACE_S: Final = 10.0
+CALM_PACE_S: Final = 30.0
 # Find the peers with traffic although there was no such sign. The active period applies while any peer has traffic.
 TRAFFIC_POLL: Final = Period(5.0, 30.0)
 # Read the counters of packet copies, and update the delays in their rules.

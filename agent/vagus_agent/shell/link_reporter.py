@@ -44,10 +44,10 @@ class LinkReporter:
             self.events.publish_link(link, [self.describe(other, now) for other in self.core.links.by_peer[link.peer]])
 
     def context(self) -> object:
-        """Return a snapshot of the data that `describe` adds to the probe results, to compare with a later one."""
-        links = self.core.links.all
+        """Return what `describe` adds to the probe results of the pairs that are awake, for a later comparison."""
+        links = self.core.links.awake()
         return (
-            dict(self.tailscale.connections),
+            [self.tailscale.connections.get((link.peer, link.path)) for link in links],
             [(link.peer, link.path, obstacle.code) for link in links for obstacle in self.obstacles(link)],
             [self.wireguard.transport(link.peer, link.path) for link in links],
         )

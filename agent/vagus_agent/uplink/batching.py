@@ -163,16 +163,14 @@ class FrugalBatcher(ReportBatcher):
 
 
 def _link_state(link: LinkMonitor, now: float) -> tuple[object, ...]:
-    # No move depends on a monitored pair, so its probe interval and the peer's passing doubts can wait. So can the
-    # news that a pair has fallen asleep.
-    schedule = link.schedule
+    # No move depends on a monitored pair, so its probe interval and the peer's passing doubts can wait.
     return (
         link.state,
         link.peer_state is LinkState.DOWN if link.is_monitored else link.peer_state,
         link.listing,
         link.has_traffic and link.state is LinkState.DOWN,
         link.blocked_ports,
-        None if link.is_monitored else schedule.plain_interval if link.sleep.asleep else schedule.idle_interval,
+        None if link.is_monitored else link.schedule.idle_interval,
         link.large_lost_s(now) is None,
         link.pings.answered_s is None,
     )

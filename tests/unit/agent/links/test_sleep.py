@@ -47,6 +47,12 @@ def test_messages_between_agents_take_the_backup_while_the_pair_sleeps(table):
     assert table.message_path("b") == "overlay"
 
 
+def test_links_of_a_sleeping_pair_are_not_listed_as_awake(table):
+    assert table.awake() == []
+    table.all[0].sleep.wake(1001.0)
+    assert table.awake() == table.all
+
+
 def test_tailscales_status_counts_only_shortly_after_a_check(table, monkeypatch):
     direct = TailscaleConnection(Relay.DIRECT, Transport.DIRECT)
     derp = TailscaleConnection(Relay.DERP, Transport.RELAYED, "DERP fra")
