@@ -35,5 +35,24 @@ def test_each_event_of_an_accepted_subscription_is_announced(head: bytes, expect
     assert len(announced) == expected
 
 
+@pytest.mark.parametrize(("field", "is_news"), [(b"null", False), (b"6", True), (b"{}", True)])
+def test_event_without_content_is_not_announced(field, is_news):
+    event = b'{"Version":"1.102.5","ErrMessage":null,"State":%b,"NetMap":null}\n' % field
+    announced = []
+
+    async def tailscaled(reader, writer):
+        with closing(writer):
+            await reader.readuntil(b"\r\n\r\n")
+            writer.write(b"HTTP/1.1 200 OK\r\n\r\n" + 2 * (b"%x\r\n%b\r\n" % (len(event), event)))
+
+    async def main(path):
+        async with await asyncio.start_unix_server(tailscaled, path):
+            await events.listen(TailscaleConfig(socket=path, timeout_s=60), lambda: announced.append(1))
+
+    with tempfile.TemporaryDirectory(prefix="vagus-") as folder:
+        asyncio.run(main(f"{folder}/api"))
+    assert bool(announced) == is_news
+
+
 def test_stopped_tailscaled_ends_the_subscription_without_an_event() -> None:
     asyncio.run(events.listen(TailscaleConfig(socket="/nonexistent/tailscaled.sock"), pytest.fail))
