@@ -2,8 +2,8 @@
 
 This module changes nothing on the host. If a tool, socket or file is missing, the corresponding fact is omitted.
 
-A few facts cannot be read directly from the kernel. For these facts, the module runs nft and iptables-save, a few times
-an hour. The agent uses their output only to explain problems, never to move traffic.
+A few facts cannot be read directly from the kernel. For these facts, the module runs nft and iptables-save, at most a
+few times an hour. The agent uses their output only to explain problems, never to move traffic.
 """
 
 from __future__ import annotations
@@ -11,7 +11,8 @@ from __future__ import annotations
 import socket
 import time
 from collections.abc import Iterable, Mapping, Sequence
-from functools import partial
+from contextlib import suppress
+from functools import lru_cache, partial
 from ipaddress import ip_address, ip_network
 from typing import Final
 
@@ -21,7 +22,7 @@ from vagus_agent.config import Config, Network, PathConfig, Peer
 from vagus_agent.diagnostics import podman
 from vagus_agent.diagnostics.checks.tailscale import any_in_cgnat
 from vagus_agent.diagnostics.model import DeviceState, HostFacts, RouteLookup, TunnelPeer, TunnelState
-from vagus_agent.kernel import conntrack, wireguard
+from vagus_agent.kernel import conntrack, nftables, wireguard
 from vagus_agent.kernel.entries import Rule
 from vagus_agent.kernel.host import (
     address_devices,
@@ -278,6 +279,17 @@ def _is_silent(endpoint: str, last_handshake: int) -> bool:
 
 def _read_cgnat_rules() -> tuple[str, ...] | None:
     """Return the iptables and nftables rules that drop CGNAT addresses, or None if neither tool works."""
-    commands = (("iptables-save", "-t", "filter"), ("nft", "-st", "list", "ruleset"))
-    found = [lines for command in commands if (lines := command_output(*command, keep=is_cgnat_relevant)) is not None]
-    return tuple(line for lines in found for line in active_drop_rules(lines)) if found else None
+    found = []
+    if (lines := command_output("iptables-save", "-t", "filter", keep=is_cgnat_relevant)) is not None:
+        found.append(active_drop_rules(lines))
+    with suppress(OSError):
+        found.append(_nft_cgnat_rules(nftables.generation()))
+    return tuple(rule for rules in found for rule in rules) if found else None
+
+
+@lru_cache(maxsize=1)
+def _nft_cgnat_rules(_generation: int) -> tuple[str, ...]:
+    """Cached until the ruleset changes, because listing it costs as much as a minute of all the agent's other work."""
+    if (lines := command_output("nft", "-st", "list", "ruleset", keep=is_cgnat_relevant)) is None:
+        raise OSError("nft cannot list the ruleset")
+    return active_drop_rules(lines)
