@@ -85,13 +85,14 @@ class StateSaver:
             await asyncio.wait_for(threads.run("save", partial(self._file.save, self._state())), _FINAL_SAVE_TIMEOUT_S)
 
     def _save(self, state: SelectorState, due: bool) -> bool:
-        """Write the state file if `due` is True, and return whether the file was written. Runs in a thread.
+        """Write to the disk if `due` is True, and return whether anything was written. Runs in a thread.
 
         Also write the file if the disk may be failing, because only a real write shows whether the disk works.
         """
         if not due and self._failure is None and not self._file.is_likely_unwritable():
             return False
-        self._file.save(state)
+        if not (due and self._failure is None and self._file.passes_write_test(state)):
+            self._file.save(state)
         return True
 
 

@@ -67,6 +67,23 @@ class StateFile:
         with self._write_lock:
             write_atomically(self._path, msgspec.json.encode(state))
 
+    def passes_write_test(self, state: SelectorState) -> bool:
+        """Return whether the file holds `state`, and its folder accepts a write.
+
+        The test file has no name, because vagus-names runs whenever the folder changes.
+        """
+        data = msgspec.json.encode(state)
+        try:
+            if text.read(self._path)[0] != data:
+                return False
+            with open(os.open(self._path.parent, os.O_TMPFILE | os.O_WRONLY, 0o600), "wb") as file:
+                file.write(data)
+                file.flush()
+                os.fsync(file)
+        except (OSError, text.UnusableFile):
+            return False
+        return True
+
     def is_likely_unwritable(self) -> bool:
         """Return whether writes to the disk are likely to fail, without writing anything."""
         folder = self._path.parent

@@ -176,6 +176,24 @@ def test_health_check_writes_nothing_to_a_healthy_disk(sd_card: SdCard) -> None:
     assert not any(checks)
 
 
+def test_periodic_write_test_leaves_the_folder_unchanged_but_restores_a_deleted_file(tmpfs, monkeypatch):
+    monkeypatch.setattr(saver, "_TEST_WRITE_INTERVAL_S", 0.0)
+    results, write_test = [], StateFile.passes_write_test
+    monkeypatch.setattr(StateFile, "passes_write_test", lambda *args: results.append(write_test(*args)) or results[-1])
+
+    def scenario(state_saver, wait):
+        until(lambda: any(results))
+        before, count = tmpfs.path.stat().st_mtime_ns, len(results)
+        until(lambda: len(results) >= count + 3)
+        assert tmpfs.path.stat().st_mtime_ns == before
+        (tmpfs.path / "state.json").unlink()
+        wait_until_written(tmpfs.path)
+        tmpfs.fill()
+        wait("ENOSPC")
+
+    run_saver(tmpfs.path, scenario)
+
+
 def test_history_continues_in_memory_while_disk_hangs(
     sd_card: SdCard, folder: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
