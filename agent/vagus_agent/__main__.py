@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import argparse
 import os
 import sys
 from collections.abc import Sequence
@@ -15,6 +14,7 @@ from vagus_runtime import lazy
 # The agent's libraries import the modules below, but the agent rarely or never uses them. Each module is therefore
 # loaded only on first use.
 lazy.postpone(
+    "argparse",  # a plain `run` has nothing to parse
     "urllib.request",  # paho imports it for proxies; it pulls in http and email
     "bz2",  # netfilter/host.py imports shutil, which checks whether bz2 and lzma are available
     "lzma",
@@ -30,6 +30,9 @@ lazy.postpone(
 )
 # pyroute2's `__init__` imports every netlink protocol, which takes 5 MB. The agent needs only the routing rules.
 lazy.postpone_init("pyroute2")
+lazy.import_without("msgspec", "typing_extensions")
+
+import argparse  # noqa: E402
 
 from vagus_agent.config import Config  # noqa: E402
 from vagus_agent.settings.loader import ConfigError, check_contents, load, load_keys  # noqa: E402
@@ -49,6 +52,8 @@ _CAP_NET_ADMIN = 12
 
 @handle_output_errors("vagus-agent")
 def main(arguments: Sequence[str] | None = None) -> int:
+    if list(sys.argv[1:] if arguments is None else arguments) == ["run"]:
+        return _run(Path(DEFAULT_CONFIG))
     options = _build_parser().parse_args(arguments)
     if options.version:
         _echo(f"vagus-agent {__version__}")
@@ -76,10 +81,9 @@ def main(arguments: Sequence[str] | None = None) -> int:
             return _write_bug_report(options.config, options.file)
         if options.command == "fall-back":
             return _fall_back(options.config)
-        config = load(options.config, files=options.command == "run")
-        name_overlay(tailscale=config.tailscale is not None and config.tailscale.path == OVERLAY)
         if options.command == "run":
-            return _run(options.config, config)
+            return _run(options.config)
+        config = _load(options.config, files=False)
         if options.command == "tunnel":
             return _run_tunnel_command(config, options.action)
         if config.roster is not None:
@@ -207,12 +211,24 @@ def _add_command(
     return commands.add_parser(name, parents=parents, help=summary, description=f"{summary[0].upper()}{summary[1:]}.")
 
 
-def _run(file: Path, config: Config) -> int:
-    from vagus_agent.daemon import run
-    from vagus_runtime import logs
+def _load(file: Path, *, files: bool) -> Config:
+    config = load(file, files=files)
+    name_overlay(tailscale=config.tailscale is not None and config.tailscale.path == OVERLAY)
+    return config
 
-    logs.set_up(config.log_level, os.environ)
-    return run(file, config, load_keys(config))
+
+def _run(file: Path) -> int:
+    try:
+        config = _load(file, files=True)
+        from vagus_agent.daemon import run
+        from vagus_runtime import logs
+
+        logs.set_up(config.log_level, os.environ)
+        return run(file, config, load_keys(config))
+    except ConfigError as error:
+        return _fail(str(error), EXIT_USAGE)
+    except KeyboardInterrupt:
+        return 130
 
 
 def _run_install_command(options: argparse.Namespace) -> int:

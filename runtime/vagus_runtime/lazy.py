@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Sequence
+from importlib import import_module
 from importlib.machinery import ModuleSpec, PathFinder, SourceFileLoader
 from importlib.util import LazyLoader
 from types import ModuleType
@@ -65,6 +66,16 @@ def postpone(*prefixes: str) -> None:
     first use it at the same time.
     """
     sys.meta_path.insert(0, _LazyFinder(prefixes))
+
+
+def import_without(module: str, optional: str) -> None:
+    """Import `module` as if the library `optional`, which it can do without, were not installed."""
+    if optional not in sys.modules:
+        sys.modules[optional] = None  # type: ignore[assignment]
+        try:
+            import_module(module)
+        finally:
+            del sys.modules[optional]
 
 
 def postpone_init(package: str) -> None:

@@ -26,6 +26,7 @@ def test_agent_does_not_load_unused_standard_library_modules() -> None:
     assert {"pyroute2", "paho.mqtt.client", "urllib.request"} <= loaded, "lazy modules must be registered"
     unwanted = {"http.client", "email", "email.parser", "importlib.metadata", "tempfile", "pickle", "zipfile"}
     assert not loaded & unwanted
+    assert not loaded & {"gettext", "typing_extensions"}, "argparse and msgspec would import these"
     assert not loaded & {"_bz2", "_lzma"}, "the compression libraries must not be loaded"
 
 
