@@ -499,9 +499,10 @@ class Controller:
             self._checks.tick(self._replica)
             self._check_listing.tick()
             self._membership.tick(started)
-            self._departures.tick(started)
             self._deliveries.save_if_changed()
-            self._health.report()
+            if started >= status_due or not self._engine.is_resting:
+                self._departures.tick(started)
+                self._health.report()
             if started >= watchdog_due:
                 watchdog_due = started + (self._notifier.watchdog_interval_s or math.inf) / 3
                 self._notifier.watchdog()

@@ -34,6 +34,7 @@ class Wakefulness:
                     plan.doubt(node, now)
             self._failing = {pair for pair in self._failing if self._fleet.has(pair)}
             plan.review(self._healthy_pairs(), self._links.members, drilled, now)
+            self._links.witnesses = plan.witnesses
         return plan.pop_changed()
 
     def _note_link(self, pair: Pair, now: float) -> None:

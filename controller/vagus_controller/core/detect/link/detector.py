@@ -47,6 +47,9 @@ _SAMPLED_SHARE: Final = 0.1
 # A healthy pair counts as quiet if all its probe intervals are at least `_QUIET_FROM_S` seconds. A quiet pair is
 # sampled once per probe interval, and at least every `_MAX_QUIET_S` seconds. Two etcd members are never quiet.
 _QUIET_FROM_S, _MAX_QUIET_S = 6.0, 40.0
+# Seconds between the samples of a pair that sleeps at both ends, and of a quiet witness. A witness is probed more often
+# than other quiet pairs, but only so that it finds a cut sooner.
+_ASLEEP_S, _WITNESS_S = 180.0, 18.0
 
 Key = tuple[Pair, str]
 
@@ -76,7 +79,8 @@ class LinkDetector:
     checked, `sampled` the quiet pairs whose turn it was, and `updates` the verdicts that changed. `unseen` holds the
     links whose state nobody can see.
 
-    The attributes `members` and `timers` describe the etcd cluster. The caller must keep both up to date.
+    The attributes `members` and `timers` describe the etcd cluster, and `witnesses` comes from the `SleepPlan`. The
+    caller must keep them up to date.
     """
 
     def __init__(self, config: Config, thresholds: Thresholds = NO_THRESHOLDS) -> None:
@@ -87,6 +91,7 @@ class LinkDetector:
         self.sampled: list[Pair] = []
         self.updates: list[Verdict] = []
         self.members: frozenset[str] = frozenset()
+        self.witnesses: frozenset[Pair] = frozenset()
         self.timers = effective_timers(config.failover.quality)
         self._settings = config.failover
         self._quality = config.failover.quality
@@ -238,13 +243,16 @@ class LinkDetector:
             self._schedule_sample(fleet, pair, now)
 
     def _schedule_sample(self, fleet: Fleet, pair: Pair, now: float) -> None:
-        every_s = math.inf
+        every_s, sleeping_ends = math.inf, 0
         for seen in (fleet.link(*end, path) for path in fleet.paths_of(pair) for end in (pair, pair[::-1])):
+            sleeping_ends += seen is not None and seen.link.asleep
             every_s = min(every_s, 0.0 if seen is None else seen.link.every_s or 0.0)
             if every_s < _QUIET_FROM_S:
                 break
         if every_s >= _QUIET_FROM_S and not self.members.issuperset(pair):
-            self._quiet[pair] = now + min(every_s, _MAX_QUIET_S)
+            if pair in self.witnesses and len(fleet.paths_of(pair)) > 1:
+                every_s = max(every_s, _WITNESS_S)
+            self._quiet[pair] = now + (_ASLEEP_S if sleeping_ends == len(pair) else min(every_s, _MAX_QUIET_S))
         else:
             self._quiet.pop(pair, None)
 
