@@ -2,9 +2,10 @@
 
 Each fleet has a VPS and nodes in up to four homes. Its hosts boot systemd and run real Tailscale. The controller's
 setup and the join lines install a release of this clone, with the default settings. Only the alerts about load and
-disks are off, because all hosts share this machine. The fleets run side by side. Keep the machine otherwise idle.
+disks are off, because all hosts share this machine. The fleets are installed in turn, and measured side by side. Keep
+the machine otherwise idle.
 
-  large   12 nodes, of which one runs etcd; two cores cannot install 18 beside another fleet
+  large   18 nodes, of which one runs etcd
   small   6 nodes; the difference between the two gives the cost of each further peer
   three   3 nodes; not measured by default
 
@@ -219,7 +220,7 @@ def parse_options(arguments: Sequence[str] | None = None) -> argparse.Namespace:
         default=240.0,
         help="seconds to wait first (default 240); up to half as long again while pairs are falling asleep",
     )
-    parser.add_argument("--peers", type=int, default=11, help="of each agent in the large fleet (default 11)")
+    parser.add_argument("--peers", type=int, default=17, help="of each agent in the large fleet (default 17)")
     parser.add_argument("--json", type=Path, metavar="FILE")
     options = parser.parse_args(arguments)
     if options.seconds <= 0 or options.seconds % SCRAPE_S:

@@ -244,24 +244,21 @@ class MeasuredFleet:
         return {"after the page has been used": after_page, "with a heartbeat too": after_heartbeat}
 
 
-def _install(stack: ExitStack, sizes: dict[str, int]) -> dict[str, MeasuredFleet]:
-    folder = Path(stack.enter_context(tempfile.TemporaryDirectory()))
+def _install(stack: ExitStack, release: Path, size: int, *, etcd: bool) -> MeasuredFleet:
+    _echo(f"booting {size + 1} hosts")
+    fleet = MeasuredFleet(_boot(stack, size), etcd=etcd)
+    if etcd:
+        member = fleet.hosts[_ETCD]
+        member.service = member.ssh("tailscale ip -4").stdout.strip()
+        stack.enter_context(etcd_cluster.running_cluster(member, options=(*K3S_TIMERS, "--unsafe-no-fsync")))
+    _echo("setting up the controller")
+    fleet.set_up_controller(release)
+    _echo("joining the nodes")
     # An installation spends part of its time on its download, so two for each core keep the machine busy.
-    with ThreadPoolExecutor(sum(sizes.values())) as lines, ThreadPoolExecutor(2 * (os.cpu_count() or 1)) as pool:
-        _echo(f"building a release, and booting {sum(sizes.values()) + len(sizes)} hosts")
-        release = pool.submit(build_release, folder)
-        fleets = {part: MeasuredFleet(_boot(stack, size), etcd=part == "large") for part, size in sizes.items()}
-        if "large" in fleets:
-            member = fleets["large"].hosts[_ETCD]
-            member.service = member.ssh("tailscale ip -4").stdout.strip()
-            stack.enter_context(etcd_cluster.running_cluster(member, options=(*K3S_TIMERS, "--unsafe-no-fsync")))
-        _echo("setting up the controllers")
-        list(pool.map(lambda fleet: fleet.set_up_controller(release.result()), fleets.values()))
-        _echo("joining the nodes")
-        joins = [(fleet, host) for fleet in fleets.values() for host in fleet.members]
-        for joined in list(pool.map(lambda join: MeasuredFleet.join(*join, lines), joins)):
+    with ThreadPoolExecutor(size) as lines, ThreadPoolExecutor(2 * (os.cpu_count() or 1)) as pool:
+        for joined in list(pool.map(lambda host: fleet.join(host, lines), fleet.members)):
             joined.result()
-    return fleets
+    return fleet
 
 
 def _wait_for_sleep(fleets: list[MeasuredFleet], longest_s: float) -> None:
@@ -306,7 +303,10 @@ def _measure(fleets: list[MeasuredFleet], settle_s: float, seconds: float) -> No
 def main() -> None:
     options = footprint.parse_options()
     with ExitStack() as stack:
-        fleets = _install(stack, options.sizes)
+        _echo("building a release")
+        release = build_release(Path(stack.enter_context(tempfile.TemporaryDirectory())))
+        # Two cores are too few to install 18 nodes and another fleet at once.
+        fleets = {part: _install(stack, release, size, etcd=part == "large") for part, size in options.sizes.items()}
         _measure(list(fleets.values()), options.settle, options.seconds)
         conditions = {"seconds": options.seconds, "load": os.getloadavg()[0]}
         _echo("timing discovery")
