@@ -6,9 +6,11 @@ Forwarded traffic, such as that of pods or a site's LAN, has no local socket and
 from __future__ import annotations
 
 import errno
+import os
 import socket
 import struct
 from collections.abc import Callable, Iterator, Sequence
+from functools import partial
 from typing import Final, NamedTuple
 
 from vagus_agent.kernel import netlink, proc_sockets
@@ -93,8 +95,12 @@ def tcp_totals() -> TcpTotals:
 
 
 def _read_lines(path: str) -> list[bytes]:
-    with open(path, "rb", buffering=0) as file:
-        return file.read().splitlines()
+    # This runs every 2 s, and a file object would double its cost.
+    descriptor = os.open(path, os.O_RDONLY)
+    try:
+        return b"".join(iter(partial(os.read, descriptor, 8192), b"")).splitlines()
+    finally:
+        os.close(descriptor)
 
 
 class SocketTraffic(NamedTuple):

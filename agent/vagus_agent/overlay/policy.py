@@ -87,7 +87,8 @@ class TailnetPolicy(Struct, frozen=True, dict=True):
 
     def device_at(self, address: Address) -> TailnetDevice | None:
         """Return the device that has `address`, or that advertises it as a route to a single address."""
-        text, route = str(address), str(ip_network(address))
+        text = str(address)
+        route = f"{text}/{address.max_prefixlen}"
         return next((device for device in self.devices if text in device.addresses or route in device.routes), None)
 
     def rules_for(self, source: Network) -> Iterator[tuple[Network, AccessRule]]:

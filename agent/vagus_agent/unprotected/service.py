@@ -70,7 +70,7 @@ class UnprotectedTraffic:
         self._devices = devices
         self._refused_peers = refused_peers
         self._on_services = on_services
-        self._config = config
+        self._config, self._owners = config, _address_owners(config)
         self._pod_networks = pod_networks
         self._open_connections = open_connections
         self._reachable = reachable
@@ -92,7 +92,7 @@ class UnprotectedTraffic:
         self._next_check_done = asyncio.Event()
 
     def reconfigure(self, config: Config) -> None:
-        self._config = config
+        self._config, self._owners = config, _address_owners(config)
         for removed in self._exchanges.keys() - {peer.name for peer in config.peers}:
             del self._exchanges[removed]
         self.check_soon()
@@ -222,14 +222,12 @@ class UnprotectedTraffic:
 
     def _open_ports(self) -> Mapping[str, frozenset[int]]:
         """Return the ports to which this node has open connections, for each peer. Only service addresses count."""
-        connections = self._open_connections()
-        owners = (
-            {str(address): peer.name for peer in self._config.peers for address in peer.addresses}
-            if connections
-            else {}
-        )
         ports: dict[str, frozenset[int]] = {}
-        for target in connections:
-            if (name := owners.get(target.address)) is not None:
+        for target in self._open_connections():
+            if (name := self._owners.get(target.address)) is not None:
                 ports[name] = ports.get(name, frozenset()) | {target.port}
         return ports
+
+
+def _address_owners(config: Config) -> dict[str, str]:
+    return {str(address): peer.name for peer in config.peers for address in peer.addresses}

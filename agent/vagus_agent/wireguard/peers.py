@@ -10,10 +10,11 @@ any other peer. The agent therefore never adds a network that belongs to a peer 
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Iterator, Mapping
+from functools import lru_cache
 from ipaddress import ip_network
 from typing import NamedTuple
 
-from vagus_agent.config import Config, Network, PathConfig, Peer
+from vagus_agent.config import Address, Config, Network, PathConfig, Peer
 from vagus_agent.kernel.entries import PeerChange, PeerState
 from vagus_agent.wireguard.endpoints import is_alias
 
@@ -34,7 +35,12 @@ def offers_relay(path: PathConfig) -> bool:
 
 
 def allowed_ips(peer: Peer, path: PathConfig) -> frozenset[Network]:
-    return frozenset((*map(ip_network, (*peer.via.get(path.name, ()), *peer.addresses)), *peer.prefixes))
+    return _host_networks(*peer.via.get(path.name, ()), *peer.addresses).union(peer.prefixes)
+
+
+@lru_cache(maxsize=256)
+def _host_networks(*addresses: Address) -> frozenset[Network]:
+    return frozenset(map(ip_network, addresses))
 
 
 def owned_keys(
