@@ -28,6 +28,8 @@ _MAX_VALUE: Final = 2**31 - 1
 _MAX_DEVICES: Final = 16
 _MAX_LINKS: Final = 500
 _MAX_NAME_LENGTH: Final = 100
+# Charts show a sleeping link's round trip for this many seconds after its check.
+_CHECK_SHOWN_S: Final = 60.0
 
 
 def scaled_values(report: Report, observed: Observed | None) -> dict[str, int]:
@@ -46,8 +48,9 @@ def scaled_values(report: Report, observed: Observed | None) -> dict[str, int]:
                     values[f"{name}:{device[:_MAX_NAME_LENGTH]}"] = round(reading * metric.unit.scale)
     links = report.links[:_MAX_LINKS]
     for link in links:
-        # An agent keeps reporting the last round trip of a link that answers nothing.
-        answers = link.state is not LinkState.DOWN and link.loss_10s != 1
+        # An agent keeps reporting the last round trip of a link that answers nothing, or that sleeps.
+        is_old = link.asleep and (link.proven_s or 0.0) > _CHECK_SHOWN_S
+        answers = link.state is not LinkState.DOWN and link.loss_10s != 1 and not is_old
         if answers and link.rtt_s is not None:
             values[f"rtt:{link.peer}:{link.path}"] = round(link.rtt_s * _SCALE["rtt"])
         if answers and link.jitter_s is not None:

@@ -143,6 +143,12 @@ def test_dead_link_records_packet_loss_but_no_round_trip_time(state: LinkState) 
     assert not {"rtt:b:overlay", "jitter:b:overlay"} & values.keys()
 
 
+@pytest.mark.parametrize(("proven_s", "is_recorded"), [(5.0, True), (300.0, False)])
+def test_sleeping_link_records_its_round_trip_only_after_a_check(proven_s, is_recorded):
+    values = scaled_values(report("a", links=(link("b", asleep=True, proven_s=proven_s, rtt_s=0.003),)), None)
+    assert ("rtt:b:overlay" in values) == is_recorded
+
+
 def test_extreme_report_values_produce_bounded_samples() -> None:
     """A sample limits the size of its values and the number of its keys. No valid report may exceed these limits."""
     disks = tuple(Disk(mount="/" + "m" * 1000 + str(number), used=1, free_bytes=0) for number in range(50))
