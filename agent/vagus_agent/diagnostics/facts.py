@@ -2,17 +2,17 @@
 
 This module changes nothing on the host. If a tool, socket or file is missing, the corresponding fact is omitted.
 
-A few facts cannot be read directly from the kernel. For these facts, the module runs nft and iptables-save, at most a
-few times an hour. The agent uses their output only to explain problems, never to move traffic.
+A few facts cannot be read directly from the kernel. For these facts, the module runs nft and iptables-save, a few times
+an hour. The agent uses their output only to explain problems, never to move traffic.
 """
 
 from __future__ import annotations
 
+import re
 import socket
 import time
 from collections.abc import Iterable, Mapping, Sequence
-from contextlib import suppress
-from functools import lru_cache, partial
+from functools import partial
 from ipaddress import ip_address, ip_network
 from typing import Final
 
@@ -44,6 +44,9 @@ from vagus_runtime import threads
 # The maximum age of a working WireGuard session, in seconds. WireGuard renews an active session every 2 minutes, and
 # discards a session after 3 minutes.
 _SESSION_S: Final = 180.0
+# The nftables families whose tables can see IPv4 packets, with their numbers from linux/netfilter.h.
+_IPV4_FAMILIES: Final = {"inet": 1, "ip": 2, "netdev": 5, "bridge": 7}
+_PLAIN_NAME: Final = re.compile(r"[A-Za-z_][A-Za-z0-9_.-]*")
 
 PeerPaths = Sequence[tuple[Peer, PathConfig]]
 
@@ -279,17 +282,20 @@ def _is_silent(endpoint: str, last_handshake: int) -> bool:
 
 def _read_cgnat_rules() -> tuple[str, ...] | None:
     """Return the iptables and nftables rules that drop CGNAT addresses, or None if neither tool works."""
-    found = []
-    if (lines := command_output("iptables-save", "-t", "filter", keep=is_cgnat_relevant)) is not None:
-        found.append(active_drop_rules(lines))
-    with suppress(OSError):
-        found.append(_nft_cgnat_rules(nftables.generation()))
-    return tuple(rule for rules in found for rule in rules) if found else None
+    listings = command_output("iptables-save", "-t", "filter", keep=is_cgnat_relevant), _list_nftables()
+    found = [lines for lines in listings if lines is not None]
+    return tuple(line for lines in found for line in active_drop_rules(lines)) if found else None
 
 
-@lru_cache(maxsize=1)
-def _nft_cgnat_rules(_generation: int) -> tuple[str, ...]:
-    """Cached until the ruleset changes, because listing it costs as much as a minute of all the agent's other work."""
-    if (lines := command_output("nft", "-st", "list", "ruleset", keep=is_cgnat_relevant)) is None:
-        raise OSError("nft cannot list the ruleset")
-    return active_drop_rules(lines)
+def _list_nftables() -> list[str] | None:
+    """Leave out vagus's own tables if possible, because listing them costs as much as minutes of the agent's work."""
+    try:
+        tables = [(family, name) for family, number in _IPV4_FAMILIES.items() for name in nftables.other_tables(number)]
+    except OSError:
+        return None
+    # nft parses its arguments as commands, so only plain names are safe.
+    if all(_PLAIN_NAME.fullmatch(name) for _, name in tables):
+        listings = [command_output("nft", "-st", "list", "table", *table, keep=is_cgnat_relevant) for table in tables]
+        if None not in listings:
+            return [line for lines in listings for line in lines or ()]
+    return command_output("nft", "-st", "list", "ruleset", keep=is_cgnat_relevant)

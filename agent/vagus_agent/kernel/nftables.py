@@ -20,6 +20,7 @@ NEW_TABLE, DELETE_TABLE, NEW_CHAIN, DELETE_CHAIN, NEW_RULE, DELETE_RULE = 0, 2, 
 # rule before an existing rule.
 INSERT_RULE: Final = -NEW_RULE
 DROP, ACCEPT, JUMP, GOTO, RETURN = 0, 1, -3, -4, -5
+OWN_TABLE_PREFIX: Final = "vagus-"
 REGISTER: Final = 1
 VERDICT_REGISTER: Final = 0
 NETWORK_HEADER, TRANSPORT_HEADER = 1, 2
@@ -76,6 +77,12 @@ def filter_chain(table: str, chain: str, hook: int, priority: int) -> BatchStep:
 def table_handle(family: int, table: str) -> bytes:
     """Return the number that the kernel gave the table, or b"" if there is none. A replaced table gets a new number."""
     return _table(family, table).get(nfta.TABLE_HANDLE, b"")
+
+
+def other_tables(family: int) -> list[str]:
+    """Return the names of the family's tables, without vagus's own."""
+    names = (table[nfta.TABLE_NAME].rstrip(b"\0").decode(errors="replace") for table in dump(family, _GET_TABLE))
+    return [name for name in names if not name.startswith(OWN_TABLE_PREFIX)]
 
 
 def is_dormant(family: int, table: str) -> bool:

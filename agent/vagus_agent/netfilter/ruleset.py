@@ -26,7 +26,6 @@ from vagus_agent.netfilter.trace import (
 _GET_CHAIN, _GET_SET_ELEMENTS = 4, 13
 _FORWARD, _POSTROUTING = 2, 4
 _FAMILY_NAMES: Final = {nft.INET: "inet", nft.IPV4: "ip", nft.IPV6: "ip6"}
-_OWN_TABLE_PREFIX: Final = "vagus-"
 # The maximum size of an nftables set that the agent reads. Larger sets are usually block lists, and reading one would
 # exceed the agent's memory limit. The contents of a larger set count as unknown.
 _MAX_SET_BYTES: Final = 64 * 1024
@@ -106,7 +105,7 @@ def read(version: int) -> Ruleset:
                 _text(chain[nfta.CHAIN_NAME]),
             )
             hooks = hooks_by_type.get((_number(hook, nfta.HOOK_HOOKNUM), chain.get(nfta.CHAIN_TYPE, b"")))
-            if hooks is not None and not table.startswith(_OWN_TABLE_PREFIX):
+            if hooks is not None and not table.startswith(nft.OWN_TABLE_PREFIX):
                 chains = _TableDecoder(family, table, version).reachable_from(name)
                 policy = _VERDICTS[_number(chain, nfta.CHAIN_POLICY)]
                 hooks.append(

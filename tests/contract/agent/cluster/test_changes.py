@@ -224,16 +224,14 @@ def test_backup_traffic_is_exempt_from_tailscales_drop_rule_but_not_from_the_hos
     assert harness.shell("iptables -S") == before
 
 
-def test_nft_lists_the_ruleset_again_only_after_a_change(harness, monkeypatch):
-    programs, run = [], facts.command_output
-    monkeypatch.setattr(facts, "command_output", lambda *argv, keep: programs.append(argv[0]) or run(*argv, keep=keep))
-    facts._nft_cgnat_rules.cache_clear()
+@pytest.mark.parametrize(("table", "lists_everything"), [("ip own", False), ("inet own", False), ("ip own/2", True)])
+def test_drop_rule_is_found_without_listing_the_tables_of_vagus(harness, table, lists_everything):
+    for name, action in ((table, "drop"), ("inet vagus-copies", "counter drop")):
+        harness.shell(f"nft 'table {name} {{ chain input {{ ip saddr 100.64.0.0/10 {action}; }}; }}'")
     with harness.node.inside():
-        assert facts._read_cgnat_rules() == facts._read_cgnat_rules() == ()
-    harness.shell("nft 'table ip own { chain input { ip saddr 100.64.0.0/10 drop; }; }'")
-    with harness.node.inside():
-        assert [rule.strip() for rule in facts._read_cgnat_rules()] == ["ip saddr 100.64.0.0/10 drop"]
-    assert programs.count("nft") == 2
+        rules = [rule.strip() for rule in facts._read_cgnat_rules()]
+    assert "ip saddr 100.64.0.0/10 drop" in rules
+    assert len(rules) == 1 + lists_everything
 
 
 def test_agent_adds_no_firewall_rule_to_a_chain_that_tailscale_just_flushed(harness: ClusterHarness) -> None:
