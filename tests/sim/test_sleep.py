@@ -115,6 +115,27 @@ def test_fault_of_a_node_a_site_or_the_network_moves_sleeping_pairs_right_after_
         assert [subject in title for title in fleet.titles()] == [True]
 
 
+def test_pairs_that_have_failed_back_cost_the_policy_no_more_than_before(monkeypatch):
+    fleet = Fleet()
+    policy, evaluated = fleet.controller.engine.failover, []
+    propose = policy.propose
+    monkeypatch.setattr(policy, "propose", lambda *arguments: evaluated.append(1) or propose(*arguments))
+
+    def count_evaluations():
+        evaluated.clear()
+        fleet.run(360)
+        return len(evaluated)
+
+    before = count_evaluations()
+    fleet.cut(fleet.pairs)
+    fleet.run(60)
+    for wire in fleet.network.wires:
+        fleet.network.change(wire, cut=False)
+    fleet.run(600)
+    assert (len(policy.intents), fleet.moved()) == (len(fleet.pairs), set())
+    assert count_evaluations() < 1.5 * before
+
+
 def test_sleeping_pairs_fail_over_without_a_controller():
     fleet = Fleet()
     fleet._inject(TimedFault("controller-kill", (), 0, 999))

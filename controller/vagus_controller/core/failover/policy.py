@@ -181,12 +181,17 @@ class FailoverPolicy:
     def due(self, fleet: Fleet) -> list[Pair]:
         """Return the pairs that must be evaluated even though no new report has arrived.
 
-        These are the pairs that were moved, are waiting to move, or have a slow, lossy or relayed path. A few of the
-        other pairs are included in turn, the quiet ones when the link detector has sampled them. In a large fleet, each
-        call returns only the next batch of pairs.
+        These are the pairs that were moved, unless they are quiet and back on their primary path, and those that are
+        waiting to move or have a slow, lossy or relayed path. A few of the other pairs are included in turn, the quiet
+        ones when the link detector has sampled them. In a large fleet, each call returns only the next batch of pairs.
         """
+        moved = (
+            pair
+            for pair, intent in self.intents.items()
+            if intent.trial_from or not self.links.is_quiet(pair) or intent.path not in fleet.paths_of(pair)[:1]
+        )
         queue = self._recheck_queue or list(
-            dict.fromkeys((*self.intents, *self._waiting, *sorted(self.quality.impaired_pairs)))
+            dict.fromkeys((*moved, *self._waiting, *sorted(self.quality.impaired_pairs)))
         )
         self._recheck_queue = queue[_MAX_RECHECKED:]
         quality = self.settings.quality
