@@ -305,8 +305,9 @@ def main() -> None:
     with ExitStack() as stack:
         _echo("building a release")
         release = build_release(Path(stack.enter_context(tempfile.TemporaryDirectory())))
-        # Two cores are too few to install 18 nodes and another fleet at once.
-        fleets = {part: _install(stack, release, size, etcd=part == "large") for part, size in options.sizes.items()}
+        # Installing 18 nodes overloads two cores for some minutes, so no other installation runs beside or after it.
+        by_size = sorted(options.sizes.items(), key=lambda item: item[1])
+        fleets = {part: _install(stack, release, size, etcd=part == "large") for part, size in by_size}
         _measure(list(fleets.values()), options.settle, options.seconds)
         conditions = {"seconds": options.seconds, "load": os.getloadavg()[0]}
         _echo("timing discovery")
