@@ -478,6 +478,11 @@ class Controller:
         internet = InternetCheck(lambda: on_the_internet(resolver.RESOLVER.known()), self._engine.on_internet_check)
         while True:
             started = monotonic()
+            if self._engine.skip_tick(started):
+                self.state.tick(started)
+                due = next_tick(due, started, monotonic())
+                await asyncio.sleep(due - monotonic())
+                continue
             self._check_clock()
             self._check_certificates(started)
             # Never change the name back: an agent that has just restarted reports nothing about Tailscale.
@@ -499,10 +504,9 @@ class Controller:
             self._checks.tick(self._replica)
             self._check_listing.tick()
             self._membership.tick(started)
+            self._departures.tick(started)
             self._deliveries.save_if_changed()
-            if started >= status_due or not self._engine.is_resting:
-                self._departures.tick(started)
-                self._health.report()
+            self._health.report()
             if started >= watchdog_due:
                 watchdog_due = started + (self._notifier.watchdog_interval_s or math.inf) / 3
                 self._notifier.watchdog()

@@ -19,7 +19,7 @@ then calls these methods:
 - `on_settled`, after each connect, once the broker has delivered all retained messages. The controller cannot become
   the leader before this call.
 - `on_internet_check`, every few seconds while `liveness.contact.wants_internet_check` is true, if it can check that.
-- `tick`, every `TICK_S` seconds, even while the broker is not connected.
+- `tick`, every `TICK_S` seconds, even while the broker is not connected. It may first try `skip_tick` instead.
 - `incidents.on_delivered` and `incidents.save`, after the caller has delivered a notification.
 
 `now` is always monotonic time in seconds. Each call writes its output to the outbox before it returns. The engine uses
@@ -264,6 +264,8 @@ class Engine:
         self._disk_verdict: Verdict | None = None
         # Whether the last tick found everything as well as the tick before, and so skipped the assessment.
         self.is_resting = False
+        # The fleet's `state_inputs` at the last tick, or None if the next tick must not be skipped.
+        self._unchanged_since: object = None
         self._all_well: Results[None, bool] = Results()
         # The share of `history.max_mb` that the chart data uses. The caller keeps it up to date.
         self.history_used = 0.0
@@ -421,6 +423,8 @@ class Engine:
     def on_message(self, topic: str, payload: bytes, now: float) -> None:
         self._detect_suspend(now)
         parsed = topics.parse(topic)
+        if not isinstance(parsed, topics.NodeTopic) or parsed.leaf != "report":
+            self._unchanged_since = None
         if isinstance(parsed, topics.ControllerTopic):
             self._on_controller(parsed, payload, now)
         elif isinstance(parsed, topics.OrdersTopic):
@@ -459,6 +463,8 @@ class Engine:
         if isinstance(report, Rejected) or report.node != node:
             self._reject(node, "report", report)
             return
+        if not report.hold_s:
+            self._unchanged_since = None
         if self.rosters.restriction(node):
             report = restricted.limit_report(report)
         if notices := self.fleet.on_report(report, now):
@@ -773,6 +779,20 @@ class Engine:
 
     # --- Decisions ---------------------------------------------------------------------------------------------------
 
+    def skip_tick(self, now: float) -> bool:
+        """Take the place of a tick and return True, if all is well and only calm reports have come since the last one.
+
+        Two ticks in a row are never skipped, so no timer is more than `TICK_S` late.
+        """
+        is_unchanged, self._unchanged_since = self._unchanged_since == self.fleet.state_inputs, None
+        if not (is_unchanged and self._settled and self._assessor.is_calm) or self._grace.is_holding:
+            return False
+        if self.plans.busy(now) or self.drills.unfinished_pairs or self._announcements_left or self.fleet.overdue(now):
+            return False
+        self._detect_suspend(now)
+        self.fleet.timeout_factor = self._local_health.tick(now)
+        return True
+
     def tick(self, now: float, wall: float | None = None) -> None:
         """Evaluate the fleet and act on the result. Call this every `TICK_S`.
 
@@ -852,6 +872,7 @@ class Engine:
             self.config.fleet, self.quorum, self.assessment, self.incidents.tracker, now
         )
         self.incidents.tick(now, wall, leads=self.leadership.leads, epoch=self.leadership.epoch)
+        self._unchanged_since = self.fleet.state_inputs if self.leadership.leads else None
         self.outbox.changed()
 
     def _assess(self, verdicts: tuple[Verdict, ...], now: float) -> None:
