@@ -10,10 +10,12 @@ import pytest
 from seed_share import sixth
 from sim import layouts, storms
 from vagus_agent.links import sleep
+from vagus_agent.overlay.checks import TailscaleConnection
 from vagus_agent.schedule import periods
 from vagus_controller.views.explain import explain_pair
 from vagus_lab.soak.judge import judge
 from vagus_lab.soak.schedule import TimedFault
+from vagus_protocol.messages import Relay, Transport
 
 _AUSTIN = ("pi4", "pi5", "pi6")
 # An awake fleet can need this long to notice that Tailscale has failed under idle pairs.
@@ -134,6 +136,48 @@ def test_pairs_that_have_failed_back_cost_the_policy_no_more_than_before(monkeyp
     fleet.run(600)
     assert (len(policy.intents), fleet.moved()) == (len(fleet.pairs), set())
     assert count_evaluations() < 1.5 * before
+
+
+def test_witnesses_that_take_the_relay_for_a_while_wake_no_other_pair():
+    fleet = Fleet()
+    plan, relays = fleet.controller.engine._wakefulness.plan, fleet.agents["pi5"].relays
+    links = [(peer, "overlay") for pair in plan.witnesses if "pi5" in pair for peer in pair if peer != "pi5"]
+    direct = dict.fromkeys(links, TailscaleConnection(Relay.DIRECT, Transport.DIRECT))
+    relayed = dict.fromkeys(links, TailscaleConnection(Relay.DERP, Transport.RELAYED))
+    relays.update(direct)
+    fleet.run(300)
+    before = set(plan.sleeping)
+    for connections, seconds in [(relayed, 40), (direct, 29)] * 2:
+        relays.update(connections)
+        fleet.run(seconds, lambda: plan.sleeping != before)
+    assert plan.sleeping == before
+
+
+@pytest.mark.parametrize(
+    "fault", [TimedFault("power-cut", ("pi5",), 0, 999), TimedFault("agent-kill", ("pi4",), 0, 999)]
+)
+def test_controller_that_leaves_out_ticks_notifies_as_soon(fault, monkeypatch):
+    sent, rests = [], []
+    for may_rest in (False, True):
+        fleet = Fleet()
+        engine = fleet.controller.engine
+
+        def tick(now, wall, engine=engine, tick=engine.tick):
+            rests.append(engine.skip_tick(now))
+            if not rests[-1]:
+                tick(now, wall)
+
+        if may_rest:
+            monkeypatch.setattr(engine, "tick", tick)
+        fleet.run(60)
+        calm_ticks = len(rests)
+        assert engine.fleet.timeout_factor < 1.001
+        fleet._inject(fault)
+        fleet.run(100)
+        sent.append([(each.title, round(each.at, 3)) for each in fleet._sent])
+    assert sent[0] == sent[1] != []
+    assert 0.45 < sum(rests[:calm_ticks]) / calm_ticks <= 0.5
+    assert not any(rests[-100:])
 
 
 def test_sleeping_pairs_fail_over_without_a_controller():

@@ -54,7 +54,12 @@ class Wakefulness:
         is_large = len({node for pair in fleet.pairs() for node in pair}) >= sleep.MIN_NODES
         if fleet.config.failover.keep_awake or not is_large or not fleet.overlay_is_tailscale():
             return []
-        return [pair for pair in fleet.pairs() if self._is_healthy(pair) and all(map(self._is_fresh, pair))]
+        fit = (pair for pair in fleet.pairs() if self._is_healthy(pair) or self._stays_witness(pair))
+        return [pair for pair in fit if all(map(self._is_fresh, pair))]
+
+    def _stays_witness(self, pair: Pair) -> bool:
+        """A witness is replaced only for a fault. Some jitter, or Tailscale's relay, would wake other pairs in vain."""
+        return pair in self.plan.witnesses and self._severity(pair) in (Severity.OK, Severity.INFO)
 
     def _is_healthy(self, pair: Pair) -> bool:
         is_up = self._severity(pair) is Severity.OK
