@@ -139,6 +139,9 @@ class TailscaleWatch:
             for peer in connections.keys() & self._sleeping():
                 known = self.connections.get((peer, settings.path), connections[peer])
                 connections[peer] = dataclasses.replace(known, subnets=subnets[peer])
+            if self._has_lost_direct(connections, settings.path):
+                # Look again soon, because Tailscale often returns within seconds.
+                self.timer.hurry(settings.interval_s)
             self.connections = {(peer, settings.path): connection for peer, connection in connections.items()}
             self._track_relays(connections)
             await self._on_peers(settings.path, carried, subnets)
@@ -166,6 +169,10 @@ class TailscaleWatch:
         self.hangs_since = (self.hangs_since or now) if hangs else None
         if not status.error:
             self.key_expires_at = inf if status.key_expires_s is None else now + status.key_expires_s
+
+    def _has_lost_direct(self, connections: Mapping[str, TailscaleConnection], path: str) -> bool:
+        relayed = ((peer, path) for peer, connection in connections.items() if connection.relay is Relay.DERP)
+        return any(key in self.connections and self.connections[key].relay is Relay.DIRECT for key in relayed)
 
     def _track_relays(self, connections: Mapping[str, TailscaleConnection]) -> None:
         for peer, connection in connections.items():

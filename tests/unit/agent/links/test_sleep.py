@@ -53,6 +53,27 @@ def test_links_of_a_sleeping_pair_are_not_listed_as_awake(table):
     assert table.awake() == table.all
 
 
+def test_change_to_the_relay_is_polled_again_without_the_calm_pause(monkeypatch):
+    polls, is_hurried = [Relay.DIRECT, Relay.DIRECT, Relay.DERP, Relay.DERP], []
+
+    async def read(*_):
+        if not polls:
+            raise asyncio.CancelledError
+        is_hurried.append(False)
+        return Tailscale(backend_state="Starting"), {"b": TailscaleConnection(polls.pop(0))}, {}
+
+    def ignore(*_):
+        return ()
+
+    monkeypatch.setattr(watch.TailscaleProbe, "read", read)
+    callbacks = dict.fromkeys(("blocked", "on_devices", "on_listings", "warn", "on_change"), ignore)
+    watcher = watch.TailscaleWatch(CONFIG, on_peers=lambda *_: asyncio.sleep(0), **callbacks)
+    watcher.timer.hurry = lambda _: is_hurried.__setitem__(-1, True)
+    with pytest.raises(asyncio.CancelledError):
+        asyncio.run(watcher._poll_loop(CONFIG.tailscale, watch.periods.Period(0.01, 0.01)))
+    assert is_hurried == [False, False, True, False]
+
+
 def test_tailscales_status_counts_only_shortly_after_a_check(table, monkeypatch):
     direct = TailscaleConnection(Relay.DIRECT, Transport.DIRECT)
     derp = TailscaleConnection(Relay.DERP, Transport.RELAYED, "DERP fra")
