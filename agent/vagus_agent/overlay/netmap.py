@@ -102,17 +102,26 @@ class PolicyReader:
 
     async def read(self, tailscale: TailscaleConfig) -> PolicyReading:
         """Return this node's access rules. This method never raises."""
-        if self._watch.is_current and (policy := self._reading.policy) is not None:
-            # The preferences are local, so the helper does not see them change.
-            with suppress(OSError, http.HttpError, msgspec.MsgspecError, ValueError):
-                prefs = await _read_prefs(tailscale)
-                if (prefs.shields_up, _own_routes(prefs)) == (policy.shields_up, policy.routes):
-                    return self._reading
+        with suppress(OSError, http.HttpError, msgspec.MsgspecError, ValueError):
+            if await self._is_unchanged(tailscale):
+                return self._reading
         self.forget()
         self._reading = await read_policy(tailscale, self._root_socket, self._watch)
         if self._reading.policy is None:
             self.forget()
         return self._reading
+
+    async def _is_unchanged(self, tailscale: TailscaleConfig) -> bool:
+        """Return whether the last reading still applies. This takes fewer requests than a new one."""
+        if (policy := self._reading.policy) is None:
+            return False
+        # The preferences are local, so the helper does not see them change.
+        prefs = await _read_prefs(tailscale)
+        if self._watch.is_current:
+            return (prefs.shields_up, _own_routes(prefs)) == (policy.shields_up, policy.routes)
+        if (network_map := await _read_stream(tailscale)) is None or network_map.cached:
+            return False
+        return await threads.run("access", partial(_to_reading, network_map, prefs)) == self._reading
 
     def forget(self) -> None:
         """End the helper, so that the next reading gets a new map."""
@@ -163,12 +172,17 @@ async def _is_running(tailscale: TailscaleConfig) -> bool:
     return from_json(await _get(tailscale, "status?peers=false"), _BackendStatus).backend_state == "Running"
 
 
-async def _read_map(tailscale: TailscaleConfig, root_socket: str, watch: HelperWatch | None) -> _NetworkMap:
+async def _read_stream(tailscale: TailscaleConfig) -> _NetworkMap | None:
     with suppress(OSError, http.HttpError, msgspec.MsgspecError):
         async with asyncio.timeout(_MAP_TIMEOUT_S):
             events = await localapi.get(tailscale.socket, _EVENT_STREAM, first_line=True)
-        if (network_map := from_json(events.partition(b"\n")[0], _BusMessage).net_map) is not None:
-            return network_map
+        return from_json(events.partition(b"\n")[0], _BusMessage).net_map
+    return None
+
+
+async def _read_map(tailscale: TailscaleConfig, root_socket: str, watch: HelperWatch | None) -> _NetworkMap:
+    if (network_map := await _read_stream(tailscale)) is not None:
+        return network_map
     try:
         async with asyncio.timeout(_MAP_TIMEOUT_S):
             reader, writer = await asyncio.open_unix_connection(root_socket)

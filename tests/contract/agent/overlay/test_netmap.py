@@ -11,7 +11,7 @@ import pytest
 
 from access_samples import PI, VPS, filter_rule, policy
 from vagus_agent.config import TailscaleConfig
-from vagus_agent.overlay.netmap import PolicyReading, read_policy
+from vagus_agent.overlay.netmap import PolicyReader, PolicyReading, read_policy
 
 NETWORK_MAP = {
     "SelfNode": {"Addresses": [f"{PI[4]}/32", f"{PI[6]}/128"]},
@@ -22,7 +22,7 @@ PREFS = {"AdvertiseRoutes": ["192.168.1.0/24", "0.0.0.0/0", "::/0"]}
 POLICY = policy(filter_rule(first=22), routes=("192.168.1.0/24",), unknown_rules=1)
 
 
-def read(*, in_stream=None, for_root=None, states=("Running", "Running"), prefs=PREFS):
+def read(*, in_stream=None, for_root=None, states=("Running", "Running"), prefs=PREFS, reader=read_policy):
     """Read the rules from a tailscaled that has the map `in_stream`. `for_root` is the output of the root socket."""
     remaining_states = list(states)
 
@@ -50,7 +50,7 @@ def read(*, in_stream=None, for_root=None, states=("Running", "Running"), prefs=
             await stack.enter_async_context(await asyncio.start_unix_server(tailscaled, f"{folder}/api"))
             if for_root is not None:
                 await stack.enter_async_context(await asyncio.start_unix_server(root_socket, f"{folder}/root"))
-            return await read_policy(TailscaleConfig(socket=f"{folder}/api", timeout_s=60), f"{folder}/root")
+            return await reader(TailscaleConfig(socket=f"{folder}/api", timeout_s=60), f"{folder}/root")
 
     # Use a short directory, because a Unix socket path is limited to 107 bytes.
     with tempfile.TemporaryDirectory(prefix="vagus-") as folder:
@@ -60,6 +60,19 @@ def read(*, in_stream=None, for_root=None, states=("Running", "Running"), prefs=
 def test_rules_come_from_the_first_event_or_else_from_the_root_socket():
     assert read(in_stream=NETWORK_MAP) == PolicyReading(POLICY)
     assert read(for_root=json.dumps(NETWORK_MAP, indent=2).encode()) == PolicyReading(POLICY)
+
+
+def test_state_of_tailscaled_is_asked_again_only_when_the_rules_differ():
+    network_map = dict(NETWORK_MAP)
+
+    async def read_four_times(tailscale, root_socket):
+        reader = PolicyReader(pytest.fail, root_socket)
+        readings = [await reader.read(tailscale) for _ in range(3)]
+        network_map["PacketFilterRules"] = None
+        return [*readings, await reader.read(tailscale)]
+
+    readings = read(in_stream=network_map, states=("Running", "Running", "NeedsLogin"), reader=read_four_times)
+    assert readings == [*3 * [PolicyReading(POLICY)], PolicyReading()]
 
 
 def test_policy_without_rules_allows_nothing():
