@@ -171,6 +171,7 @@ def _conditions(figures: Figures) -> dict[str, str]:
     states = figures["states"]
     return {
         "seconds measured": f"{figures['seconds']:.0f}",
+        "events in that time": str(figures["events"]),
         "load average at the end": f"{figures['load']:.1f}",
         "MB a day in each half": both(figures["halves_mb_per_day"]),
         "a node's active Tailscale peers: before, after": both((state["active_peers"] for state in states), 1),

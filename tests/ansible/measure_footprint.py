@@ -194,6 +194,13 @@ class MeasuredFleet:
         counts = {"asleep": self.count_asleep(), "unproven": self.count_unproven()}
         self.states.append({"active_peers": active, "incidents": incidents, **counts})
 
+    def count_events(self, since: float) -> int:
+        """Print and count the events after the Unix time `since`. They explain a fleet that was not idle."""
+        events = [event for event in self._ask("events --limit 200") if event["at"] >= since]
+        for event in reversed(events):
+            _echo(f"event among {len(self.members) + 1} nodes: {event['subject']}: {event['text']}")
+        return len(events)
+
     def _cpu_s(self, host: BootedHost, unit: str) -> float:
         usage = self._read_units(host.name).get(unit)
         return usage.cpu_s if usage else 0.0
@@ -310,10 +317,12 @@ def main() -> None:
         fleets = {part: _install(stack, release, size, etcd=part == "large") for part, size in by_size}
         _measure(list(fleets.values()), options.settle, options.seconds)
         conditions = {"seconds": options.seconds, "load": os.getloadavg()[0]}
+        since = time.time() - options.seconds
         _echo("timing discovery")
         figures = {}
         for part, fleet in fleets.items():
             fleet.note_state()
+            conditions["events"] = fleet.count_events(since)
             fleet.time_discovery()
             figures[part] = footprint.summarize(list(fleet.records.values())) | conditions | {"states": fleet.states}
         footprint.show(figures.values())

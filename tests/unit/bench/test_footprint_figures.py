@@ -39,7 +39,7 @@ def fleet(nodes: int, mb_per_day: float) -> footprint.Figures:
         agent = {"vagus-agent": (0.4, 0.5) if number % 2 else (0.5, 0.4)}
         records.append(host("node", mb_per_day, agent | helpers, busy_half=number % 2, rare_percent=rare))
     state = {"active_peers": 3.0, "asleep": 20, "unproven": 0, "incidents": []}
-    return footprint.summarize(records) | {"seconds": 2 * HALF_S, "load": 0.5, "states": [state, state]}
+    return footprint.summarize(records) | {"seconds": 2 * HALF_S, "events": 0, "load": 0.5, "states": [state, state]}
 
 
 @pytest.mark.parametrize(
