@@ -295,7 +295,9 @@ def _list_nftables() -> list[str] | None:
         return None
     # nft parses its arguments as commands, so only plain names are safe.
     if all(_PLAIN_NAME.fullmatch(name) for _, name in tables):
-        listings = [command_output("nft", "-st", "list", "table", *table, keep=is_cgnat_relevant) for table in tables]
+        # Run nft in any case, so that the doctor notices if it is missing.
+        subjects = [["table", *table] for table in tables] or [["tables"]]
+        listings = [command_output("nft", "-st", "list", *subject, keep=is_cgnat_relevant) for subject in subjects]
         if None not in listings:
             return [line for lines in listings for line in lines or ()]
     return command_output("nft", "-st", "list", "ruleset", keep=is_cgnat_relevant)
