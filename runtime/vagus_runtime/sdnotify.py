@@ -21,7 +21,6 @@ class Notifier:
         # The address is either a path, or a name in the abstract socket namespace. systemd marks an abstract name with
         # a leading "@", but the kernel expects a leading NUL.
         self._address = "\0" + address[1:] if address.startswith("@") else address
-        self._status: str | None = None
         self.watchdog_interval_s = _watchdog_interval_s(environ)
         """Seconds between calls of `watchdog()`, which is half of systemd's timeout. None if the watchdog is off."""
 
@@ -33,9 +32,8 @@ class Notifier:
         self._send(f"RELOADING=1\nMONOTONIC_USEC={int(now * 1_000_000)}")
 
     def status(self, text: str) -> None:
-        """Show `text` as one line in `systemctl status`, unless it is shown already."""
-        if text != self._status and self._send("STATUS=" + " ".join(text.split())):
-            self._status = text
+        """Show `text` as one line in `systemctl status`."""
+        self._send("STATUS=" + " ".join(text.split()))
 
     def watchdog(self) -> None:
         self._send("WATCHDOG=1")
@@ -43,17 +41,16 @@ class Notifier:
     def stopping(self) -> None:
         self._send("STOPPING=1")
 
-    def _send(self, message: str) -> bool:
+    def _send(self, message: str) -> None:
         if not self._address:
-            return False
+            return
         try:
             with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM | socket.SOCK_CLOEXEC) as sender:
                 sender.sendto(message.encode(errors="replace"), socket.MSG_DONTWAIT, self._address)
         except (OSError, ValueError):
             # The socket has no listener or its queue is full. A lost notification must never stop the service; systemd
             # decides what to do about missed watchdog messages.
-            return False
-        return True
+            return
 
 
 def _watchdog_interval_s(environ: Mapping[str, str]) -> float | None:

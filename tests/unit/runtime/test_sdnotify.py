@@ -39,16 +39,6 @@ def test_each_systemd_notification_is_one_datagram(systemd: tuple[str, socket.so
     ]
 
 
-def test_status_is_repeated_only_if_it_was_not_delivered(tmp_path):
-    notifier = Notifier({"NOTIFY_SOCKET": str(tmp_path / "notify")})
-    notifier.status("up")
-    with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK) as reader:
-        reader.bind(str(tmp_path / "notify"))
-        for text in ("up", "up", "down"):
-            notifier.status(text)
-        assert [reader.recv(4096) for _ in range(2)] == [b"STATUS=up", b"STATUS=down"]
-
-
 def test_full_notify_socket_neither_blocks_nor_raises(systemd: tuple[str, socket.socket]) -> None:
     notifier = Notifier({"NOTIFY_SOCKET": systemd[0]})
     for _ in range(10_000):  # More than the socket can queue: net.unix.max_dgram_qlen is 10 to 512.
