@@ -225,7 +225,7 @@ def test_wide_chart_has_no_time_label_twice(page: Page, site: SiteHarness, secon
     expect(page.locator("#charts canvas").first).to_be_visible()
     page.evaluate(RECORD_TIME_LABELS)
     page.locator("#charts .chart-plot").first.evaluate("plot => { plot.style.width = '2400px'; }")
-    labels = page.wait_for_function("document.querySelector('#charts canvas').timeLabels").json_value()
+    labels = page.wait_for_function("() => document.querySelector('#charts canvas').timeLabels").json_value()
     assert 3 < len(labels) == len(set(labels))
 
 
