@@ -70,7 +70,7 @@ class StateFile:
     def passes_write_test(self, state: SelectorState) -> bool:
         """Return whether the file holds `state`, and its folder accepts a write.
 
-        The test file has no name, because vagus-names runs whenever the folder changes.
+        The test writes an unnamed file. A named one would change the folder, and so start vagus-names.service.
         """
         data = msgspec.json.encode(state)
         try:

@@ -140,7 +140,7 @@ class TailscaleWatch:
                 known = self.connections.get((peer, settings.path), connections[peer])
                 connections[peer] = dataclasses.replace(known, subnets=subnets[peer])
             if self._has_lost_direct(connections, settings.path):
-                # Look again soon, because Tailscale often returns within seconds.
+                # Poll again soon, because Tailscale often goes back to the direct connection within seconds.
                 self.timer.hurry(settings.interval_s)
             self.connections = {(peer, settings.path): connection for peer, connection in connections.items()}
             self._track_relays(connections)

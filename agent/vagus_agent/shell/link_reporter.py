@@ -44,7 +44,7 @@ class LinkReporter:
             self.events.publish_link(link, [self.describe(other, now) for other in self.core.links.by_peer[link.peer]])
 
     def context(self) -> object:
-        """Return what `describe` adds to the probe results of the pairs that are awake, for a later comparison."""
+        """Return a snapshot of the awake links' connections and obstacles, so that the caller can detect changes."""
         links = self.core.links.awake()
         return (
             [self.tailscale.connections.get((link.peer, link.path)) for link in links],

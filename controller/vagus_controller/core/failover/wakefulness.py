@@ -58,7 +58,7 @@ class Wakefulness:
         return [pair for pair in fit if all(map(self._is_fresh, pair))]
 
     def _stays_witness(self, pair: Pair) -> bool:
-        """A witness is replaced only for a fault. Some jitter, or Tailscale's relay, would wake other pairs in vain."""
+        """Return whether the pair is a witness without a fault. Replacing it for jitter would only wake other pairs."""
         return pair in self.plan.witnesses and self._severity(pair) in (Severity.OK, Severity.INFO)
 
     def _is_healthy(self, pair: Pair) -> bool:

@@ -47,8 +47,8 @@ _SAMPLED_SHARE: Final = 0.1
 # A healthy pair counts as quiet if all its probe intervals are at least `_QUIET_FROM_S` seconds. A quiet pair is
 # sampled once per probe interval, and at least every `_MAX_QUIET_S` seconds. Two etcd members are never quiet.
 _QUIET_FROM_S, _MAX_QUIET_S = 6.0, 40.0
-# Seconds between the samples of a pair that sleeps at both ends, and of a quiet witness. A witness is probed more often
-# than other quiet pairs, but only so that it finds a cut sooner.
+# Seconds between the samples of a sleeping pair, and of an idle pair that stays awake as a witness (see
+# `core/fleet/sleep.py`). A witness is probed every 6 s to find cuts, but needs no more samples than other quiet pairs.
 _ASLEEP_S, _WITNESS_S = 180.0, 18.0
 
 Key = tuple[Pair, str]
