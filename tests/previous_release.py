@@ -9,8 +9,8 @@ from typing import Final
 from sources import REPOSITORY
 
 # Set these two to the latest release when work on the next one begins.
-VERSION: Final = "0.8.0"
-COMMIT: Final = "bc397556e17d"
+VERSION: Final = "0.9.0"
+COMMIT: Final = "20bca15b10c0"
 # The last release that kept no second copies of its files.
 COMMIT_0_7: Final = "d3aa7b5ba64c"
 _PACKAGES: Final = ("agent", "controller", "install", "protocol", "runtime")

@@ -5,4 +5,4 @@ This package does no I/O and reads no clock, so every result depends only on the
 
 # The version of all vagus packages. The build reads this constant. The programs read it too, instead of using
 # `importlib.metadata`, because importing that module costs a megabyte of memory.
-__version__ = "0.9.0"
+__version__ = "0.10.0"

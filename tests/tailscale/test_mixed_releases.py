@@ -21,6 +21,7 @@ COMMITS = {
     "0.6.0": "919882350aa3",
     "0.7.0": "d3aa7b5ba64c",
     "0.8.0": "bc397556e17d",
+    "0.9.0": "20bca15b10c0",
 }
 OLD_NODES = ("a1", "c1")
 # Each pair has one node of each release.
