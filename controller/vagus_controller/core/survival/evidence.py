@@ -117,11 +117,12 @@ def _connection(
         )
         links.append(link)
     ends = [pod_links.get(peer, []) for name, peer in (pair, pair[::-1]) if (pod_links := pods[name]) is not None]
+    may_move_pods = len(links) > 1 and all(name in engine.cluster.nodes for name in pair)
     return prediction.PairEvidence(
         links=tuple(links),
         in_use=engine.failover.intent(fleet, pair).path,
         held=not held.isdisjoint(pair),
-        pods=_pod_state(ends) if len(ends) == 2 else None,
+        pods=_pod_state(ends) if len(ends) == 2 else "unsupported" if may_move_pods else None,
     )
 
 

@@ -107,7 +107,7 @@ class Forecast:
         yield from (access_text.describe(problem, reports).paragraph for problem, reports in self._access.items())
         if self._without_agent:
             yield text.without_agent(self._without_agent)
-        if all(each.pods is None for each in snapshot.pairs.values()):
+        if all(each.pods in (None, "unsupported") for each in snapshot.pairs.values()):
             yield NO_PODS
         if not self._monitors_etcd:
             yield text.LABELLED_ETCD if snapshot.members else NO_ETCD

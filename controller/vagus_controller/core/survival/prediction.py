@@ -26,7 +26,8 @@ from vagus_controller.core.fleet.unprotected import HARMLESS, UNPROVEN, Unprotec
 from vagus_protocol.messages import Unprotected
 
 Answer = Literal["yes", "partly", "no", "unknown"]
-PodState = Literal["up", "down", "unknown"]
+# "unsupported": both nodes run Kubernetes, with a pod network that the agents cannot test, such as Calico.
+PodState = Literal["up", "down", "unknown", "unsupported"]
 
 # Codes that a node can report in `PodNetwork.risks`. With a code from `_CUT_PODS`, the node's pods are cut off when the
 # primary path fails. With `RESETS_PODS`, the pods only lose their open connections to other nodes.
@@ -124,6 +125,7 @@ class LossCause(StrEnum):
     REFLEX_OFF = "reflex-off"
     PODS_DOWN = "pods-down"
     PODS_UNPROVEN = "pods-unproven"
+    PODS_UNSUPPORTED = "pods-unsupported"
     PODS_UNPROTECTED = "pods-unprotected"
     NODE_ADDRESS = "node-address"
 
@@ -186,7 +188,8 @@ class Prediction(Struct, frozen=True, kw_only=True):
     def answer(self) -> Answer:
         quorum = True if self.quorum is None else self.quorum.survives
         # Pods that have never answered may just be ignoring pings, so they do not count as lost.
-        unproven = sum(each.cause is LossCause.PODS_UNPROVEN for each in self.pods_lost.values())
+        doubts = (LossCause.PODS_UNPROVEN, LossCause.PODS_UNSUPPORTED)
+        unproven = sum(each.cause in doubts for each in self.pods_lost.values())
         dark = 0 < self.pairs == len(self.lost) or (self.pod_pairs and not self.pod_pairs_left + unproven)
         if quorum is False or self.api_server_lost or dark or not self.nodes_left:
             return "no"
@@ -231,9 +234,7 @@ def predict(evidence: Evidence, failure: Failure) -> Prediction:
         # More pairs need a move than the limit on automatic moves allows. It is impossible to predict which moves would
         # be blocked, so count all these pairs as lost.
         lost |= dict.fromkeys(after.moves, Loss(LossCause.LIMIT))
-    with_pods = [
-        pair for pair, connection in pairs.items() if connection.pods is not None or after.loses_node_address(pair)
-    ]
+    with_pods = [pair for pair in pairs if after.counts_pods(pair)]
     connected = [pair for pair in with_pods if pair not in lost]
     pods_lost = {pair: loss for pair in connected if (loss := after.pod_loss(pair))}
     servers = {name for name, node in evidence.nodes.items() if node.runs_api_server}
@@ -331,6 +332,12 @@ class _FleetAfterFailure:
     def loses_node_address(self, pair: Pair) -> bool:
         return any(self._fails(self._evidence.nodes[name].cluster_path) for name in pair)
 
+    def counts_pods(self, pair: Pair) -> bool:
+        """Return whether the prediction covers the pair's pods. Unsupported pods count only if they must move."""
+        connection = self._evidence.pairs[pair]
+        counts = self._fails(connection.in_use) if connection.pods == "unsupported" else connection.pods is not None
+        return counts or self.loses_node_address(pair)
+
     def pod_loss(self, pair: Pair) -> Loss | None:
         """Return why a pair that stays connected would lose its pod traffic, or None if it would not."""
         if self.loses_node_address(pair):
@@ -338,6 +345,8 @@ class _FleetAfterFailure:
         if risk := next((each for each in _CUT_PODS if self.has_risk(pair, each)), None):
             return Loss(LossCause.PODS_UNPROTECTED, risk)
         state = self._evidence.pairs[pair].pods
+        if state == "unsupported":
+            return Loss(LossCause.PODS_UNSUPPORTED)
         return None if state == "up" else Loss(LossCause.PODS_DOWN if state == "down" else LossCause.PODS_UNPROVEN)
 
     def has_risk(self, pair: Pair, risk: str) -> bool:

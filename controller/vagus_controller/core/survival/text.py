@@ -160,6 +160,9 @@ def loss(predicted: Loss, pairs: Sequence[Pair], detail: str, node: str, blocker
             state = "is down already" if predicted.cause is LossCause.PODS_DOWN else "has not answered yet"
             text = f"The pod network of {_names(pairs)} {state}."
             return Advice(text, advice_text.link(pairs, tailscale=False))
+        case LossCause.PODS_UNSUPPORTED:
+            text = f"vagus cannot test the pod network of {_names(pairs)}, and so cannot tell whether it would move."
+            return Advice(text, f"Run `sudo vagusctl drill {'--'.join(pairs[0])}`, and watch the pods' connections.")
         case LossCause.PODS_UNPROTECTED:
             return Advice(f"{pods}: {_POD_RISKS[predicted.subject]}.", _DOCTOR.format(node=node_label(node)))
         case LossCause.NODE_ADDRESS:

@@ -381,3 +381,14 @@ def test_survival_tables_fit_80_columns_and_escape_node_names() -> None:
         " ".join(line.split()) for line in lines
     ]
     assert "Node [bold]\ufffd[2J{node} has no agent" in output.getvalue()
+
+
+def test_pod_network_that_vagus_cannot_test_makes_a_failover_unknown():
+    harness = SurvivalHarness()
+    for name in harness.sites:
+        harness.reports.setdefault(name, {})["pods"] = ()
+    harness.run()
+    failover = harness.scenario("overlay")
+    assert failover.answer == "unknown"
+    assert "pods-unsupported" in [risk.code for risk in failover.risks]
+    assert harness.scenario("c").answer == "yes"
