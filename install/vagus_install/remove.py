@@ -94,8 +94,7 @@ def _remove_node(run: InstallRun, *, keep_addresses: bool, withdraw: bool) -> It
     # Stopping the tunnel also removes its access rules.
     _remove_units(run, TUNNEL, AGENT, plans.NETMAP, plans.NFTABLES)
     if text is not None and system.path("/etc/nftables.conf").exists():
-        check = system.call(f"{CURRENT}/bin/python", "-I", "-m", "vagus_agent.diagnostics.saved_firewall")
-        yield from check.stdout.splitlines()
+        yield from _clean_saved_firewall(run)
     _delete(run, *(system.path(f"{UNITS}/{plans.NETMAP}@.service{suffix}") for suffix in (".d", "")))
     if not keep_addresses:
         _remove_units(run, plans.ADDRESSES)
@@ -106,6 +105,18 @@ def _remove_node(run: InstallRun, *, keep_addresses: bool, withdraw: bool) -> It
             for command in outside.withdraw_commands(state, _configured_addresses(text or "")):
                 yield from _try_command(run, *command)
     _remove_service(run, AGENT, f"{ETC}/etcd.toml", K3S_PROBLEM, AGENT_TOML)
+
+
+def _clean_saved_firewall(run: InstallRun) -> list[str]:
+    """Delete vagus' tables from the saved firewall, which may not load without the backup's interface.
+
+    Return a warning for each table that remains.
+    """
+    command = (f"{CURRENT}/bin/python", "-I", "-m", "vagus_agent.diagnostics.saved_firewall")
+    change = InstallChange("delete", "vagus' tables from the firewall in /etc/nftables.conf")
+    if run.system.call(*command).stdout and run.record_change(change):
+        return run.system.call(*command, "--delete").stdout.splitlines()
+    return []
 
 
 def _configured_addresses(text: str) -> list[str]:

@@ -3,7 +3,7 @@
 One rule that `nft` rejects keeps the whole file from loading. Whether that happens at the next boot cannot be tested
 now, because it depends on which interfaces exist by then. Every saved table is therefore a problem.
 
-Upgrading and uninstalling both run this module, and show each line of its output.
+Upgrading runs this module, and shows each line of its output. Uninstalling adds `--delete`.
 """
 
 from __future__ import annotations
@@ -14,14 +14,18 @@ import re
 import shlex
 import sys
 from collections.abc import Iterator
+from contextlib import suppress
 from math import inf
 from pathlib import Path
 from typing import Final
 
 from vagus_agent.diagnostics.finding import Finding
+from vagus_runtime import durable
 
 FILE: Final = Path("/etc/nftables.conf")
 _TABLE: Final = re.compile(r"^([ \t]*)table \w+ (vagus-(?:copies|access|pods|containers|relay-\S+)) \{", re.MULTILINE)
+# A table as `nft` lists it, with every inner line indented further. A table that was edited by hand does not match.
+_WHOLE_TABLE: Final = re.compile(_TABLE.pattern.encode() + rb"\n(?:\1[ \t].*\n|\n)*\1\}$\n?", re.MULTILINE)
 _INCLUDE: Final = re.compile(r'^[ \t]*include[ \t]+"([^"\n\0]+)"', re.MULTILINE)
 _NO_FIREWALL: Final = "so this host may boot without its firewall"
 
@@ -40,6 +44,15 @@ def check(main: Path = FILE, *, max_bytes: float = inf) -> list[Finding]:
             )
             findings.append(Finding("problem", subject, f"{file} contains the table {table}. {effect}", remedy, code))
     return findings
+
+
+def delete_tables(main: Path = FILE) -> None:
+    """Delete vagus' tables from `main` and the files that it includes. `check` reports those that remain."""
+    for file, _ in _read(main, main.parent, set(), inf):
+        with suppress(OSError):
+            rest, deleted = _WHOLE_TABLE.subn(b"", file.read_bytes())
+            if deleted:
+                durable.write(file, rest, file.stat().st_mode & 0o7777)
 
 
 def _effect(table: str) -> tuple[str, str, str]:
@@ -75,4 +88,6 @@ def _read(file: Path, folder: Path, seen: set[Path], max_bytes: float) -> Iterat
 
 
 if __name__ == "__main__":
+    if "--delete" in sys.argv:
+        delete_tables()
     sys.stdout.writelines(f"{finding.text}. To fix this, {finding.remedy}\n" for finding in check())

@@ -106,6 +106,29 @@ def test_doctors_commands_repair_a_ruleset_that_release_0_5_saved(name, tmp_path
         assert rebooted.run("nft", "list ruleset") == listing()
 
 
+@pytest.mark.parametrize("name", ["nftables.conf", "saved.nft"])
+def test_firewall_loads_after_the_saved_tables_are_deleted(name, tmp_path):
+    main, file = tmp_path / "nftables.conf", tmp_path / name
+    main.write_text(f'include "{tmp_path}/*.nft"\n')
+    saved = listing(install_copies, install_access, install_pods, install_containers, install_relay)
+    file.write_bytes(b"# caf\xe9\n" + saved.encode())
+    file.chmod(0o750)
+    saved_firewall.delete_tables(main)
+    assert file.read_bytes() == b"# caf\xe9\n" + listing().encode()
+    assert file.stat().st_mode & 0o777 == 0o750
+    with closing(Netns()) as rebooted:
+        rebooted.run("nft", "-f", str(main))
+        assert rebooted.run("nft", "list ruleset") == listing()
+
+
+def test_table_that_was_edited_by_hand_is_reported_and_not_deleted(tmp_path):
+    main = tmp_path / "nftables.conf"
+    main.write_text(edited := "table inet vagus-access {\n\tchain input { } }\n" + listing())
+    saved_firewall.delete_tables(main)
+    assert main.read_text() == edited
+    assert [finding.code for finding in saved_firewall.check(main)] == ["access-table-saved"]
+
+
 def test_installer_gets_the_warning_from_the_new_release(tmp_path):
     (tmp_path / "saved").write_text(listing(install_copies))
     python = tmp_path / "bin/python"

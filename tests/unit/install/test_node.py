@@ -347,12 +347,15 @@ def test_uninstalling_the_agent_keeps_a_controller_on_the_same_machine(machine):
     assert machine.path("/opt/vagus").exists()
 
 
-def test_uninstalling_passes_on_warnings_about_the_saved_firewall(machine, monkeypatch):
+@pytest.mark.parametrize("check", [False, True])
+def test_uninstalling_cleans_the_saved_firewall_and_warns_of_what_remains(machine, monkeypatch, check):
     join(machine)
     machine.put("/etc/nftables.conf", "table netdev vagus-relay-wg-vagus {")
-    answer = machine._answer
-    monkeypatch.setattr(machine, "_answer", lambda argv: "delete it" if "saved_firewall" in argv[-1] else answer(argv))
-    assert "delete it" in remove.remove(InstallRun(machine), ["node"], remove_shared=True)
+    answer, answers = machine._answer, {"vagus_agent.diagnostics.saved_firewall": "two tables", "--delete": "one table"}
+    monkeypatch.setattr(machine, "_answer", lambda argv: answers.get(argv[-1]) or answer(argv))
+    run = InstallRun(machine, check=check)
+    assert ("one table" in remove.remove(run, ["node"], remove_shared=True)) == (not check)
+    assert any("/etc/nftables.conf" in change.subject for change in run.changes)
 
 
 def test_installer_asks_before_using_a_network_that_overlaps_an_existing_one(machine):
