@@ -143,7 +143,7 @@ class InstallRun:
             return
         with tempfile.TemporaryDirectory(prefix="vagus-") as folder:
             file = Path(folder, "settings.toml")
-            file.write_text(settings, encoding="utf-8")
+            file.write_text(settings, encoding="utf-8", errors="surrogateescape")
             result = self.system.call(f"{CURRENT}/bin/{program}", "check-config", "--no-files", "--config", str(file))
         if result.returncode != 0:
             raise InstallError(f"{path} was not changed: {result.stderr.replace(f'{file}: ', '').strip()}")

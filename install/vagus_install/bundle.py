@@ -8,7 +8,7 @@ from typing import Final
 
 # The modules are ordered so that each imports only earlier ones.
 MODULES: Final = (
-    "vagus_runtime.durable",
+    *(f"vagus_runtime.{name}" for name in ("durable", "service_user", "text")),
     *(
         f"vagus_install.{name}"
         for name in (

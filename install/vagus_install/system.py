@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from vagus_install.machine import CURRENT, InstallError, ShippedFiles
+from vagus_runtime import text
 
 _COMMAND_TIMEOUT_S: Final = 1800
 # Tailscale's commands wait forever for a tailscaled that hangs. They normally take less than a second.
@@ -30,8 +31,13 @@ class LocalSystem:
         return sorted(self.root.glob(pattern.lstrip("/")))
 
     def read(self, name: str) -> str | None:
-        path = self.path(name)
-        return path.read_bytes().decode(errors="surrogateescape") if path.is_file() else None
+        """Return a file's text. Damaged settings and other programs' files are kept byte for byte."""
+        if not (path := self.path(name)).is_file():
+            return None
+        if path.suffix == ".toml":
+            with suppress(text.UnusableFile):
+                return text.decode(path.read_bytes())
+        return path.read_bytes().decode(errors="surrogateescape")
 
     def processes(self, prefix: str) -> dict[str, list[str]]:
         """Map the ID of each process whose program's name starts with `prefix` to its command line."""

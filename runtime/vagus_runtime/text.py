@@ -7,8 +7,8 @@ never quote the text, which may be a secret.
 
 from __future__ import annotations
 
-import codecs
 import errno
+import json
 import os
 import re
 import select
@@ -29,14 +29,8 @@ MAX_BUNDLE_BYTES: Final = 8 << 20
 _WRITER_TIMEOUT_S: Final = 1.0
 _PIPE_TIMEOUT_S: Final = 20.0
 
-_BYTE_ORDER_MARKS: Final = (
-    # Test UTF-32 first, because its byte-order mark begins with the mark of UTF-16.
-    (codecs.BOM_UTF32_LE, "utf-32-le"),
-    (codecs.BOM_UTF32_BE, "utf-32-be"),
-    (codecs.BOM_UTF8, "utf-8"),
-    (codecs.BOM_UTF16_LE, "utf-16-le"),
-    (codecs.BOM_UTF16_BE, "utf-16-be"),
-)
+_NOT_UTF8: Final = "is not valid UTF-8: save the file as UTF-8, or convert it with `iconv -f WINDOWS-1252 -t UTF-8`"
+_HAS_NUL: Final = "contains NUL bytes: the file is corrupt (a power cut can do that) or not UTF-8; recreate it"
 _LINE_END: Final = re.compile("\r*\n|\r")
 # Invisible characters: a byte-order mark inside concatenated files, and zero-width characters from web pages and chats.
 INVISIBLE: Final = "\ufeff\u200b\u200c\u200d\u200e\u200f\u2060"
@@ -152,43 +146,22 @@ def _read_pipe(descriptor: int, max_bytes: int) -> bytes:
 # --- text ------------------------------------------------------------------------------------------------------------
 
 
-def decode(data: bytes) -> str:
-    """Decode `data` and normalize its line endings to newlines. Raises UnusableFile."""
-    encoding, start = _encoding(data)
+def decode(data: bytes, errors: str = "strict") -> str:
+    """Decode UTF-8 or UTF-16, with or without a byte-order mark, and normalize line endings. Raises UnusableFile."""
     try:
-        text = data[start:].decode(encoding)
+        text = _LINE_END.sub("\n", data.decode(json.detect_encoding(data), errors))
     except UnicodeDecodeError as error:
-        line = len(_LINE_END.findall(data[start : start + error.start].decode(encoding, "replace"))) + 1
-        raise UnusableFile(
-            f"line {line} is not valid {encoding.upper()}: save the file as UTF-8, or convert it with `iconv -f "
-            "WINDOWS-1252 -t UTF-8`"
-        ) from None
-    # Some old editors end a file with Ctrl-Z.
-    text = _LINE_END.sub("\n", text.removesuffix("\x1a"))
-    if "\0" in text:
+        line = error.object.count(b"\n", 0, error.start) + 1
+        raise UnusableFile(f"line {line} {_NOT_UTF8 if any(data) else _HAS_NUL}") from None
+    if errors == "strict" and "\0" in text:
         line = text.count("\n", 0, text.index("\0")) + 1
-        raise UnusableFile(
-            f"line {line} contains NUL bytes: the file is corrupt (a power cut can do that) or not UTF-8; recreate it"
-        )
+        raise UnusableFile(f"line {line} {_HAS_NUL}")
     return text
-
-
-def _encoding(data: bytes) -> tuple[str, int]:
-    """Return the encoding of `data` and the length of its byte-order mark.
-
-    Without a mark, a zero byte in the first character indicates UTF-16.
-    """
-    for mark, encoding in _BYTE_ORDER_MARKS:
-        if data.startswith(mark):
-            return encoding, len(mark)
-    if len(data) % 2 == 0 and data[:1] != data[1:2] and b"\0" in data[:2]:
-        return ("utf-16-le" if data[1:2] == b"\0" else "utf-16-be"), 0
-    return "utf-8", 0
 
 
 def has_encoding_mark(data: bytes) -> bool:
     """Return whether `data` has a byte-order mark or looks like UTF-16."""
-    return _encoding(data) != ("utf-8", 0)
+    return json.detect_encoding(data) != "utf-8"
 
 
 def trimmed(text: str) -> str:

@@ -7,7 +7,6 @@ with a byte-order mark or whitespace, so a CA bundle with a byte-order mark woul
 from __future__ import annotations
 
 import os
-import re
 import socket
 import ssl
 import time
@@ -38,7 +37,8 @@ def memory_file() -> int:
 def pem(file: str) -> Iterator[str]:
     """Yield the path of a cleaned copy of `file` for OpenSSL, or `file` itself if it is clean. Raises UnusableFile."""
     data, _ = text.read(file, text.MAX_BUNDLE_BYTES)
-    clean = _cleaned(data)
+    # Comments between certificates may be in any encoding.
+    clean = "\n".join(map(text.trimmed, text.decode(data, "replace").split("\n"))).encode()
     if _PEM_MARKER not in clean:
         raise UnusableFile(
             "is not a PEM file (-----BEGIN …): convert a DER file with `openssl x509 -inform der -in FILE -out NEW`"
@@ -121,17 +121,6 @@ class _PassphraseRequired(Exception):
 
 def _no_passphrase() -> str:
     raise _PassphraseRequired
-
-
-def _cleaned(data: bytes) -> bytes:
-    """Strip whitespace and invisible characters around each line of a PEM file.
-
-    All other bytes are preserved, because comments between certificates may use any encoding.
-    """
-    if text.has_encoding_mark(data):
-        data = text.decode(data).encode()
-    lines = re.split("\r*\n|\r", data.decode("utf-8", "surrogateescape"))
-    return "\n".join(map(text.trimmed, lines)).encode("utf-8", "surrogateescape")
 
 
 def reason(error: ssl.SSLError) -> str:

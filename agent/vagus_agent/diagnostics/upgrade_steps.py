@@ -27,7 +27,7 @@ from vagus_protocol import workloads
 from vagus_protocol.json_text import from_json
 from vagus_protocol.upgrade_steps import FIRST_RELEASE_WITH_STEPS, REMEDIES, UpgradeStepCode
 from vagus_protocol.upgrades import is_older
-from vagus_runtime import threads
+from vagus_runtime import text, threads
 
 _ETC: Final = Path("/etc")
 # The agent skips larger firewall files, such as block lists, to stay within its memory limit.
@@ -52,7 +52,7 @@ class _InstalledBy(msgspec.Struct):
 def _failover_settings(etc: Path) -> Mapping[str, Any]:
     """Return agent.toml if this is an installed node that fails over from Tailscale, and {} otherwise."""
     with suppress(OSError, ValueError, AttributeError):
-        settings = tomllib.loads((etc / "vagus/agent.toml").read_text())
+        settings = tomllib.loads(text.decode((etc / "vagus/agent.toml").read_bytes()))
         is_installed = (etc / "systemd/system/vagus-agent.service").exists()
         has_tailscale = isinstance(settings.get("tailscale"), dict)
         if is_installed and has_tailscale and settings.get("steering", {}).get("enabled", True):

@@ -26,7 +26,7 @@ from vagus_agent.kernel import route_socket
 from vagus_agent.names import dns_servers, hosts, hosts_file, magicdns, resolver
 from vagus_protocol.json_text import from_json
 from vagus_protocol.schemas import prepared
-from vagus_runtime import durable
+from vagus_runtime import durable, text
 from vagus_runtime.sdnotify import Notifier
 
 _ONCE: Final = "--once"
@@ -150,7 +150,7 @@ def main(settings_file: str, state_dir: str, *options: str) -> None:
     at_start = _ONCE not in options
     try:
         settings = msgspec.convert(
-            tomllib.loads(Path(settings_file).read_text("utf-8-sig")), prepared(_UpdaterSettings)
+            tomllib.loads(text.decode(Path(settings_file).read_bytes())), prepared(_UpdaterSettings)
         )
     except (OSError, ValueError, msgspec.MsgspecError, RecursionError):
         sys.stderr.write(f"{settings_file} is invalid; assuming the default routing table and Tailscale socket\n")

@@ -39,7 +39,6 @@ ENCODINGS = {
     "no last newline": lambda data: data.removesuffix(b"\n"),
     "a blank first line": lambda data: b"\r\n" + data,
     "blanks at the end of lines": lambda data: data.replace(b"\n", b" \t\n"),
-    "an old editor's end": lambda data: data + b"\x1a",
 }
 SECRET_ENCODINGS = ENCODINGS | {
     "a non-breaking space": lambda data: data.replace(b"\n", b"\xc2\xa0\n"),
@@ -88,6 +87,7 @@ def test_keys_load_identically_in_any_encoding_or_line_ending(encoding: str, tmp
     ("data", "message"),
     [
         (b'a = 1\nsite = "Z\xfcrich"\n', "line 2 is not valid UTF-8: save the file as UTF-8"),
+        (b"\0" * 45, "line 1 contains NUL bytes: the file is corrupt"),
         (b"a = 1\r\n\0\0\0\0\0", "line 2 contains NUL bytes: the file is corrupt"),
         (
             "a = 1\nsite = “home”\n".encode(),
