@@ -39,11 +39,12 @@ from vagus_runtime.durable import replacing
 _MAX_ATTEMPTS: Final = 5
 
 
-def back_up(settings: Path, target: Path, echo: Printer, *, standby_settings: str = "") -> None:
-    """Write a backup of this controller to `target`. Raises `Refused`, `ConfigError` and `OSError`.
+def back_up(settings: Path, target: Path, echo: Printer, *, standby_settings: str = "") -> Manifest:
+    """Write a backup of this controller to `target`, and return its manifest.
 
     If `standby_settings` is given, the backup is for setting up a standby controller. The backup then contains
-    `standby_settings` in place of this controller's settings, and contains no history.
+    `standby_settings` in place of this controller's settings, and contains no history. Raises `Refused`,
+    `ConfigError` and `OSError`.
     """
     config = load(settings)
     # Fail early on a damaged fleet key or node list, so that a useless backup never replaces a good one.
@@ -82,6 +83,7 @@ def back_up(settings: Path, target: Path, echo: Printer, *, standby_settings: st
         shutil.rmtree(work_dir, ignore_errors=True)
     size = max(target.stat().st_size / 1e6, 0.1)
     echo(f"Done: fleet {config.fleet}, {len(contents)} files, {size:.1f} MB. It holds all keys: keep it secret.")
+    return manifest
 
 
 def state_files(config: Config) -> list[Path]:

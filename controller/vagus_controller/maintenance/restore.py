@@ -4,19 +4,20 @@ from __future__ import annotations
 
 import os
 import shutil
-import time
 from collections.abc import Mapping
 from contextlib import suppress
 from pathlib import Path
 from typing import IO, Final, NamedTuple
 
+from vagus_controller.accounts.files import SESSIONS_FILE
 from vagus_controller.config import Config
 from vagus_controller.history import restore_marker
 from vagus_controller.joining import registry_file, shared_lines, shared_lines_file
 from vagus_controller.joining.provision import Printer, is_managed_by_ansible
 from vagus_controller.maintenance import backup_file, keys, live, machine
-from vagus_controller.maintenance.backup import back_up, state_files
+from vagus_controller.maintenance.backup import state_files
 from vagus_controller.maintenance.backup_file import Manifest, ManifestItem
+from vagus_controller.maintenance.set_aside import set_aside
 from vagus_controller.maintenance.setup import set_up
 from vagus_controller.maintenance.tar_reader import TarMember
 from vagus_controller.models.records import Refused
@@ -30,6 +31,7 @@ from vagus_install.toml_text import set_values
 from vagus_runtime import durable, text
 
 _BACKUPS: Final = Path("/var/backups")
+_UNITS: Final = ("vagus-provision.path", "vagus-provision.service", CONTROLLER, BROKER)
 
 
 class RestorePlan(NamedTuple):
@@ -69,11 +71,10 @@ def restore(file: Path, address: str, release: Path, echo: Printer, *, force: bo
             _check_machine(plan, release)
         except Refused as refused:
             raise Refused(f"nothing was changed: {refused}") from None
-        _back_up_existing(plan.settings, echo, force=force)
+        _stop_and_set_aside(plan, echo, foreign=foreign)
         echo(f"2/4  Restoring fleet {plan.config.fleet} as of {plan.manifest.made_at}")
         for user in (BROKER, CONTROLLER):
             InstallRun(LocalSystem()).add_user(user)
-        machine.stop("vagus-provision.path", "vagus-provision.service", CONTROLLER, BROKER)
         if foreign:
             # Drop the broker's retained messages, which belong to the controller that this restore replaces.
             machine.BROKER_DATABASE.unlink(missing_ok=True)
@@ -180,9 +181,7 @@ def unpack(stream: IO[bytes], plan: RestorePlan) -> None:
     for file in all_files(plan.config):
         with machine.as_owner_of(file.folder):
             file.copies.remove()
-    # Delete stale write-ahead logs, which SQLite would apply to the restored database.
-    logs = [Path(f"{item.path}-{suffix}") for item in items.values() if item.database for suffix in ("wal", "shm")]
-    for stale in (*logs, *(path for path in state_files(plan.config) if str(path) not in items)):
+    for stale in _stale_files(plan):
         with machine.as_owner_of(stale.parent):
             stale.unlink(missing_ok=True)
     shutil.rmtree(keys.pending_folder(plan.settings), ignore_errors=True)
@@ -234,21 +233,35 @@ def _is_release(folder: Path) -> bool:
     return (folder / "SHA256SUMS").exists() and (folder / "release.json").exists()
 
 
-def _back_up_existing(settings: Path, echo: Printer, *, force: bool) -> None:
-    """Back up the existing controller before replacing it, in case the user is restoring the wrong backup."""
-    if not settings.exists():
-        return
-    backup_path = _BACKUPS / f"vagus-before-restore-{time.strftime('%Y%m%d-%H%M%S', time.gmtime())}.tar.gz"
+def _stop_and_set_aside(plan: RestorePlan, echo: Printer, *, foreign: bool) -> None:
+    """Stop the services and save what the restore will replace. If that fails, start the services again."""
+    system = LocalSystem()
+    running = [unit for unit in _UNITS if system.call("systemctl", "is-active", unit).returncode == 0]
     try:
-        _BACKUPS.mkdir(exist_ok=True)
-        back_up(settings, backup_path, lambda _: None)
-    except ConfigError:
-        echo("     What is here now is damaged, and is replaced without a copy")
-    except Refused as refused:
-        if not force:
-            raise Refused(f"nothing was changed: {refused}. To restore without that copy, add --force") from None
-    else:
-        echo(f"     What is here now is kept in {backup_path}")
+        machine.stop(*_UNITS)
+        files = [*_replaced_files(plan), *([machine.BROKER_DATABASE] if foreign else [])]
+        set_aside(plan.settings, files, _BACKUPS, echo)
+    except BaseException:
+        if running:
+            system.call("systemctl", "start", *running)
+        raise
+
+
+def _replaced_files(plan: RestorePlan) -> set[Path]:
+    """Return every path that `unpack` overwrites or deletes, apart from the sessions, which a restore ends."""
+    files = {Path(item.path) for item in plan.manifest.items if item.sha256}
+    files.update(_stale_files(plan), keys.pending_folder(plan.settings).rglob("*"))
+    for file in all_files(plan.config):
+        if file.path in files or not file.path.exists():
+            files.update(file.copies.paths())
+    return {file for file in files if SESSIONS_FILE not in file.name}
+
+
+def _stale_files(plan: RestorePlan) -> list[Path]:
+    """Return the state files that the backup lacks, and the logs that SQLite would apply to a restored database."""
+    items = {item.path: item for item in plan.manifest.items}
+    logs = [Path(f"{item.path}-{suffix}") for item in items.values() if item.database for suffix in ("wal", "shm")]
+    return [*logs, *(path for path in state_files(plan.config) if str(path) not in items)]
 
 
 def _start_services(plan: RestorePlan, release: Path, echo: Printer) -> None:

@@ -106,8 +106,11 @@ class SecondCopies:
             with suppress(OSError):
                 durable.write(self.path(digest), data)
 
+    def paths(self) -> set[Path]:
+        return {self._folder / part[0] for part in self._own_parts()}
+
     def remove(self, keep: set[Path] | None = None) -> None:
-        for path in {self._folder / part[0] for part in self._own_parts()} - (keep or set()):
+        for path in self.paths() - (keep or set()):
             with suppress(OSError):
                 path.unlink()
 
