@@ -20,8 +20,6 @@ from typing import IO, Annotated, Final
 import msgspec
 from msgspec import Meta, Struct
 
-from vagus_controller.maintenance import tar_reader
-from vagus_controller.maintenance.tar_reader import TarMember
 from vagus_controller.models.records import Refused
 from vagus_protocol import __version__
 from vagus_protocol.json_text import from_json
@@ -99,13 +97,13 @@ def verify(stream: IO[bytes], name: Path) -> tuple[Manifest, dict[str, bytes]]:
     try:
         stream.seek(0)
         with gzip.GzipFile(fileobj=stream, mode="rb") as plain:
-            members = tar_reader.members(plain)
+            members = _members(plain)
             manifest = _read_manifest(next(members, None), name)
             missing = {item.path: item for item in manifest.items if item.sha256}
-            for source in members:
-                path = f"/{source.name}"
+            for member, source in members:
+                path = f"/{member.name}"
                 item = missing.pop(path, None)
-                if item is None or item.size != source.size:
+                if item is None or item.size != member.size:
                     raise ValueError(f"{path!r} does not match the manifest")
                 digest = hashlib.sha256()
                 while block := source.read(_BLOCK_BYTES if item.database else MAX_BYTES):
@@ -131,19 +129,27 @@ def verify(stream: IO[bytes], name: Path) -> tuple[Manifest, dict[str, bytes]]:
     return manifest, contents
 
 
-def files(stream: IO[bytes]) -> Iterator[tuple[str, TarMember]]:
+def files(stream: IO[bytes]) -> Iterator[tuple[str, IO[bytes]]]:
     """Yield the path and content of each file in a backup that has passed `verify`."""
     stream.seek(0)
     with gzip.GzipFile(fileobj=stream, mode="rb") as plain:
-        members = tar_reader.members(plain)
+        members = _members(plain)
         next(members)
-        yield from ((f"/{member.name}", member) for member in members)
+        yield from ((f"/{member.name}", source) for member, source in members)
 
 
-def _read_manifest(first: TarMember | None, name: Path) -> Manifest:
-    if first is None or first.name != _MANIFEST or first.size > _MAX_MANIFEST:
+def _members(plain: gzip.GzipFile) -> Iterator[tuple[tarfile.TarInfo, IO[bytes]]]:
+    with tarfile.open(fileobj=plain, mode="r|") as tar:
+        for member in tar:
+            if not member.isfile() or (source := tar.extractfile(member)) is None:
+                raise ValueError(f"{member.name[:100]!r} is not a regular file")
+            yield member, source
+
+
+def _read_manifest(first: tuple[tarfile.TarInfo, IO[bytes]] | None, name: Path) -> Manifest:
+    if first is None or first[0].name != _MANIFEST or first[0].size > _MAX_MANIFEST:
         raise _not_a_backup_error(name)
-    data = first.read()
+    data = first[1].read()
     header = from_json(data, _ManifestHeader)
     if header.v > VERSION or _minor_version(header.release) > _minor_version(__version__):
         raise Refused(

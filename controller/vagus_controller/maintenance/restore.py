@@ -19,7 +19,6 @@ from vagus_controller.maintenance.backup import state_files
 from vagus_controller.maintenance.backup_file import Manifest, ManifestItem
 from vagus_controller.maintenance.set_aside import set_aside
 from vagus_controller.maintenance.setup import set_up
-from vagus_controller.maintenance.tar_reader import TarMember
 from vagus_controller.models.records import Refused
 from vagus_controller.recovery.catalog import all_files
 from vagus_controller.settings.loader import ConfigError, load, read_fleet_key
@@ -186,7 +185,7 @@ def unpack(stream: IO[bytes], plan: RestorePlan) -> None:
             stale.unlink(missing_ok=True)
     shutil.rmtree(keys.pending_folder(plan.settings), ignore_errors=True)
 
-    def write(name: str, source: TarMember | None) -> None:
+    def write(name: str, source: IO[bytes] | None) -> None:
         item, path = items[name], Path(name)
         owner = _owner(item)
         with machine.as_owner_of(path.parent), durable.replacing(path, item.mode, owner) as target:

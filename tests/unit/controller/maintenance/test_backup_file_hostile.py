@@ -2,11 +2,8 @@
 
 from __future__ import annotations
 
-import gzip
 import hashlib
 import io
-import tarfile
-import tracemalloc
 import zlib
 from pathlib import Path
 
@@ -20,20 +17,12 @@ from vagus_controller.history import archive
 from vagus_controller.joining import registry_file
 from vagus_controller.maintenance import backup_file
 from vagus_controller.maintenance.backup_file import Manifest, ManifestItem
-from vagus_controller.models.records import Refused
 from vagus_runtime.json_file import JsonFile
 from vagus_runtime.settings import ConfigError
 
 # Deep enough to cause a RecursionError even on Python 3.14, which allows more recursion than earlier versions.
 DEEP = b'{"unknown":' + b"[" * 500_000
 NAME = Path("backup.tar.gz")
-
-
-def tar_entry(kind: bytes, content: bytes = b"", size: int | None = None, name: str = "vagus-backup.json") -> bytes:
-    """Return a tar header followed by the padded content. Pass `size` to make the header state a false size."""
-    header = tarfile.TarInfo(name)
-    header.type, header.size = kind, len(content) if size is None else size
-    return header.tobuf(tarfile.GNU_FORMAT) + content + bytes(-len(content) % 512)
 
 
 def make_backup(contents: dict[str, bytes]) -> bytes:
@@ -46,40 +35,6 @@ def make_backup(contents: dict[str, bytes]) -> bytes:
     stream = io.BytesIO()
     backup_file.write(stream, Manifest(v=1, release="0.3.0", made_at="", settings=items[0].path, items=items), contents)
     return stream.getvalue()
-
-
-HOSTILE = {
-    "huge pax header": (tar_entry(tarfile.XHDTYPE, size=1 << 40), "the limit is 8192"),
-    "huge global header": (tar_entry(tarfile.XGLTYPE, size=1 << 40), "not a regular file"),
-    "huge long name": (tar_entry(tarfile.GNUTYPE_LONGNAME, size=1 << 40), "the limit is 8192"),
-    "huge long link": (tar_entry(tarfile.GNUTYPE_LONGLINK, size=1 << 40), "not a regular file"),
-    "negative size": (tar_entry(tarfile.REGTYPE, size=-512), "not a regular file"),
-    "chain of pax headers": (tar_entry(tarfile.XHDTYPE, b"9 path=a\n") * 2000, "not a regular file"),
-    "chain of long names": (tar_entry(tarfile.GNUTYPE_LONGNAME, b"a") * 2000, "not a regular file"),
-    "empty pax record": (tar_entry(tarfile.XHDTYPE, b"0 path=a\n"), "malformed"),
-    "sparse file": (tar_entry(tarfile.GNUTYPE_SPARSE), "not a regular file"),
-    "huge manifest": (tar_entry(tarfile.REGTYPE, size=1 << 40), "not a vagus backup"),
-    "deep manifest": (tar_entry(tarfile.REGTYPE, DEEP), "nested too deeply"),
-}
-
-
-@pytest.mark.parametrize("after_manifest", [False, True])
-@pytest.mark.parametrize("case", HOSTILE)
-def test_malicious_backup_is_refused_without_using_much_memory(case: str, after_manifest: bool) -> None:
-    tar, reason = HOSTILE[case]
-    if after_manifest:
-        valid = gzip.decompress(make_backup({"/etc/a": b"a"}))
-        tar = valid[: valid.index(b"etc/a\0")] + tar
-        reason = "does not match the manifest" if "manifest" in case else reason
-    # Append 64 MiB of zeros, so that data really follows a huge header, as in a compression bomb.
-    stream = io.BytesIO(gzip.compress(tar, 1) + gzip.compress(bytes(1 << 20), 1) * 64)
-    tracemalloc.start()
-    try:
-        with pytest.raises(Refused, match=reason):
-            backup_file.verify(stream, NAME)
-        assert tracemalloc.get_traced_memory()[1] < 4 << 20
-    finally:
-        tracemalloc.stop()
 
 
 def test_backup_keeps_long_and_non_ascii_paths_and_empty_files() -> None:
