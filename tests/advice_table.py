@@ -407,5 +407,5 @@ NOT_CAUSED: Final = {
     "blind-spot/RepeatingService": "it needs a host without the helper; the tests of the installer run its command",
     "stopped-tailscale/StoppedTailscale": "it needs a frugal node that reaches its broker without Tailscale",
     "left-out/LeftOut": "it needs a fleet of more than 80 nodes",
-    "blind-spot/OldAgent": "it needs a second node that has run a release before 0.6 for 30 minutes",
+    "blind-spot/OldAgent": "it needs a second node that has run an unsupported release for 30 minutes",
 }

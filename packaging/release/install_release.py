@@ -55,7 +55,6 @@ import re
 import shutil
 import subprocess
 import sys
-import tempfile
 import zipfile
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from importlib.util import cache_from_source
@@ -63,6 +62,8 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 MIN_PYTHON = (3, 11)
+# The oldest release from which an upgrade works. This repeats `vagus_protocol.upgrades`, which this file cannot import.
+OLDEST_RELEASE, OLDEST_COMMIT = "0.9", "20bca15b"
 DEFAULT_ROOT = "/opt/vagus"
 # The directory for links to the programs. It is on the PATH of every shell and of sudo.
 BIN_DIR = "/usr/local/bin"
@@ -89,23 +90,16 @@ _SUMS_LINE = re.compile(r"([0-9a-f]{64})  (\S.*)")
 _DISK_SPACE_FACTOR = 2.5
 _COMMAND_TIMEOUT_S = 1800
 _EXAMPLES = "lib/python*/site-packages/vagus_*/examples"
-# The units that nodes with Tailscale have since release 0.5. Those that are not enabled are started by other units.
-_ENABLED_UNITS = ("vagus-netmap.socket", "vagus-access.service")
-_TAILSCALE_UNITS = ("vagus-fallback.service", "vagus-netmap@.service", *_ENABLED_UNITS)
-# The root units that restart a stuck tailscaled since release 0.7, and the directory in which they count the attempts.
-_REPAIR_UNITS = ("vagus-repair.socket", "vagus-repair@.service")
-_REPAIR_STATE = "/var/lib/vagus-repair"
-# The root units that list containers and user services since release 0.8.
-_WORKLOAD_UNITS = ("vagus-workloads.socket", "vagus-workloads@.service")
-# The line of agent.toml that releases before 0.5 reject.
-_ENFORCE_ACCESS_LINE = re.compile(rb"^[ \t]*(?:tailscale\.)?enforce_access[ \t]*=.*\n?", re.MULTILINE)
 # The number of releases that --upgrade keeps.
 _DEFAULT_KEEP = 3
-# SHA-256 hashes of the systemd units of release 0.1, whose wheel does not include them.
-_LEGACY_UNIT_HASHES = (
-    "eb72486945ba23e0d98bbcb71c03d68ac2156998f6ec22fcfc7441a7045b9764",
-    "291369bc3152f1681ac5da580c321edeba86f7ea672e19b2a18e293c8459d354",
-)
+# Prints each node's name and release. The controller's own Python runs this, in `OLDEST_RELEASE`.
+_LIST_NODES = """
+import pathlib, sys
+from vagus_controller.maintenance.live import fetch_fleet
+from vagus_controller.settings.loader import load
+for node in fetch_fleet(load(pathlib.Path(sys.argv[1]))).nodes:
+    print(node.name, node.version)
+"""
 
 
 class Refused(Exception):
@@ -394,8 +388,7 @@ class Tree:
     def share_packages(self, version: str, settled: set[Path]) -> None:
         """Link the package files of `version` to identical ones, in this release or another.
 
-        The files in `settled` and those of other releases stay as they are. They may be in use, and the bytecode of
-        releases up to 0.3 is valid only as long as its source keeps its timestamp.
+        The files in `settled` and those of other releases stay as they are. They may be in use.
         """
         others = _files_in(self.path(other) / "lib" for other in self.present() if other != version)
         own = _files_in([self.path(version) / "lib"])
@@ -633,12 +626,12 @@ def startup_error(venv: Path, version: str, parts: Sequence[str]) -> str:
 
 
 def saved_firewall_problems(venv: Path) -> list[str]:
-    """Return the release's warnings about the host's saved firewall. Releases before 0.6 have none."""
+    """Return the release's warnings about the host's saved firewall."""
     return _diagnostic_lines(venv, "saved_firewall")
 
 
 def remaining_steps(venv: Path, old_version: str) -> list[str]:
-    """Return what the owner has left to do after an upgrade from `old_version`. Releases before 0.7 list nothing."""
+    """Return what the owner has left to do after an upgrade. Release 0.9 requires `old_version`."""
     return _diagnostic_lines(venv, "upgrade_steps", old_version)
 
 
@@ -706,12 +699,6 @@ class SavedSettings:
             saved, is_settings = self.tree.path(version) / file.name, file.parent == self.folder
             if is_settings:
                 reason = self._config_error(version, program, file)
-                if reason and self._drop_enforce_access(version, program, file, check=check):
-                    notes.append(
-                        f"removed enforce_access from {file}: with release {version}, the backup does not apply the "
-                        "tailnet's access rules"
-                    )
-                    continue
                 if reason and (not saved.is_file() or self._config_error(version, program, saved)):
                     notes.append(
                         f"release {version} rejects {file}: {reason}. Fix the file, then restart vagus-{program}"
@@ -740,106 +727,6 @@ class SavedSettings:
             _run(["systemctl", "daemon-reload"], self.tree.root)
         return notes
 
-    def _drop_enforce_access(self, version: str, program: str, file: Path, *, check: bool) -> bool:
-        """Remove `enforce_access` from `file` if that is enough for `version` to accept it. Return whether it is."""
-        content, found = _ENFORCE_ACCESS_LINE.subn(b"", file.read_bytes())
-        if not found:
-            return False
-        with tempfile.TemporaryDirectory(prefix="vagus-") as folder:
-            Path(folder, file.name).write_bytes(content)
-            if self._config_error(version, program, Path(folder, file.name)):
-                return False
-        if not check:
-            _replace(file, content, file.stat())
-        return True
-
-    def switch_access_units(self, version: str, other: str) -> list[str]:
-        """Add or remove `_TAILSCALE_UNITS` if only one of the two releases has them, and return notes for the user.
-
-        Call this after `version` has replaced `other` as the active release.
-        """
-        new, old = (self.tree.shipped(release) for release in (version, other))
-        wanted, had = (all(name in shipped for name in _TAILSCALE_UNITS) for shipped in (new, old))
-        agent, settings = self.units / "vagus-agent.service", self.folder / "agent.toml"
-        if wanted == had or not (agent.is_file() and settings.is_file() and Path(SYSTEMD).is_dir()):
-            return []
-        if had:
-            self._remove_access_units(other)
-            return []
-        if not re.search(rb"^[ \t]*\[?[ \t]*tailscale\b", settings.read_bytes(), re.MULTILINE):
-            return []
-        for name in (name for name in _TAILSCALE_UNITS if not os.path.lexists(self.units / name)):
-            _replace(self.units / name, new[name], agent.stat())
-        _run(["systemctl", "daemon-reload"], self.tree.root)
-        result = _run(["systemctl", "enable", "--quiet", "--now", *_ENABLED_UNITS], self.tree.root)
-        failure = f"cannot start {' and '.join(_ENABLED_UNITS)}: {result.stderr.strip()}"
-        return [failure] if result.returncode != 0 else []
-
-    def switch_nftables_unit(self, version: str) -> None:
-        """Add vagus-nftables.service beside the tunnel's unit, which starts it, or remove it if `version` has none."""
-        unit, tunnel = self.units / "vagus-nftables.service", self.units / "vagus-tunnel.service"
-        if not tunnel.is_file():
-            return
-        content = self.tree.shipped(version).get(unit.name)
-        if content is None:
-            unit.unlink(missing_ok=True)
-        elif not os.path.lexists(unit):
-            _replace(unit, content, tunnel.stat())
-
-    def switch_names_unit(self, version: str) -> None:
-        """Add vagus-names.service on a node with Tailscale, without enabling it, or remove it if `version` has none."""
-        unit, fallback = self.units / "vagus-names.service", self.units / "vagus-fallback.service"
-        content = self.tree.shipped(version).get(unit.name)
-        if content is None and unit.is_file():
-            _run(["systemctl", "disable", "--quiet", "--now", unit.name], self.tree.root)
-            unit.unlink()
-        elif content is not None and fallback.is_file() and not os.path.lexists(unit):
-            _replace(unit, content, fallback.stat())
-
-    def switch_helper_units(self, version: str) -> list[str]:
-        """Remove the optional root helpers that `version` lacks, and restore those that the owner has allowed.
-
-        The file with the owner's choice survives a rollback. Return notes for the user.
-        """
-        return [
-            *self._switch_helper(
-                version, _REPAIR_UNITS, "repair-tailscale", "restart a stuck tailscaled", _REPAIR_STATE
-            ),
-            *self._switch_helper(version, _WORKLOAD_UNITS, "watch-containers", "watch containers"),
-        ]
-
-    def _switch_helper(
-        self, version: str, names: Sequence[str], choice: str, purpose: str, state: str = ""
-    ) -> list[str]:
-        shipped, socket = self.tree.shipped(version), self.units / names[0]
-        agent, is_allowed = self.units / "vagus-agent.service", (self.folder / choice).exists()
-        if socket.name not in shipped and socket.is_file():
-            _run(["systemctl", "disable", "--quiet", "--now", socket.name], self.tree.root)
-            for name in names:
-                (self.units / name).unlink(missing_ok=True)
-            if state:
-                shutil.rmtree(state, ignore_errors=True)
-            return [f"release {version} does not {purpose}; the next upgrade turns that on again"] * is_allowed
-        if socket.name in shipped and is_allowed and agent.is_file() and not os.path.lexists(socket):
-            for name in reversed(names):
-                _replace(self.units / name, shipped[name], agent.stat())
-            _run(["systemctl", "daemon-reload"], self.tree.root)
-            result = _run(["systemctl", "enable", "--quiet", "--now", socket.name], self.tree.root)
-            return [f"cannot start {socket.name}: {result.stderr.strip()}"] if result.returncode != 0 else []
-        return []
-
-    def _remove_access_units(self, leaving: str) -> None:
-        _run(["systemctl", "stop", "vagus-fallback.service"], self.tree.root)
-        _run(["systemctl", "disable", "--quiet", "--now", *_ENABLED_UNITS], self.tree.root)
-        for name in _TAILSCALE_UNITS:
-            (self.units / name).unlink(missing_ok=True)
-        shutil.rmtree(self.units / "vagus-netmap@.service.d", ignore_errors=True)
-        _run(["systemctl", "daemon-reload"], self.tree.root)
-        # A running agent removes its access rules when it stops. This command does so for a stopped agent, because the
-        # settings no longer ask for them. A broken release must not prevent its own rollback.
-        with contextlib.suppress(OSError, subprocess.TimeoutExpired):
-            _run(["timeout", "60", str(self.tree.path(leaving) / "bin/vagus-agent"), "restore-access"], self.tree.root)
-
     def _config_error(self, version: str, program: str, file: Path) -> str:
         """Return the first error that `check-config` finds in `file`, or "" if there is none or it cannot run."""
         command = [str(self.tree.path(version) / f"bin/vagus-{program}"), "check-config", "--no-files", "--config"]
@@ -863,7 +750,7 @@ class SavedSettings:
 class ServiceManager:
     """Updates this machine's systemd units and restarts their services.
 
-    It never adds or enables a unit, and never starts one that was stopped. Only `SavedSettings` adds units.
+    It never adds or enables a unit, and never starts one that was stopped.
     """
 
     def __init__(self, tree: Tree, units: Path, echo: Callable[[str], None]) -> None:
@@ -896,10 +783,9 @@ class ServiceManager:
             self._systemctl("restart", "vagus-upgrade")
 
     def _update_apparmor(self, version: str) -> None:
-        """Let the broker use its folders under AppArmor. Releases before 0.8 lack the module for this."""
+        """Let the broker use its folders under AppArmor."""
         release = self.tree.path(version)
-        is_needed = (self.units / "vagus-broker.service").is_file() and (self.units / "../../apparmor.d").is_dir()
-        if is_needed and any(release.glob("lib/python3*/site-packages/vagus_install/apparmor.py")):
+        if (self.units / "vagus-broker.service").is_file() and (self.units / "../../apparmor.d").is_dir():
             result = _run([str(release / "bin/python"), "-I", "-m", "vagus_install.apparmor"], release)
             self.notes += result.stdout.splitlines()
             if result.returncode != 0:
@@ -918,7 +804,7 @@ class ServiceManager:
             if file.name not in shipped or not file.is_file() or file.read_bytes() == shipped[file.name]:
                 continue
             current, earlier = file.read_bytes(), [other.get(file.name) for other in others]
-            if current in earlier or hashlib.sha256(current).hexdigest() in _LEGACY_UNIT_HASHES:
+            if current in earlier:
                 self.echo(f"Renewing {file}")
                 _replace(file, shipped[file.name], file.stat())
                 renewed.append(file.name)
@@ -1007,6 +893,45 @@ class OfferedRelease:
 # --- 7. Actions ------------------------------------------------------------------------------------------------------
 
 
+def check_upgrade(tree: Tree, version: str = "") -> None:
+    """Refuse an upgrade from a release that is too old, and one that would leave a node without a way to upgrade.
+
+    Nodes download only their controller's release. `version` is the new release, if it is known already.
+    """
+    active, settings = tree.active, Path(SETTINGS, "controller.toml")
+    if active is None or active == version:
+        return
+    if _is_too_old(active):
+        raise Refused(
+            f"release {active} is active, and an upgrade needs {OLDEST_RELEASE} or newer. Nothing was changed. First "
+            f"upgrade the whole fleet to {OLDEST_RELEASE}, which is commit {OLDEST_COMMIT}. If the controller is "
+            "newer than that already, run `sudo vagus-agent uninstall --yes` here, and add the node again"
+        )
+    if _minor_release(active) != _minor_release(OLDEST_RELEASE) or _minor_release(version) == _minor_release(active):
+        return
+    lines = []
+    # A controller that does not answer may need the upgrade. It then reports old agents as a blind spot.
+    with contextlib.suppress(OSError, subprocess.TimeoutExpired):
+        if settings.is_file():
+            command = [str(tree.path(active) / "bin/python"), "-I", "-c", _LIST_NODES, str(settings)]
+            lines = _run(command, tree.root).stdout.splitlines()
+    stranded = [f"{name} ({old})" for name, _, old in (line.partition(" ") for line in lines) if _is_too_old(old)]
+    if stranded:
+        raise Refused(
+            f"these nodes need release {OLDEST_RELEASE} first, and could not download it after this upgrade: "
+            f"{', '.join(stranded)}. Nothing was changed. Upgrade them with `sudo vagusctl upgrade`, or with the "
+            f"rollout.yml of commit {OLDEST_COMMIT}. Remove a node that is gone with `sudo vagusctl nodes remove NAME`"
+        )
+
+
+def _minor_release(version: str) -> list[int]:
+    return [int(number) for number in re.findall(r"[0-9]+", version)[:2]]
+
+
+def _is_too_old(version: str) -> bool:
+    return bool(version) and _minor_release(version) < _minor_release(OLDEST_RELEASE)
+
+
 class Installer:
     """Installs, activates, rolls back or removes releases, during one run of this program.
 
@@ -1042,13 +967,7 @@ class Installer:
         parts = tree.parts(version, parts)
         wheels = release.wheels(node.target, parts)
         wanted = _hashes(wheels)
-        # Skip Python versions whose lock file is missing. A controller of release 0.2 sends a node only the lock file
-        # for the Python that the node has.
-        newer = {
-            python: release.wheels(target, parts)
-            for python, target in release.newer_pythons(node).items()
-            if release.has(f"locks/{target}.txt")
-        }
+        newer = {python: release.wheels(target, parts) for python, target in release.newer_pythons(node).items()}
         prepared, was_prepared = (
             {python: _hashes(newer_wheels) for python, newer_wheels in newer.items()},
             before.get("newer", {}),
@@ -1109,7 +1028,6 @@ class Installer:
         self.active, self.previous = version, self.active or self.previous
         if not self.check:
             self.tree.activate(version)
-            self._switch_units(version, leaving)
             if self.settings is not None:
                 self.notes += saved_firewall_problems(self.tree.path(version))
                 self.notes += remaining_steps(self.tree.path(version), leaving) if leaving is not None else []
@@ -1124,18 +1042,10 @@ class Installer:
             # because the newer release can start with the older settings too.
             if self.settings is not None and self.active is not None:
                 self.notes = self.settings.restore(self.previous, self.active, units=True, check=self.check)
-            leaving, self.active = self.active, self.previous
+            self.active = self.previous
             if not self.check:
                 self.tree.roll_back(self.previous)
-                self._switch_units(self.previous, leaving)
         return self.previous
-
-    def _switch_units(self, version: str, leaving: str | None) -> None:
-        if self.settings is not None and leaving is not None:
-            self.settings.switch_nftables_unit(version)
-            self.notes += self.settings.switch_access_units(version, leaving)
-            self.settings.switch_names_unit(version)
-            self.notes += self.settings.switch_helper_units(version)
 
     def restart(self, services: ServiceManager, *, undo: bool) -> None:
         """Restart the services on the active release. With `undo`, roll back to the previous release if that fails."""
@@ -1194,6 +1104,8 @@ class Installer:
                 (commands / name).symlink_to(self.tree.root / "current/bin" / name)
 
     def _require_complete(self, version: str) -> None:
+        if _is_too_old(version):
+            raise Refused(f"cannot switch to release {version}: the oldest supported release is {OLDEST_RELEASE}")
         if version in self._verified or (self.check and self.changed):
             return
         record = self.tree.record(version)
@@ -1252,6 +1164,8 @@ def execute(options: argparse.Namespace) -> dict[str, Any]:
         tree = Tree(root)
         settings = SavedSettings(tree, Path(SETTINGS), Path(UNITS)) if root == Path(DEFAULT_ROOT) else None
         offer = OfferedRelease.from_settings(Path(SETTINGS, "controller.toml")) if options.restart else None
+        if release is not None or options.activate:
+            check_upgrade(tree, release.version if release is not None else options.activate)
         if release is not None and options.missing:
             release.check_node(this_node())
             needed = release.missing(this_node(), tree.parts(release.version, options.parts))
@@ -1361,7 +1275,7 @@ def _parser() -> argparse.ArgumentParser:
 
 def _version_arg(text: str) -> str:
     if not _VERSION.fullmatch(text):
-        raise argparse.ArgumentTypeError(f"{text!r} is not a valid version (example: 0.1.0)")
+        raise argparse.ArgumentTypeError(f"{text!r} is not a valid version (example: 0.9.0)")
     return text
 
 

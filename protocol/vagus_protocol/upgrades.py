@@ -24,6 +24,9 @@ from msgspec import Meta, Struct
 from vagus_protocol.codec import Rejected
 from vagus_protocol.schemas import prepared
 
+# The oldest release from which an upgrade works, and its commit.
+OLDEST_RELEASE: Final = "0.9"
+OLDEST_COMMIT: Final = "20bca15b"
 PATH: Final = "upgrade"
 DEFAULT_PORT: Final = 8119
 # After an upgrade, a node waits this many seconds for the controller to confirm the new release. Without a

@@ -7,6 +7,7 @@ from playwright.sync_api import Page, expect
 from browser.axe import serious_violations
 from browser.site_harness import SiteHarness
 from unit.controller.upgrade.checklist_harness import NEW, OLD, UNDECIDED, ChecklistHarness
+from vagus_protocol.workloads import WATCH_COMMAND
 
 
 def test_steps_show_their_commands_until_they_are_dismissed(page: Page, site: SiteHarness) -> None:
@@ -19,14 +20,14 @@ def test_steps_show_their_commands_until_they_are_dismissed(page: Page, site: Si
     site.start()
     site.open(page, "/")
     card = page.locator("#upgrade-steps")
-    nodes, restarts = (card.locator(f"[data-step={code}]") for code in ("reinstall-nodes", "allow-restarts"))
-    expect(restarts.locator(".step-command")).to_have_text("sudo vagus-agent setup --repair-tailscale")
+    nodes, containers = (card.locator(f"[data-step={code}]") for code in ("reinstall-nodes", "watch-containers"))
+    expect(containers.locator(".step-command")).to_have_text(WATCH_COMMAND)
     expect(nodes).to_contain_text("500 nodes")
     expect(nodes.get_by_text("kiosk-497")).to_be_hidden()
     assert serious_violations(page) == []
 
-    restarts.get_by_role("button", name="Dismiss").click()
-    expect(restarts).to_have_count(0)
+    containers.get_by_role("button", name="Dismiss").click()
+    expect(containers).to_have_count(0)
     assert list(fleet.steps()) == ["reinstall-nodes"]
     nodes.get_by_role("button", name="Dismiss").click()
     expect(card).to_be_hidden()

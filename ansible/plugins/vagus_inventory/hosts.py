@@ -11,6 +11,7 @@ from typing import Any, Final
 from vagus_install.plans import TAILSCALE_UNITS
 from vagus_inventory.fleet import InventoryFleet
 from vagus_inventory.variables import declared_variables
+from vagus_protocol.upgrades import OLDEST_COMMIT, OLDEST_RELEASE, is_older
 
 MIN_PYTHON: Final = (3, 11)
 # The platforms and Python versions that scripts/build-release supports.
@@ -105,7 +106,12 @@ def check_hosts(
         if not host_facts.get("apt"):
             yield f"{name}: is not Debian, Raspberry Pi OS or Ubuntu: there is no apt-get"
         active = host_facts.get("active", "")
-        if active and active != version and not host["activate"]:
+        if active and is_older(active, OLDEST_RELEASE):
+            yield (
+                f"{name}: release {active} is active, and an upgrade needs {OLDEST_RELEASE} or newer: first upgrade "
+                f"the fleet with the release and the playbooks of commit {OLDEST_COMMIT}"
+            )
+        elif active and active != version and not host["activate"]:
             yield (
                 f"{name}: release {active} is active, but vagus_release_dir is {version}: use rollout.yml to upgrade "
                 "node by node with rollback, or -e vagus_activate=true to switch at once"

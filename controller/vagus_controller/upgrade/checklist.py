@@ -62,7 +62,6 @@ class Checklist:
             self._saved.first_version,
             [_step_node(state, with_report=is_upgraded) for state in states],
             offers_release=engine.config.join is not None,
-            every_pair=engine.rosters.peers.state.every_pair,
         )
         joined = set(self._joined_by_line())
         steps = (step for step in remaining_steps(fleet) if self._saved.dismissed.get(step.code) != version)
@@ -91,7 +90,7 @@ def _step_node(state: NodeState, *, with_report: bool) -> StepNode:
     if state.presence is None:
         return StepNode(state.name, "")
     report = state.report if with_report else None
-    return StepNode(state.name, state.presence.version, state.presence.monitor_only, report)
+    return StepNode(state.name, state.presence.version, report)
 
 
 def _has_checked(state: NodeState, version: str) -> bool:

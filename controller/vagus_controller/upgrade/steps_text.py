@@ -18,14 +18,7 @@ _TEXTS: Final = {
     UpgradeStepCode.UPGRADE_NODES: "Upgrade {nodes} to {version}. Run this {there}:",
     UpgradeStepCode.REINSTALL_NODES: "Upgrade {nodes} to {version}. Copy the release {there_to}, and run this in its "
     "folder:",
-    UpgradeStepCode.PROTECT_NAMES: "Keep MagicDNS names working on {nodes} while Tailscale is down. Run this {there}:",
-    UpgradeStepCode.ENFORCE_ACCESS: "Apply the tailnet's access rules to the backup on {nodes}. Run this {there}:",
-    UpgradeStepCode.PROTECT_CONTAINERS: "Let the containers' connections survive a failover on {nodes}. Set "
-    "`snat_containers = true` under `[cluster]` in `/etc/vagus/agent.toml`, and run this {there}:",
     UpgradeStepCode.WATCH_CONTAINERS: "Let vagus watch the containers on {nodes}. Run this {there}:",
-    UpgradeStepCode.FEW_PEERS: "Let {nodes} probe only a few peers instead of the whole fleet. Run this on the "
-    "controller:",
-    UpgradeStepCode.ALLOW_RESTARTS: "Optional: let vagus restart a stuck tailscaled on {nodes}. Run this {there}:",
 }
 _REMOTE_UPGRADE: Final = "For nodes that allow remote upgrades, you can run `sudo vagusctl upgrade` on the controller."
 

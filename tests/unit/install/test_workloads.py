@@ -50,13 +50,13 @@ def test_upgrade_lists_the_step_until_the_owner_has_chosen(machine, choice):
     machine.put("/usr/bin/dockerd", "")
     etc, step = machine.path("/etc"), UpgradeStepCode.WATCH_CONTAINERS
     set_up(watch_containers=choice, check=True)
-    [note] = upgrade_steps.notes("0.7.0", etc)
+    [note] = upgrade_steps.notes(etc)
     assert WATCH_COMMAND in note
-    node = StepNode("a", "0.8.0", True, build.report("a", 1, steps=upgrade_steps.find([step], etc)))
-    assert remaining_steps(StepFleet("0.8.0", "0.7.0", [node])) == [(step, ("a",))]
+    node = StepNode("a", "0.10.0", build.report("a", 1, steps=upgrade_steps.find([step], etc)))
+    assert remaining_steps(StepFleet("0.10.0", "0.9.0", [node])) == [(step, ("a",))]
     machine.commands.clear()
     set_up(watch_containers=choice)
-    assert (is_on(machine), upgrade_steps.notes("0.7.0", etc)) == (choice, [])
+    assert (is_on(machine), upgrade_steps.notes(etc)) == (choice, [])
     assert not any("restart" in command for command in machine.commands)
 
 

@@ -28,7 +28,7 @@ from install_release import (
     read_sums,
     versions_to_keep,
 )
-from vagus_install.plans import TAILSCALE_UNITS
+from vagus_protocol.upgrades import OLDEST_COMMIT, OLDEST_RELEASE
 
 SHA = "ab" * 32
 
@@ -395,11 +395,39 @@ def test_second_concurrent_installer_run_is_refused(tmp_path: Path, capsys: pyte
         assert "another install-release" in run_refused(capsys, "--activate", "1.0", "--root", tmp_path)
 
 
+# --- The oldest supported release ------------------------------------------------------------------------------------
+
+
+def test_installer_and_controller_name_the_same_oldest_release() -> None:
+    assert (install_release.OLDEST_RELEASE, install_release.OLDEST_COMMIT) == (OLDEST_RELEASE, OLDEST_COMMIT)
+
+
+def test_upgrade_from_a_release_that_is_too_old_changes_nothing(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    root, release = tmp_path / "opt", make_release(tmp_path / "release", "0.10.1")
+    make_tree(root, "0.8.0+g91a2b3c", "0.10.0").activate("0.8.0+g91a2b3c")
+    before = sorted(root.rglob("*"))
+    for options in (["--release", release], ["--release", release, "--missing"], ["--activate", "0.10.0"]):
+        assert f"commit {OLDEST_COMMIT}" in run_refused(capsys, *options, "--root", root)
+    assert (sorted(root.rglob("*")), Tree(root).active) == (before, "0.8.0+g91a2b3c")
+
+
+def test_switch_to_a_release_that_is_too_old_is_refused(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    tree = make_tree(tmp_path, "0.8.0", "0.9.0", "0.10.0")
+    tree.activate("0.8.0")
+    tree.activate("0.9.0")
+    for options in (["--rollback"], ["--activate", "0.8.0"]):
+        assert "oldest supported release" in run_refused(capsys, *options, "--root", tmp_path)
+    assert run_json(capsys, "--activate", "0.10.0", "--root", tmp_path)["active"] == "0.10.0"
+    assert run_json(capsys, "--rollback", "--root", tmp_path)["active"] == "0.9.0"
+
+
 # --- Settings and systemd units --------------------------------------------------------------------------------------
 
 
 class UpgradedNode:
-    """A node that was upgraded from release 1.0 to 2.0. Release 1.0 rejects "colour" and "enforce_access"."""
+    """A node that was upgraded from release 1.0 to 2.0. Release 1.0 rejects "colour"."""
 
     def __init__(self, folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:
         self.root = folder / "opt"
@@ -413,7 +441,7 @@ class UpgradedNode:
         for name, value in places.items():
             monkeypatch.setattr(install_release, name, str(value))
         tree = make_tree(self.root, "1.0", "2.0")
-        for version, forbidden in (("1.0", "-e colour -e enforce_access"), ("2.0", "nothing")):
+        for version, forbidden in (("1.0", "colour"), ("2.0", "nothing")):
             program = tree.path(version) / "bin/vagus-agent"
             program.parent.mkdir()
             refuse = (
@@ -470,15 +498,6 @@ def test_activating_an_earlier_release_also_restores_its_settings(
     assert "unknown key colour" in run_json(capsys, "--activate", "1.0")["notes"][0]
     assert (machine.settings.read_text(), machine.unit.read_text()) == ("of 1.0\n", "of 2.0\n")
     assert machine.saved_copies() == {"agent.toml.of-2.0": "colour = 1\n"}
-
-
-def test_rollback_removes_only_enforce_access_from_the_settings(
-    machine: UpgradedNode, capsys: pytest.CaptureFixture[str]
-) -> None:
-    machine.settings.write_text("# mine\n[tailscale]\nenforce_access = true\ninterval_s = 1.0\n")
-    [note] = run_json(capsys, "--rollback")["notes"]
-    assert note.startswith("removed enforce_access")
-    assert machine.settings.read_text() == "# mine\n[tailscale]\ninterval_s = 1.0\n"
 
 
 def test_rollback_keeps_edited_settings_that_the_old_release_accepts(
@@ -595,53 +614,6 @@ def systemd(machine: UpgradedNode, monkeypatch: pytest.MonkeyPatch) -> FakeSyste
     return FakeSystemctl(machine, monkeypatch)
 
 
-@pytest.mark.parametrize("tailscale", [True, False])
-def test_access_units_come_with_an_upgrade_and_go_with_a_rollback(
-    machine: UpgradedNode, systemd: FakeSystemctl, capsys: pytest.CaptureFixture[str], tailscale: bool
-) -> None:
-    release, calls = machine.root / "releases/2.0", machine.root / "calls"
-    for name in TAILSCALE_UNITS:
-        (release / "lib/python3.11/site-packages/vagus_agent/examples" / name).write_text("of 2.0\n")
-    (release / "bin/vagus-agent").write_text(f'#!/bin/sh\necho "$1" >>{calls}\n')
-    machine.settings.write_text("[tailscale]\n" * tailscale)
-    run_json(capsys, "--rollback")
-    assert calls.read_text() == "restore-access\n"
-
-    def units() -> set[str]:
-        return {file.name for file in machine.unit.parent.iterdir()} - {machine.unit.name}
-
-    run_json(capsys, "--activate", "2.0")
-    assert units() == set(TAILSCALE_UNITS * tailscale)
-    assert ("enable vagus-netmap.socket" in systemd.calls) == tailscale
-    run_json(capsys, "--rollback")
-    assert (units(), systemd.calls[-1]) == (set(), "disable vagus-access.service")
-
-
-@pytest.mark.parametrize("has_tunnel", [True, False])
-def test_nftables_unit_comes_with_an_upgrade_and_goes_with_a_rollback(machine, systemd, capsys, has_tunnel):
-    unit = machine.unit.with_name("vagus-nftables.service")
-    (machine.root / "releases/2.0/lib/python3.11/site-packages/vagus_agent/examples" / unit.name).write_text("of 2.0")
-    if has_tunnel:
-        unit.with_name("vagus-tunnel.service").touch()
-    run_json(capsys, "--rollback")
-    run_json(capsys, "--activate", "2.0")
-    assert unit.exists() == has_tunnel
-    run_json(capsys, "--rollback")
-    assert not unit.exists()
-
-
-def test_names_unit_comes_disabled_with_an_upgrade_and_is_stopped_by_a_rollback(machine, systemd, capsys):
-    unit = machine.unit.with_name("vagus-names.service")
-    (machine.root / "releases/2.0/lib/python3.11/site-packages/vagus_agent/examples" / unit.name).write_text("of 2.0")
-    unit.with_name("vagus-fallback.service").touch()
-    run_json(capsys, "--rollback")
-    run_json(capsys, "--activate", "2.0")
-    assert unit.exists()
-    run_json(capsys, "--rollback")
-    assert not unit.exists()
-    assert [call for call in systemd.calls if unit.name in call] == [f"disable {unit.name}"]
-
-
 @pytest.mark.parametrize(("running", "restarts"), [("1.0", 1), ("2.0", 0)])
 def test_names_unit_is_restarted_only_if_its_shell_runs_another_release(
     machine, systemd, capsys, monkeypatch, running, restarts
@@ -658,33 +630,6 @@ def test_names_unit_is_restarted_only_if_its_shell_runs_another_release(
         )
         run_json(capsys, "--activate", "2.0", "--restart")
     assert systemd.calls.count("restart vagus-names") == restarts
-
-
-@pytest.mark.parametrize("allowed", [True, False])
-def test_repair_units_go_with_a_rollback_and_return_only_if_allowed(machine, systemd, capsys, monkeypatch, allowed):
-    names, state = {"vagus-repair.socket", "vagus-repair@.service"}, machine.root / "attempts"
-    monkeypatch.setattr(install_release, "_REPAIR_STATE", str(state))
-    for name in names:
-        (machine.root / "releases/2.0/lib/python3.11/site-packages/vagus_agent/examples" / name).write_text("of 2.0")
-    if allowed:
-        machine.settings.with_name("repair-tailscale").touch()
-    run_json(capsys, "--rollback")
-    run_json(capsys, "--activate", "2.0")
-    assert {file.name for file in machine.unit.parent.glob("vagus-repair*")} == (names if allowed else set())
-    state.mkdir()
-    run_json(capsys, "--rollback")
-    assert (list(machine.unit.parent.glob("vagus-repair*")), state.exists()) == ([], not allowed)
-    calls = [call for call in systemd.calls if "repair" in call]
-    assert calls == ["enable vagus-repair.socket", "disable vagus-repair.socket"] * allowed
-
-
-def test_container_helper_goes_with_a_rollback_and_returns_with_the_upgrade(machine, systemd, capsys):
-    for name in ("vagus-workloads.socket", "vagus-workloads@.service"):
-        (machine.root / "releases/2.0/lib/python3.11/site-packages/vagus_agent/examples" / name).write_text("of 2.0")
-    machine.settings.with_name("watch-containers").touch()
-    for options, units in ((["--rollback"], 0), (["--activate", "2.0"], 2), (["--rollback"], 0)):
-        run_json(capsys, *options)
-        assert len(list(machine.unit.parent.glob("vagus-workloads*"))) == units
 
 
 def test_restart_option_updates_systemd_units_unless_the_user_edited_them(

@@ -9,12 +9,9 @@ import pytest
 
 from vagus_agent.diagnostics import upgrade_steps
 from vagus_agent.schedule import periods
-from vagus_install import repair
 from vagus_protocol.upgrade_steps import REMEDIES, UpgradeStepCode
 
-SETTINGS = 'addresses = ["100.64.0.1"]\n[[paths]]\ntunnel = {}\n[tailscale]\npath = "overlay"\n'
 SAVED_TABLE = "table inet vagus-copies {\n}\n"
-NAMES, ACCESS, RESTARTS = "protect-names", "enforce-access", "allow-restarts"
 
 
 def put(etc: Path, name: str, text: str = "") -> None:
@@ -24,48 +21,26 @@ def put(etc: Path, name: str, text: str = "") -> None:
 
 @pytest.fixture
 def etc(tmp_path: Path) -> Path:
-    """Return the /etc of a node that was just upgraded from release 0.4."""
-    put(tmp_path, "vagus/agent.toml", SETTINGS)
-    for unit in ("agent", "names"):
-        put(tmp_path, f"systemd/system/vagus-{unit}.service")
-    return tmp_path
+    """Return the /etc of a node with Docker, whose owner has not chosen whether to watch the containers."""
+    put(tmp_path, "usr/bin/dockerd")
+    put(tmp_path, "etc/systemd/system/vagus-agent.service")
+    return tmp_path / "etc"
 
 
-@pytest.mark.parametrize(
-    ("name", "text", "expected"),
-    [
-        ("vagus/agent.toml", SETTINGS.replace("100.64", "10.99"), [ACCESS, RESTARTS]),
-        ("hosts", "", [NAMES, ACCESS, RESTARTS]),
-        ("systemd/system/multi-user.target.wants/vagus-names.service", "", [ACCESS, RESTARTS]),
-        ("vagus/agent.toml", f"{SETTINGS}enforce_access = false\n", [NAMES, RESTARTS]),
-        ("vagus/agent.toml", f"{SETTINGS}repair = false\n", [NAMES, ACCESS]),
-        (repair.REPAIR_FILE.removeprefix("/etc/"), "", [NAMES, ACCESS]),
-        (repair.ANSWER_FILE.removeprefix("/etc/"), "", [NAMES, ACCESS]),
-        ("vagus/agent.toml", f"{SETTINGS}[steering]\nenabled = false\n", []),
-        ("vagus/agent.toml", "[[paths]]\ntunnel = {}\n", []),
-        ("vagus/agent.toml", "[tailscale", []),
-        ("vagus/agent.toml", "tailscale = 1\n", []),
-    ],
-)
-def test_upgrade_prints_a_command_for_each_choice_that_is_still_open(
-    etc: Path, name: str, text: str, expected: list[str]
-) -> None:
-    put(etc, name, text)
-    printed = "\n".join(upgrade_steps.notes("0.4.0", etc))
-    assert [code for code in UpgradeStepCode if f"`{REMEDIES[code].command}`" in printed] == expected
-
-
-def test_later_upgrades_print_only_the_note_about_the_nodes(etc: Path) -> None:
-    assert upgrade_steps.notes("0.7.0+g1a2b3c4", etc) == []
+def test_upgrade_prints_the_open_steps_and_on_a_controller_the_note_about_the_nodes(etc: Path) -> None:
+    [note] = upgrade_steps.notes(etc)
+    assert f"`{REMEDIES[UpgradeStepCode.WATCH_CONTAINERS].command}`" in note
+    put(etc, "vagus/containers-answered")
+    assert upgrade_steps.notes(etc) == []
     put(etc, "vagus/controller.toml")
-    [note] = upgrade_steps.notes("0.7.0", etc)
+    [note] = upgrade_steps.notes(etc)
     assert "`sudo vagusctl upgrade --steps`" in note
 
 
 def test_host_that_ansible_manages_gets_variables_instead_of_commands(etc: Path) -> None:
     put(etc, "vagus/installed.json", '{"ansible": ["vagus-agent"], "written": {}}')
-    printed = "\n".join(upgrade_steps.notes("0.6.0", etc))
-    assert "vagus_repair_tailscale" in printed
+    printed = "\n".join(upgrade_steps.notes(etc))
+    assert "vagus_watch_containers" in printed
     assert "vagus-agent setup" not in printed
 
 
@@ -81,10 +56,10 @@ def test_agent_reports_its_steps_until_they_are_done(etc: Path, monkeypatch: pyt
 
     async def follow() -> None:
         task = asyncio.ensure_future(pending.run())
-        await wait_for("repair-firewall", RESTARTS)
+        await wait_for("repair-firewall", "watch-containers")
         put(etc, "nftables.conf")
-        await wait_for(RESTARTS)
-        put(etc, repair.ANSWER_FILE.removeprefix("/etc/"))
+        await wait_for("watch-containers")
+        put(etc, "vagus/containers-answered")
         await wait_for()
         assert not task.done(), "the agent stops when one of its loops ends"
         task.cancel()

@@ -7,10 +7,9 @@ from typing import Any
 from unit.controller.core.engine_harness import NODES, ControllerHarness
 from vagus_controller.upgrade.checklist import Checklist
 from vagus_lab.offline import messages as build
-from vagus_protocol.messages import Repair
 
-OLD, NEW = "0.6.0", "0.7.0"
-UNDECIDED: dict[str, Any] = {"steps": ("allow-restarts",), "repair": Repair()}
+OLD, NEW = "0.9.0", "0.10.0"
+UNDECIDED: dict[str, Any] = {"steps": ("watch-containers",)}
 
 
 class ChecklistHarness:

@@ -14,7 +14,7 @@ from vagus_controller.core.detect.machine.observation import Observation
 from vagus_controller.models.phrases import count
 from vagus_protocol.health import SYSTEMD_REMEDY, explain_blind_spot, is_blind_spot
 from vagus_protocol.messages import MAX_BROKEN_UNITS, Unread
-from vagus_protocol.upgrades import is_older
+from vagus_protocol.upgrades import OLDEST_RELEASE, is_older
 
 # An agent of release 0.6 lists this many file systems, and none of these.
 _MAX_DISKS_0_6: Final = 24
@@ -109,7 +109,7 @@ def _unread_certificates(seen: Observation) -> Iterator[tuple[str, UnreadCertifi
 
 
 def _old_agent(seen: Observation) -> Iterator[tuple[str, OldAgent]]:
-    if (version := seen.around.agent_version) and is_older(version, "0.6"):
+    if (version := seen.around.agent_version) and is_older(version, OLDEST_RELEASE):
         yield "agent-version", OldAgent(version)
 
 
@@ -188,12 +188,13 @@ CHECKS: Final[tuple[Check[Any], ...]] = (
         facts=OldAgent,
         fixed_subject="agent-version",
         is_hidden=lambda seen, _: not seen.around.agent_version,
-        # The controller is upgraded first, so leave time for the nodes.
+        # Leave time for a rollback of the controller, which lets the node upgrade in two steps.
         timing=Timing(hold_s=1800.0),
-        title="the agent on {node} is too old for most checks",
-        recovery="the agent on {node} supports the checks now",
-        detail=lambda agent: f"release {agent.version} does not watch services, RAID or most disks",
-        remedy=lambda _: "upgrade the agent, for example with `sudo vagusctl upgrade`",
+        title="the agent on {node} is too old for this controller",
+        recovery="the agent on {node} runs a supported release now",
+        detail=lambda agent: f"it runs release {agent.version}, and the oldest supported one is {OLDEST_RELEASE}",
+        impact="a fault there may go unnoticed",
+        remedy=lambda _: "uninstall vagus on the node, and add it again with `sudo vagusctl nodes add NAME --again`",
         is_remedy_local=False,
         has_reminders=False,
     ),
