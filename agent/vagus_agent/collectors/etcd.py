@@ -58,8 +58,9 @@ _STATUS_IS_LEARNER: Final = 10
 _STATUS_QUOTA: Final = 12
 _MEMBER_IS_LEARNER: Final = 5
 # Matches an alarm (the text of an AlarmMember) in the `errors` of a status response. The Alarm RPC is not used, because
-# each call would add an entry to every member's Raft log.
-_ALARM: Final = re.compile(rb"memberID:(\d+) alarm:(\w+)")
+# each call would add an entry to every member's Raft log. Protobuf varies the spaces in its text form from build to
+# build.
+_ALARM: Final = re.compile(rb"memberID:\s*(\d+)\s+alarm:\s*(\w+)")
 _CHANNEL_OPTIONS: Final = (
     # Connect to the local member directly, even if the environment configures a proxy.
     ("grpc.enable_http_proxy", 0),

@@ -2,14 +2,11 @@
 
 from __future__ import annotations
 
-import contextlib
 import os
 import signal
-import subprocess
 import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from dataclasses import dataclass, field
 from pathlib import Path
 from unittest import mock
 
@@ -18,6 +15,7 @@ import msgspec
 import psutil
 import pytest
 
+from contract.agent.collectors.etcd_cluster import TIMEOUT_S, EtcdCluster, running_cluster
 from contract.tls_server import issue_certificate
 from unit.agent.failover.selector_harness import AGENT_CONFIG
 from unit.controller.core.incidents.paging_harness import PagingHarness
@@ -26,80 +24,7 @@ from vagus_agent.collectors import etcd as etcd_probe
 from vagus_agent.collectors.etcd import EtcdProbe
 from vagus_agent.diagnostics import doctor
 from vagus_lab.polling import DEFAULT_TIMEOUT_S, until
-from vagus_lab.ports import free_port
 from vagus_protocol.messages import Etcd, EtcdMember
-
-TIMEOUT_S = 0.5
-
-
-def free_ports(count: int) -> list[int]:
-    return [free_port() for _ in range(count)]
-
-
-@dataclass
-class EtcdCluster:
-    """An etcd cluster with one process per member, named pi-1, pi-2 and so on. Every member gets `flags`."""
-
-    root: Path
-    size: int
-    flags: tuple[str, ...] = ()
-    scheme: str = "http"
-    peer_scheme: str = "http"
-    etcdctl_flags: tuple[str, ...] = ()
-    # Prefix of the member names. The agent finds a member's process by name, so tests that rely on that need a unique
-    # prefix.
-    prefix: str = "pi"
-    processes: list[subprocess.Popen[bytes]] = field(default_factory=list)
-
-    def __post_init__(self) -> None:
-        ports = free_ports(2 * self.size)
-        self.clients = [f"127.0.0.1:{port}" for port in ports[: self.size]]
-        self.peers = [f"{self.peer_scheme}://127.0.0.1:{port}" for port in ports[self.size :]]
-
-    def start(self) -> None:
-        for index in range(self.size):
-            self.processes.append(self.launch(index))
-        until(lambda: self.ctl("endpoint", "health", check=False).returncode == 0, "a healthy cluster")
-
-    def launch(self, index: int) -> subprocess.Popen[bytes]:
-        name = f"{self.prefix}-{index + 1}"
-        url = f"{self.scheme}://{self.clients[index]}"
-        with (self.root / f"{name}.log").open("ab") as log:
-            return subprocess.Popen(
-                [
-                    *("etcd", "--name", name, "--data-dir", str(self.root / name), "--unsafe-no-fsync"),
-                    *("--listen-client-urls", url, "--advertise-client-urls", url),
-                    *("--listen-peer-urls", self.peers[index], "--initial-advertise-peer-urls", self.peers[index]),
-                    *(
-                        "--initial-cluster",
-                        ",".join(f"{self.prefix}-{n}={peer_url}" for n, peer_url in enumerate(self.peers, 1)),
-                    ),
-                    *self.flags,
-                ],
-                stdout=log,
-                stderr=log,
-                env={**os.environ, "ETCD_UNSUPPORTED_ARCH": os.uname().machine},
-            )
-
-    def stop(self) -> None:
-        for process in self.processes:
-            process.kill()
-            process.send_signal(signal.SIGCONT)
-        for process in self.processes:
-            process.wait(timeout=10)
-
-    def ctl(self, *arguments: str, member: int = 0, check: bool = True) -> subprocess.CompletedProcess[str]:
-        endpoint = f"{self.scheme}://{self.clients[member]}"
-        command = ["etcdctl", "--endpoints", endpoint, "--command-timeout", "5s", *self.etcdctl_flags, *arguments]
-        result = subprocess.run(
-            command, env={**os.environ, "ETCDCTL_API": "3"}, capture_output=True, text=True, timeout=20, check=False
-        )
-        assert not check or result.returncode == 0, f"{command}: {result.stderr}"
-        return result
-
-    def settings(self, member: int = 0, /, **changes: str) -> config.EtcdConfig:
-        quick = config.EtcdConfig(endpoint=self.clients[member], interval_s=0.1, timeout_s=TIMEOUT_S)
-        return msgspec.structs.replace(quick, **changes)
 
 
 class ProbeRecorder:
@@ -132,15 +57,6 @@ def start_probe() -> Iterator[Callable[[config.EtcdConfig], ProbeRecorder]]:
     yield start
     for recorder in recorders:
         recorder.probe.stop()
-
-
-@contextlib.contextmanager
-def running_cluster(cluster: EtcdCluster) -> Iterator[EtcdCluster]:
-    try:
-        cluster.start()
-        yield cluster
-    finally:
-        cluster.stop()
 
 
 @pytest.fixture
@@ -322,6 +238,24 @@ def test_out_of_space_alarm_names_the_affected_member(
         cluster.ctl("put", "big2", "x" * 15000, check=False)
         etcd = recorder.until(lambda e: bool(e.alarms), "the alarm")
     assert etcd.alarms == ("NOSPACE on pi-1",)
+
+
+@pytest.mark.parametrize("text", [b"memberID:171 alarm:NOSPACE ", b"memberID:171  alarm:NOSPACE"])
+def test_alarm_is_found_however_protobuf_spaces_it(text: bytes, start_probe: ProbeFactory) -> None:
+    """About half of all builds of etcd 3.7 write two spaces."""
+    errors_field = bytes([8 << 3 | 2, len(text)]) + text
+    status = {"Status": grpc.unary_unary_rpc_method_handler(lambda *_: errors_field)}
+    server = grpc.server(
+        ThreadPoolExecutor(2), [grpc.method_handlers_generic_handler("etcdserverpb.Maintenance", status)]
+    )
+    port = server.add_insecure_port("127.0.0.1:0")
+    server.start()
+    try:
+        recorder = start_probe(config.EtcdConfig(endpoint=f"127.0.0.1:{port}", interval_s=0.1, timeout_s=TIMEOUT_S))
+        etcd = recorder.until(lambda e: e.answering, "the status")
+    finally:
+        server.stop(None)
+    assert etcd.alarms == ("NOSPACE on ab",)
 
 
 def test_probing_adds_no_entries_to_the_raft_log(
