@@ -268,8 +268,8 @@ class QualityConfig(Section, frozen=True, kw_only=True):
     loss_enter: float = 0.05
     loss_exit: float = 0.02
     # If a degraded path loses at least this share of its probes over 60 s, the pair leaves it although `mode` is
-    # "recommend", and however many other pairs do the same. 0 turns this off. New fleets are set up with 0.1.
-    heavy_loss: float = 0.0
+    # "recommend", and however many other pairs do the same. 0 turns this off.
+    heavy_loss: float = 0.1
     # A path becomes degraded when its round-trip time is `rtt_enter` times its usual value and at least 30 ms above it.
     # It recovers at `rtt_exit` times the usual value.
     rtt_enter: float = 2.0

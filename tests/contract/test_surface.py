@@ -28,6 +28,9 @@ ACCEPTED_CHANGES: dict[str, str] = {
     "setting notify.channel[].repeat_s of the controller was 14400.0 by default, not 'automatic'": (
         "A warning was repeated six times a day; a critical incident still is"
     ),
+    "setting failover.quality.heavy_loss of the controller was 0.0 by default, not 0.1": (
+        "A pair stayed on a path that lost a tenth of its packets, unless setup had written the fleet's settings"
+    ),
     "variable vagus_secrets_file was 'vagus-secrets.yml' by default, not ''": (
         "Ansible read it as an inventory there; where a file of that name is, it is still the one that counts"
     ),

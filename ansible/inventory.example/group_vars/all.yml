@@ -14,9 +14,6 @@ vagus_snat_containers: true
 vagus_controller_settings:
   failover:
     mode: recommend
-    quality:
-      # With "auto", a pair also leaves a path that loses this share of its packets. Lighter loss still needs approval.
-      heavy_loss: 0.1
 # On nodes that run an etcd member, in their own host_vars: docs/k3s.md has the systemd drop-in to install first.
 # vagus_agent_settings:
 #   etcd:

@@ -32,10 +32,6 @@ host = "127.0.0.1"
 port = {broker_port}
 tls = true
 
-# A pair leaves a path that loses this share of its packets without waiting for approval.
-[failover.quality]
-heavy_loss = 0.1
-
 # Nodes are added on the page, or by `sudo vagusctl nodes add NAME`.
 [join]
 address = "{address}"

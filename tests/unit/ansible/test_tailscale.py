@@ -88,13 +88,6 @@ def test_shipped_inventory_uses_tailscale_addresses_and_enables_cluster_support(
     assert "cluster" not in settings.agent_settings(valid_fleet(), valid_fleet().nodes[0])
 
 
-def test_only_the_shipped_inventory_lets_heavy_loss_move_pairs() -> None:
-    shipped, _ = fleet.read_inventory(*load_example(SHIPPED), DECLARED_VARIABLES)
-    new, existing = (settings.controller_settings(each, each.hosts["vps"]) for each in (shipped, valid_fleet()))
-    assert new["failover"]["quality"] == {"heavy_loss": 0.1}
-    assert "quality" not in existing["failover"]
-
-
 @pytest.mark.parametrize(
     ("state", "expected"),
     [

@@ -41,6 +41,7 @@ DEGRADATIONS: dict[str, dict[str, object]] = {
     "of jitter": {"jitter_s": 0.080},
     "relayed": {"relay": Relay.DERP, "rtt_s": 0.120},
 }
+LIGHT_LOSS = {"loss_10s": 0.09, "loss_60s": 0.09}
 
 
 def harness_with_baseline(quality: QualityConfig = AUTO, **failover: object) -> PolicyHarness:
@@ -125,7 +126,7 @@ def test_pair_does_not_leave_a_degraded_path_for_a_backup_that_is_not_known_to_w
 
 def test_by_default_a_move_off_a_degraded_path_is_only_recommended() -> None:
     harness = harness_with_baseline(QualityConfig())
-    harness.link_fields["overlay"] |= DEGRADATIONS["lost"]
+    harness.link_fields["overlay"] |= LIGHT_LOSS
     decisions = harness.run(120)
     assert kinds(decisions) == ["recommend"]
     assert harness.path == "overlay"
@@ -346,9 +347,7 @@ def run_degraded_fleet(share: float, count: int = 9) -> tuple[list[Decision], in
         for name in harness.names:
             links = []
             for peer in harness.peers(name):
-                overrides = (
-                    DEGRADATIONS["lost"] if second > 200 and tuple(sorted((name, peer))) in degraded_pairs else {}
-                )
+                overrides = LIGHT_LOSS if second > 200 and tuple(sorted((name, peer))) in degraded_pairs else {}
                 links += [
                     link(peer, "overlay", **(HEALTHY_OVERLAY | overrides)),
                     link(peer, "backup", **HEALTHY_BACKUP),

@@ -190,7 +190,7 @@ def test_move_that_waits_for_approval_is_notified_with_the_command(heavy_loss: f
 
 
 def test_heavy_loss_moves_every_affected_pair_without_approval() -> None:
-    fleet = Fleet(quality=QualityConfig(heavy_loss=0.1))
+    fleet = Fleet()
     fleet.lose(HEAVY_LOSS, "a--c", "b--c")
     fleet.run(60)
     assert [fleet.assignment(node, "c").path for node in "ab"] == ["backup", "backup"]
@@ -198,7 +198,7 @@ def test_heavy_loss_moves_every_affected_pair_without_approval() -> None:
 
 
 def test_heavy_loss_still_needs_approval_if_all_moves_do() -> None:
-    fleet = Fleet(mode="recommend", quality=QualityConfig(heavy_loss=0.1))
+    fleet = Fleet(mode="recommend")
     fleet.lose(HEAVY_LOSS, "a--c")
     fleet.run(40)
     assert fleet.engine.failover.recommended() == [("a", "c")]
