@@ -32,8 +32,9 @@ from vagus_protocol.ports import MAX_PREFIXES, MAX_UNFORWARDED, TrafficAnswer, T
 _REPEAT_PREFIXES_S, _REPEAT_PORTS_S = 60.0, 300.0
 # Seconds between queries while the pair is on a backup that drops traffic, in case the peer has restarted meanwhile.
 _REPEAT_DROPS_S: Final = 5.0
-# An unanswered query is sent at most this many times in a row. Agents of release 0.3 never answer.
-_ATTEMPTS: Final = 3
+# An unanswered query is sent at most this many times in a row. A lossy path needs many attempts, and the answer
+# decides whether the pair may leave that path.
+_ATTEMPTS: Final = 10
 # If a peer sends no query for this many seconds, this node forgets the prefixes from the peer's last query. The time is
 # long, so that a short link outage does not erase the prefixes.
 _FORGET_S: Final = 3600.0

@@ -57,6 +57,7 @@ from vagus_controller.core.detect.store.facts import FileFault
 from vagus_controller.core.detect.thresholds import Thresholds
 from vagus_controller.core.detect.verdict import Verdict
 from vagus_controller.core.failover import guards_text, pauses_text, policy_text
+from vagus_controller.core.failover.guards import sessions_at_risk
 from vagus_controller.core.failover.pauses import Pauses
 from vagus_controller.core.failover.policy import Decision, FailoverPolicy, Intent, Pair, PolicyState, Situation
 from vagus_controller.core.failover.wakefulness import Wakefulness
@@ -1003,6 +1004,8 @@ class Engine:
             guard = self.failover.blocking_guard(self.fleet, self.situation(now), step.pair, now)
             if guard:
                 return guards_text.describe(guard)
+            if sessions := sessions_at_risk(self.fleet, step):
+                return guards_text.would_reset(sessions)
         target = self.failover.limitation(self.fleet, step.pair, step.path, now)
         return policy_text.limitation(target) if target else ""
 

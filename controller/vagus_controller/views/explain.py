@@ -14,8 +14,14 @@ from vagus_controller.core.detect.link.text import describe, headline, impairmen
 from vagus_controller.core.engine import Engine
 from vagus_controller.core.failover.decision import Candidate, Situation
 from vagus_controller.core.failover.early_return import drops_on
-from vagus_controller.core.failover.guards import Guard, approval_setting, check_guards, check_running_plan
-from vagus_controller.core.failover.guards_text import APPROVAL
+from vagus_controller.core.failover.guards import (
+    Guard,
+    approval_setting,
+    check_guards,
+    check_running_plan,
+    sessions_at_risk,
+)
+from vagus_controller.core.failover.guards_text import APPROVAL, would_reset
 from vagus_controller.core.failover.guards_text import describe as describe_guard
 from vagus_controller.core.failover.policy import FailoverPolicy, Intent, Paths, preferred_paths
 from vagus_controller.core.failover.policy_text import dropping, unproven
@@ -200,9 +206,11 @@ def _next_move_checks(
     for guard in check_guards(context, pair, proposal):
         yield _guard(guard)
     approval = approval_setting(context, pair, proposal) if proposal is not None else None
+    sessions = sessions_at_risk(fleet, proposal) if proposal is not None else []
+    cause = would_reset(sessions) if sessions else APPROVAL[approval] if approval else ""
     yield _check(
         "approval",
-        f"an operator must approve the move, because {APPROVAL[approval]}" if approval else "",
+        cause and f"an operator must approve the move, because {cause}",
         "no move needs approval",
     )
     yield _guard(check_running_plan(context, proposal))

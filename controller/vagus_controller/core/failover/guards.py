@@ -19,6 +19,7 @@ from vagus_controller.core.failover.decision import CoolDown, Decision, PlanSumm
 from vagus_controller.core.failover.pauses import Pause
 from vagus_controller.core.failover.windows import Windows
 from vagus_controller.core.fleet.fleet import Fleet, Pair
+from vagus_controller.core.fleet.unprotected import UnprotectedAt, open_sessions
 
 _MOVES_PER_PAIR: Final = 4
 
@@ -120,6 +121,12 @@ def check_blanket_guards(context: GuardContext, pair: Pair, *, restores: bool = 
     yield _check_opt_out(context, pair)
     yield _check_pause(context, pair)
     yield _check_window(context, pair)
+
+
+def sessions_at_risk(fleet: Fleet, proposal: Decision) -> list[UnprotectedAt]:
+    """Return the sessions, such as Tailscale SSH, that an automatic move would reset on a path that still works."""
+    leaves_primary = proposal.was in fleet.paths_of(proposal.pair)[:1]
+    return open_sessions(fleet, proposal.pair) if proposal.automatic and proposal.degraded and leaves_primary else []
 
 
 def approval_setting(

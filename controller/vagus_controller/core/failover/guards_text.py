@@ -5,6 +5,7 @@ Each text is a clause that can stand alone or follow "because".
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Final
 
 from vagus_controller.config import Window
@@ -22,6 +23,8 @@ from vagus_controller.core.failover.guards import (
 )
 from vagus_controller.core.failover.pauses import Pause
 from vagus_controller.core.failover.windows_text import maintenance
+from vagus_controller.core.fleet import unprotected_text
+from vagus_controller.core.fleet.unprotected import UnprotectedAt
 from vagus_controller.models.durations import seconds
 from vagus_controller.models.labels import node_label, subject_label
 from vagus_controller.models.phrases import count, join_and, path_name
@@ -90,6 +93,10 @@ def brief(guard: Guard) -> str:
         case Flapping(flaps):
             return f"its paths are flapping, which blocks moves for another {seconds(flaps.left_s)}"
     return describe(guard)
+
+
+def would_reset(sessions: Sequence[UnprotectedAt]) -> str:
+    return f"the move would reset {unprotected_text.sessions(sessions)}"
 
 
 def describe_plan(plan: PlanSummary | CoolDown) -> str:

@@ -68,6 +68,7 @@ from vagus_controller.core.failover.guards import (
     check_blanket_guards,
     check_guards,
     check_running_plan,
+    sessions_at_risk,
 )
 from vagus_controller.core.failover.permits import Permits, grant
 from vagus_controller.core.failover.quality import QualityTracker
@@ -647,12 +648,13 @@ class FailoverPolicy:
         """
         if proposal.kind == "hold":
             return proposal
-        approval = approval_setting(context, proposal.pair, proposal)
+        sessions = sessions_at_risk(context.fleet, proposal)
+        approval = approval_setting(context, proposal.pair, proposal) or sessions
         for guard in check_guards(context, proposal.pair, proposal):
             if guard.blocks and not (approval and guard.name is GuardName.SHARE):
                 return _blocked_by(proposal, guard)
         if approval:
-            reason, brief = text.recommended(proposal)
+            reason, brief = text.recommended(proposal, sessions)
             return replace(proposal, kind="recommend", reason=reason, brief=brief)
         plan = check_running_plan(context, proposal)
         return _blocked_by(proposal, plan) if plan.blocks else proposal

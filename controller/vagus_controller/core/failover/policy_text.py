@@ -9,7 +9,7 @@ fault has cleared. It names no node where possible, so that the timeline can gro
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 
 from vagus_controller.core.detect.link import text as link
 from vagus_controller.core.detect.link.impairments import Impairment
@@ -18,6 +18,7 @@ from vagus_controller.core.failover import guards_text
 from vagus_controller.core.failover.decision import Candidate, Decision, NoQuorum
 from vagus_controller.core.failover.early_return import DropAt
 from vagus_controller.core.failover.guards import Guard
+from vagus_controller.core.fleet.unprotected import UnprotectedAt
 from vagus_controller.models.durations import seconds
 from vagus_controller.models.labels import node_label, node_labels
 from vagus_controller.models.phrases import path_label, path_name
@@ -153,8 +154,10 @@ def rolled_back(path: str, reason: str) -> str:
     return f"the move to {path_name(path)} was rolled back, because {reason}"
 
 
-def recommended(proposal: Decision) -> Hold:
+def recommended(proposal: Decision, sessions: Sequence[UnprotectedAt] = ()) -> Hold:
     reason = f"{proposal.reason}, so vagus recommends moving to {path_name(proposal.path)}"
+    if sessions:
+        reason += f", but {guards_text.would_reset(sessions)}"
     return reason, "waiting for an operator's approval"
 
 

@@ -53,7 +53,7 @@ def query_times(exchange, prefixes, ports, *, answers):
     [
         ([], NO_PORTS, True, []),
         ([], frozenset({6443}), True, [0, 300]),
-        ([], frozenset({6443}), False, [0, 5, 10, 310, 315, 320]),
+        ([], frozenset({6443}), False, [*range(0, 50, 5), *range(345, 395, 5)]),
         (LAN, NO_PORTS, True, [0, 60, 120, 180, 240, 300, 360]),
     ],
     ids=["idle", "connected", "peer-never-answers", "prefix"],
