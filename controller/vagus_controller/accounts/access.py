@@ -15,12 +15,13 @@ import time
 from collections.abc import AsyncIterator, Callable, Iterable
 from pathlib import Path
 from time import monotonic
-from typing import Final, Literal, Protocol
+from typing import Final, Literal, NamedTuple, Protocol
 
 import msgspec
 from msgspec import Struct
+from msgspec.structs import replace
 
-from vagus_controller.accounts import model
+from vagus_controller.accounts import model, oidc_tokens
 from vagus_controller.accounts.files import (
     VERSION,
     AccountsFile,
@@ -30,6 +31,7 @@ from vagus_controller.accounts.files import (
     sessions_file,
 )
 from vagus_controller.accounts.model import Accounts, Origin, Role, Token, User, digest
+from vagus_controller.accounts.oidc_tokens import OidcUser
 from vagus_controller.accounts.passwords import PasswordPool, hash_password, needs_rehash, verify_password
 from vagus_controller.accounts.sessions import BrowserSession, SessionStore
 from vagus_controller.accounts.throttle import FailedSignIns, SignInThrottle
@@ -67,6 +69,8 @@ class Identity(Struct, frozen=True, kw_only=True):
     via: Literal["session", "token", "file"]
     actor: str
     session_key: str = ""
+    # The provider's ID for an OpenID user.
+    subject: str = ""
 
 
 class SignInSecrets(Struct, frozen=True, kw_only=True):
@@ -78,6 +82,13 @@ class SignInSecrets(Struct, frozen=True, kw_only=True):
 
     session: str
     device: str = ""
+
+
+class EndingToken(NamedTuple):
+    id: str
+    works: bool
+    # Whether a sign-in of its creator with OpenID Connect extends it.
+    is_renewable: bool
 
 
 class WrongCredentials(Exception):
@@ -126,6 +137,7 @@ class AccessManager:
         usual = HttpConfig()
         self.may_stay = http.session_idle_s >= usual.session_idle_s and http.session_s >= usual.session_s
         self._sessions = SessionStore(http.session_idle_s, http.session_s, may_stay=self.may_stay)
+        self._session_s = http.session_s
         self._passwords = PasswordPool()
         self._throttle = SignInThrottle()
         self._failures = FailedSignIns()
@@ -171,11 +183,17 @@ class AccessManager:
             self._set_accounts(self._file.read())
         except ConfigError as error:
             self._on_read_error(error, "nobody can sign in")
-            return
-        if password:
+        if password and (not self.read_error or self._accounts.find_user(model.FIRST_USER)):
             self._ensure_operator(password)
-        elif not self._file.exists():
+        elif not self.read_error and not self._file.exists():
             self._create_first_operator()
+        if self._file.unsaved and not self.read_error:
+            try:
+                self._set_accounts(self._file.change(lambda accounts: accounts)[1])
+            except OSError as error:
+                effect = "the latest changes to users will be lost on restart"
+                self._accounts_error = f"{self._file.path}: cannot be written ({error.strerror}): {effect}"
+                log.error("%s", self._accounts_error)
 
     def _on_read_error(self, error: ConfigError, effect: str) -> None:
         remedy = ""
@@ -219,14 +237,13 @@ class AccessManager:
                 return model.add_user(accounts, new)
             return model.change_user(accounts, new.name, role="operator", password=new.password, serial=new.serial)
 
-        try:
-            self._set_accounts(self._file.change(change)[1])
-        except OSError as error:
-            self._accounts_error = (
-                f"{self._file.path}: cannot be written ({error.strerror}): users will be lost on restart"
-            )
-            log.error("%s", self._accounts_error)
-            self._set_accounts(self._file.remember(change(self._accounts)))
+        self._apply_unsaved(model.FIRST_USER, change)
+
+    def _apply_unsaved(self, topic: str, change: Callable[[Accounts], Accounts]) -> None:
+        """Apply a change that cannot be refused, and save it when the disk allows. `change` must be idempotent."""
+        self._file.unsaved[topic] = change
+        self._set_accounts(change(self._accounts))
+        self._save_requested.set()
 
     @contextlib.asynccontextmanager
     async def running(self, _app: object = None) -> AsyncIterator[None]:
@@ -240,6 +257,7 @@ class AccessManager:
             save_task.cancel()
             await asyncio.gather(save_task, return_exceptions=True)
             await self._save_sessions()
+            await self._save_accounts()
 
     async def _save_periodically(self) -> None:
         while True:
@@ -249,48 +267,69 @@ class AccessManager:
             self._save_requested.clear()
             self._sessions.end_expired(self._clock())
             await self._save_sessions()
-            if self._sessions_error:
+            await self._save_accounts()
+            if self._sessions_error or self._file.unsaved:
                 await asyncio.sleep(_RETRY_S)
                 self._save_requested.set()
 
-    async def _save_sessions(self) -> None:
+    async def _save_accounts(self) -> None:
+        if self._file.unsaved:
+            with contextlib.suppress(SaveError):
+                await self._update_accounts(lambda accounts: accounts)
+
+    async def _save_sessions(self) -> bool:
+        """Return whether every sign-out so far survives a restart."""
         async with self._save_lock:
-            await self._write_sessions()
+            return await self._write_sessions()
 
     async def _save_sign_out(self) -> None:
         """Raises `SaveError` unless the sign-out is on disk. The background task then keeps trying."""
         try:
-            await asyncio.wait_for(asyncio.shield(self._save_sessions()), _SIGN_OUT_WAIT_S)
-            is_saved = not self._sessions_error
+            is_saved = await asyncio.wait_for(asyncio.shield(self._save_sessions()), _SIGN_OUT_WAIT_S)
         except TimeoutError:
             is_saved = False
         if not is_saved:
             self._save_requested.set()
             raise SaveError(
                 "the device is signed out for now, but a restart of the controller would undo that, because "
-                f"{self._sessions_file.path} cannot be written. Free some space, or check the disk; vagus keeps trying"
+                f"{self._sessions_file.path} can be neither written nor deleted. Check the disk; vagus keeps trying"
             )
 
-    async def _write_sessions(self) -> None:
+    async def _write_sessions(self) -> bool:
         if not self._sessions.dirty:
-            return
+            return True
         self._sessions.dirty = False
-        path = self._sessions_file.path
+        is_revocation, self._sessions.has_unsaved_revocation = self._sessions.has_unsaved_revocation, False
+        data = msgspec.json.encode(self._sessions.state)
         try:
-            await asyncio.to_thread(self._sessions_file.write, msgspec.json.encode(self._sessions.state))
+            try:
+                await asyncio.to_thread(self._sessions_file.write, data)
+            except OSError:
+                if not is_revocation:
+                    raise
+                # Deleting needs no space, and usually frees enough for the other sessions.
+                await asyncio.to_thread(self._sessions_file.delete)
+                is_revocation = False
+                await asyncio.to_thread(self._sessions_file.write, data)
         except OSError as error:
             self._sessions.dirty = True
-            problem = f"{path}: cannot be written ({error.strerror}): a restart would undo new sign-ins and sign-outs"
+            self._sessions.has_unsaved_revocation |= is_revocation
+            effect = "would undo new sign-ins and sign-outs" if is_revocation else "may sign users out"
+            problem = f"{self._sessions_file.path}: cannot be written ({error.strerror}): a restart {effect}"
             if not self._sessions_error:
                 log.warning("%s", problem)
             self._sessions_error = problem
-        else:
-            self._sessions_error = ""
+            return not is_revocation
+        self._sessions_error = ""
+        return True
 
     def _set_accounts(self, accounts: Accounts) -> None:
         self._accounts = accounts
         self._tokens = {token.digest: token for token in accounts.tokens}
         self._sessions.retain_tokens({token.id for token in accounts.tokens})
+        if any(map(oidc_tokens.is_unlimited, accounts.tokens)):
+            lapses_at = self._clock() + oidc_tokens.GRACE_S
+            self._apply_unsaved("unlimited tokens", lambda accounts: oidc_tokens.limit(accounts, lapses_at))
 
     def _reload_if_changed(self) -> None:
         """Reload the accounts file if `vagus-controller users` or another process changed it.
@@ -345,10 +384,7 @@ class AccessManager:
             return Identity(name=claimed_name, role="operator", origin="file", via="file", actor=claimed_name)
         self._reload_if_changed()
         token = self._tokens.get(key)
-        if token is None or model.is_expired(token, self._clock()):
-            return None
-        role = self._effective_role(token)
-        if role is None:
+        if token is None or (role := self._effective_role(token)) is None:
             return None
         self._sessions.mark_token_used(token.id, self._clock())
         owner = "" if token.origin == "file" else f"{token.owner} by "
@@ -361,10 +397,13 @@ class AccessManager:
         )
 
     def _effective_role(self, token: Token) -> Role | None:
+        if token.ends_at is not None and self._clock() >= token.ends_at:
+            return None
         if token.origin == "file":
             return token.role
         if token.origin == "oidc":
-            return token.role if token.policy == self._oidc_policy != "" else None
+            is_valid = token.policy == self._oidc_policy != ""
+            return model.lower_role(token.role, token.owner_role or token.role) if is_valid else None
         user = self._accounts.find_user(token.owner)
         return None if user is None else model.lower_role(token.role, user.role)
 
@@ -382,7 +421,13 @@ class AccessManager:
             self._sessions.end(key)
             return None
         return Identity(
-            name=session.user, role=role, origin=session.origin, via="session", actor=session.user, session_key=key
+            name=session.user,
+            role=role,
+            origin=session.origin,
+            via="session",
+            actor=session.user,
+            session_key=key,
+            subject=session.subject,
         )
 
     def _session_role(self, session: BrowserSession) -> Role | None:
@@ -429,14 +474,40 @@ class AccessManager:
             device=device,
         )
 
-    def sign_in_oidc(self, name: str, role: Role, address: str, browser: str = "") -> SignInSecrets:
+    def sign_in_oidc(self, name: str, role: Role, address: str, browser: str = "", subject: str = "") -> SignInSecrets:
         """Start a session for a user whom the OpenID provider has authenticated."""
         return SignInSecrets(
-            session=self._start_session(name, "oidc", self._oidc_policy, role, address, browser=browser)
+            session=self._start_session(
+                name, "oidc", self._oidc_policy, role, address, browser=browser, subject=subject
+            )
         )
 
+    def on_oidc_answer(self, user: OidcUser) -> None:
+        """Apply the role that the provider has just reported to the user's earlier sessions and tokens."""
+        for key, session in [*self._sessions.state.sessions.items()]:
+            if session.origin == "oidc" and user.matches(session.user, session.subject) and session.role != user.role:
+                self._sessions.revoke(key)
+                self._save_requested.set()
+        lapses_at = self._clock() + self._session_s
+
+        def change(accounts: Accounts) -> Accounts:
+            return oidc_tokens.on_sign_in(accounts, user, self._oidc_policy, lapses_at)
+
+        self._reload_if_changed()
+        if change(self._accounts) != self._accounts:
+            self._apply_unsaved(f"sign-in {user.subject}", change)
+
     def _start_session(
-        self, name: str, origin: Origin, under: str, role: Role, address: str, *, browser: str, stays: bool = False
+        self,
+        name: str,
+        origin: Origin,
+        under: str,
+        role: Role,
+        address: str,
+        *,
+        browser: str,
+        stays: bool = False,
+        subject: str = "",
     ) -> str:
         secret, now = secrets.token_urlsafe(32), self._clock()
         session = BrowserSession(
@@ -449,6 +520,7 @@ class AccessManager:
             stays=stays,
             browser=browser,
             address=address,
+            subject=subject,
         )
         self._sessions.add(digest(secret), session)
         self._save_requested.set()
@@ -458,11 +530,11 @@ class AccessManager:
 
     def discard_session(self, secret: str) -> None:
         """End a browser's old session when the browser signs in again. This is not recorded as a sign-out."""
-        self._sessions.end(digest(secret))
+        self._sessions.revoke(digest(secret))
 
     async def sign_out(self, cookies: Iterable[str]) -> None:
         """End the sessions of a browser's cookies. Raises `SaveError` if that does not survive a restart."""
-        ended = [session for secret in cookies if (session := self._sessions.end(digest(secret))) is not None]
+        ended = [session for secret in cookies if (session := self._sessions.revoke(digest(secret))) is not None]
         for session in ended:
             self._audit(session.user, "sign-out", f"user {session.user}", "requested on the page")
         if ended:
@@ -476,13 +548,13 @@ class AccessManager:
             key: session
             for key, session in self._sessions.state.sessions.items()
             if self._session_role(session) is not None
-            and (caller.role == "operator" or (session.origin, session.user) == (caller.origin, caller.name))
+            and (caller.role == "operator" or _is_own(caller, session.origin, session.user, session.subject))
         }
 
     async def revoke_session(self, caller: Identity, key: str) -> None:
         """Sign a device out. Raises `KeyError` if the caller sees no such session, and `SaveError` like `sign_out`."""
         session = self.sessions(caller)[key]
-        self._sessions.end(key)
+        self._sessions.revoke(key)
         self._audit(caller.actor, "sign-out", f"user {session.user}", f"signed out {session.browser or 'a browser'}")
         await self._save_sign_out()
 
@@ -515,7 +587,7 @@ class AccessManager:
                 reason = getattr(error, "strerror", "") or str(error)
                 raise SaveError(f"{self._file.path}: nothing was changed: {reason}") from None
             cached = self._accounts
-            self._set_accounts(new)
+            self._set_accounts(self._file.with_unsaved(new))
             self._accounts_error = self.read_error = ""
         # Another process may have changed the file since our last read. Record that process's changes before ours.
         self._audit_changes(_CONSOLE_ACTOR, cached, old)
@@ -586,7 +658,20 @@ class AccessManager:
         return [
             (token, self._sessions.state.used.get(token.id))
             for token in self._accounts.tokens
-            if caller.role == "operator" or _owns(caller, token)
+            if caller.role == "operator" or _is_own(caller, token.origin, token.owner, token.subject)
+        ]
+
+    def ending_tokens(self) -> list[EndingToken]:
+        """Return the tokens in use that will soon stop working, or have stopped."""
+        now, used = self._clock(), self._sessions.state.used
+        return [
+            EndingToken(
+                token.id,
+                works=self._effective_role(token) is not None,
+                is_renewable=token.ends_at != token.expires_at and token.policy == self._oidc_policy,
+            )
+            for token in self._accounts.tokens
+            if model.needs_warning(token, used.get(token.id), now, self._session_s, self._oidc_policy)
         ]
 
     async def add_token(self, caller: Identity, name: str, role: Role, expires_in_s: float | None) -> tuple[Token, str]:
@@ -605,6 +690,10 @@ class AccessManager:
             made_at=now,
             expires_at=None if expires_in_s is None else now + expires_in_s,
         )
+        if caller.origin == "oidc":
+            if (session := self._sessions.find(caller.session_key, now)) is None:
+                raise Refused("your session has ended: sign in again")
+            token = replace(token, subject=caller.subject, lapses_at=session.made_at + self._session_s)
         await self._update_accounts(lambda accounts: model.add_token(accounts, token, now))
         until = "until revoked" if expires_in_s is None else f"for {expires_in_s / 86400:.3g} days"
         self._audit(caller.actor, "accounts", f"token {name}", f"created as {role}, {until}")
@@ -619,8 +708,8 @@ class AccessManager:
         self._audit(caller.actor, "accounts", f"token {token.name}", "revoked")
 
 
-def _owns(caller: Identity, token: Token) -> bool:
-    return (token.origin, token.owner) == (caller.origin, caller.name)
+def _is_own(caller: Identity, origin: Origin, name: str, subject: str) -> bool:
+    return origin == caller.origin and OidcUser(caller.name, caller.subject, caller.role).matches(name, subject)
 
 
 def load_password(file: str) -> str:

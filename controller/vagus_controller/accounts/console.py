@@ -126,7 +126,7 @@ def _as_json(accounts: Accounts) -> str:
     """Return the users and tokens as JSON, without password hashes or token digests."""
     users = [{"name": entry.name, "role": entry.role, "made_at": entry.made_at} for entry in accounts.users]
     tokens = [
-        {"id": entry.id, "name": entry.name, "role": entry.role, "owner": entry.owner, "expires_at": entry.expires_at}
+        {"id": entry.id, "name": entry.name, "role": entry.role, "owner": entry.owner, "expires_at": entry.ends_at}
         for entry in accounts.tokens
     ]
     return msgspec.json.encode({"users": users, "tokens": tokens}).decode()
@@ -136,7 +136,7 @@ def _print_accounts(accounts: Accounts, echo: Callable[[str], None]) -> None:
     for user in accounts.users:
         echo(f"{user.name:20} {user.role:10} since {_format_date(user.made_at)}")
     for token in accounts.tokens:
-        expiry = "until revoked" if token.expires_at is None else f"until {_format_date(token.expires_at)}"
+        expiry = "until revoked" if token.ends_at is None else f"until {_format_date(token.ends_at)}"
         echo(f"token {token.id:14} {token.role:10} {expiry:18} {token.name} (by {token.owner})")
     if not accounts.users:
         echo("No users yet: the controller creates the first one when it starts.")

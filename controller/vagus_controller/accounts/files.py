@@ -74,6 +74,8 @@ class AccountsFile:
         self.first_password_path = directory / FIRST_PASSWORD_FILE
         self._stamp: tuple[int, ...] | None = None
         self._accounts = Accounts()
+        # Changes that apply although the disk has refused them, by topic. The next successful write includes them.
+        self.unsaved: dict[str, Callable[[Accounts], Accounts]] = {}
 
     def exists(self) -> bool:
         return os.path.lexists(self.path)
@@ -96,11 +98,11 @@ class AccountsFile:
         """
         self._stamp = self._read_stamp()
         self._accounts = formats.read_document(self._file, Accounts, VERSION) or self._accounts
-        return self._accounts
+        return self.with_unsaved(self._accounts)
 
-    def remember(self, accounts: Accounts) -> Accounts:
-        """Keep `accounts` in memory. `read` returns these accounts while the file does not exist."""
-        self._accounts = accounts
+    def with_unsaved(self, accounts: Accounts) -> Accounts:
+        for change in [*self.unsaved.values()]:
+            accounts = change(accounts)
         return accounts
 
     def change(self, change: Callable[[Accounts], Accounts]) -> tuple[Accounts, Accounts]:
@@ -109,11 +111,16 @@ class AccountsFile:
         Raises `ConfigError`, `OSError`, and any exception from `change`.
         """
         with self._file.locked():
+            # If the change fails, the caller must still learn of another process's earlier change.
+            stamp, included = self._stamp, dict(self.unsaved)
             old = self.read()
-            new = change(old)
+            self._stamp = stamp
+            stored, new = self._accounts, change(old)
             self._file.write_locked(msgspec.json.format(msgspec.json.encode(new), indent=1) + b"\n")
             self._stamp, self._accounts = self._read_stamp(), new
-            if _invalidates_first_password(old, new):
+            for topic, _ in included.items() & self.unsaved.copy().items():
+                del self.unsaved[topic]
+            if _invalidates_first_password(stored, new):
                 # The change is already on disk, and a file that stays behind holds only an invalid password.
                 with contextlib.suppress(OSError):
                     first_password_file(self._file.folder).delete()

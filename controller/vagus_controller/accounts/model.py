@@ -28,6 +28,10 @@ MAX_PASSWORD_LENGTH: Final = 200
 MAX_USERS: Final = 200
 MAX_TOKENS: Final = 500
 TOKEN_PREFIX: Final = "vagus_"
+# Seconds after its last use for which a token counts as in use. This covers a weekly job.
+_IN_USE_S: Final = 8 * 86_400
+# Seconds before a token's end at which the owner is warned. This covers a weekend.
+_NOTICE_S: Final = 3 * 86_400
 _USERNAME_PATTERN: Final = re.compile(r"[a-z][a-z0-9._-]{0,31}")
 _TOKEN_NAME_PATTERN: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9 ._@-]{0,63}")
 
@@ -57,6 +61,16 @@ class Token(Struct, frozen=True, kw_only=True):
     digest: str
     made_at: float
     expires_at: float | None = None
+    # The next three apply to an OpenID user's token, and come from that user's latest sign-in (`oidc_tokens.py`).
+    # `subject` is the provider's ID for the user. Release 0.9 ignores all three, and drops them when it writes.
+    subject: str = ""
+    owner_role: Role | None = None
+    lapses_at: float | None = None
+
+    @property
+    def ends_at(self) -> float | None:
+        """When the token stops working, unless a sign-in renews it."""
+        return min((at for at in (self.expires_at, self.lapses_at) if at is not None), default=None)
 
 
 class Accounts(Struct, frozen=True, kw_only=True):
@@ -169,6 +183,22 @@ def revoke_token(accounts: Accounts, token_id: str) -> Accounts:
 
 def is_expired(token: Token, now: float) -> bool:
     return token.expires_at is not None and now >= token.expires_at
+
+
+def needs_warning(token: Token, used_at: float | None, now: float, session_s: float, policy: str) -> bool:
+    """Return whether a program uses the token, and the token is about to stop working or has stopped.
+
+    `policy` is the hash of the current `[http.oidc]` settings.
+    """
+    if used_at is None or now - used_at > _IN_USE_S:
+        return False
+    if token.origin == "oidc" and token.policy != policy:
+        return True
+    if token.lapses_at is not None and token.lapses_at - now < min(_NOTICE_S, session_s / 2):
+        return True
+    # A token that was created for a few days is meant to end.
+    expires_at = token.expires_at
+    return expires_at is not None and expires_at - token.made_at > _IN_USE_S and expires_at - now < _NOTICE_S
 
 
 def shift_times(accounts: Accounts, offset_s: float, since: float) -> Accounts:

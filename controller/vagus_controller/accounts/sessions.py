@@ -44,6 +44,8 @@ class BrowserSession(Struct, kw_only=True):
     # The browser's name and address at sign-in, by which the user recognises the device.
     browser: str = ""
     address: str = ""
+    # The provider's ID for an OpenID user; "" if the user signed in under release 0.9.
+    subject: str = ""
 
 
 class KnownDevice(Struct, kw_only=True):
@@ -79,6 +81,8 @@ class SessionStore:
         self.state = state or SessionState()
         # Whether there are changes that have not been saved to disk.
         self.dirty = False
+        # Whether the file on disk may still grant access that has been withdrawn.
+        self.has_unsaved_revocation = False
 
     def add(self, key: str, session: BrowserSession) -> None:
         self.state.sessions[key] = session
@@ -104,6 +108,12 @@ class SessionStore:
     def end(self, key: str) -> BrowserSession | None:
         session = self.state.sessions.pop(key, None)
         self.dirty = self.dirty or session is not None
+        return session
+
+    def revoke(self, key: str) -> BrowserSession | None:
+        """End a session that would still be valid if a restart read it from disk."""
+        session = self.end(key)
+        self.has_unsaved_revocation |= session is not None
         return session
 
     def end_expired(self, now: float) -> None:

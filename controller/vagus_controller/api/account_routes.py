@@ -11,7 +11,7 @@ from litestar.params import FromPath, RequestBody
 from msgspec import UNSET, Meta, UnsetType
 
 from vagus_controller.accounts import model
-from vagus_controller.accounts.access import AccessManager
+from vagus_controller.accounts.access import AccessManager, Identity
 from vagus_controller.accounts.model import Origin, Role, Token, User
 from vagus_controller.api.auth import ApiRequest, can_see_accounts, client_address, get_identity, require_manager
 from vagus_controller.api.routes import RequestModel
@@ -68,7 +68,8 @@ class SessionView(View, frozen=True, kw_only=True):
 class TokenView(View, frozen=True, kw_only=True):
     """An API token, without its secret.
 
-    `owner` is its creator, or "-" if it was created with http.token_file. Times are Unix timestamps.
+    `owner` is its creator, or "-" if it was created with http.token_file. Times are Unix timestamps. If the creator
+    uses OpenID Connect, `needs_sign_in` is true, and each of the creator's sign-ins postpones `expires_at`.
     """
 
     id: str
@@ -79,6 +80,7 @@ class TokenView(View, frozen=True, kw_only=True):
     expires_at: float | None
     # When the token was last used, accurate to one minute.
     used_at: float | None
+    needs_sign_in: bool = False
 
 
 class NewTokenView(View, frozen=True, kw_only=True):
@@ -144,7 +146,7 @@ def account_routes(access: AccessManager) -> tuple[HTTPRouteHandler, ...]:
 
     @get("/sessions", sync_to_thread=False, summary="Your signed-in devices; operators see all", tags=["accounts"])
     def sessions(request: ApiRequest) -> list[SessionView]:
-        caller = get_identity(request)
+        caller = _require_account(request)
         views = (
             SessionView(
                 id=key,
@@ -174,7 +176,7 @@ def account_routes(access: AccessManager) -> tuple[HTTPRouteHandler, ...]:
 
     @get("/tokens", sync_to_thread=False, summary="Your API tokens; operators see all tokens", tags=["accounts"])
     def tokens(request: ApiRequest) -> list[TokenView]:
-        return [_token_view(token, used_at) for token, used_at in access.tokens(get_identity(request))]
+        return [_token_view(token, used_at) for token, used_at in access.tokens(_require_account(request))]
 
     @post(
         "/tokens", opt={"viewer": True}, summary="Create an API token; its secret is shown only once", tags=["accounts"]
@@ -223,6 +225,14 @@ def account_routes(access: AccessManager) -> tuple[HTTPRouteHandler, ...]:
     return (me, password, sessions, end_session, tokens, make_token, revoke, users, make_user, change_user, remove_user)
 
 
+def _require_account(request: ApiRequest) -> Identity:
+    """Return the caller. A viewer token is refused, because it has no account of its own, only its creator's."""
+    caller = get_identity(request)
+    if caller.via == "token" and not can_see_accounts(request):
+        raise HTTPException(status_code=403, detail="a viewer token cannot list devices or tokens: sign in on the page")
+    return caller
+
+
 def _user_not_found(name: str) -> NotFoundException:
     return NotFoundException(detail=f"no user {name[:32]!r}; see GET /users")
 
@@ -238,6 +248,7 @@ def _token_view(token: Token, used_at: float | None) -> TokenView:
         role=token.role,
         owner=token.owner,
         made_at=token.made_at,
-        expires_at=token.expires_at,
+        expires_at=token.ends_at,
         used_at=used_at,
+        needs_sign_in=token.ends_at != token.expires_at,
     )

@@ -11,6 +11,7 @@ from vagus_controller.accounts.access import AccessManager
 from vagus_controller.accounts.files import ACCOUNTS_FILE
 from vagus_controller.checks import store as check_store
 from vagus_controller.checks.store import CheckStore
+from vagus_controller.core.detect.store.detector import token_fault
 from vagus_controller.core.detect.store.facts import FileFault, FileFaultKind
 from vagus_controller.core.engine import Engine
 from vagus_controller.core.skipping import Results
@@ -92,6 +93,7 @@ class ControllerHealth:
         for database in (*self.store.pop_damaged(), *self.archive.pop_damaged()):
             self.files.on_lost_data(database)
         files, problems = self._file_faults(), self._disk_problems()
+        files += [token_fault(*token) for token in self.access.ending_tokens()] if self.access is not None else []
         self.engine.on_disk_problems(problems, monotonic(), files)
         # The verdict's own event names only the first file.
         for fault in files if len(files) > 1 or self._reported_files or problems else ():

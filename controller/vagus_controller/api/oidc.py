@@ -30,6 +30,7 @@ from msgspec import Struct
 
 from vagus_controller.accounts.access import AccessManager
 from vagus_controller.accounts.model import Role
+from vagus_controller.accounts.oidc_tokens import OidcUser
 from vagus_controller.api import auth
 from vagus_controller.api.auth import ApiRequest, SiteOrigin
 from vagus_controller.api.login import render_login_form, signed_in_response
@@ -182,8 +183,8 @@ class OidcProvider:
             )
         return url, msgspec.json.encode(pending).hex()
 
-    async def finish_sign_in(self, query: dict[str, str], state_cookie: str) -> tuple[str, Role, str]:
-        """Finish a sign-in, and return the user's name, role and originally requested path.
+    async def finish_sign_in(self, query: dict[str, str], state_cookie: str) -> tuple[OidcUser, str]:
+        """Finish a sign-in, and return the user and the originally requested path.
 
         Raises `SignInDenied` or one of the exceptions in `_PROVIDER_ERRORS`.
         """
@@ -221,8 +222,7 @@ class OidcProvider:
                 self.oidc.claim,
                 claims.get(self.oidc.claim),
             )
-            raise SignInDenied(f"You signed in with {self.name}, but you have no viewer or operator role here.")
-        return name, role, pending.next
+        return OidcUser(name, str(claims["sub"]), role), pending.next
 
     async def _verify_id_token(
         self, client: AsyncOAuth2Client, metadata: _ProviderMetadata, token: dict[str, Any], nonce: str
@@ -283,20 +283,18 @@ def oidc_routes(
     async def come_back(request: ApiRequest) -> Response[str]:
         try:
             query = {key: str(value) for key, value in request.query_params.items()}
-            name, role, next_path = await provider.finish_sign_in(query, auth.get_cookie(request.headers, COOKIE))
+            user, next_path = await provider.finish_sign_in(query, auth.get_cookie(request.headers, COOKIE))
+            access.on_oidc_answer(user)
+            if user.role is None:
+                raise SignInDenied(f"You signed in with {provider.name}, but you have no viewer or operator role here.")
         except SignInDenied as error:
             response = render_login_form(str(error), 403, oidc=provider.name)
         except _PROVIDER_ERRORS as error:
             response = provider_error_response(error)
         else:
-            response = signed_in_response(
-                access,
-                site,
-                request,
-                access.sign_in_oidc(name, role, auth.client_address(request), auth.client_browser(request)),
-                next_path,
-                session_s,
-            )
+            address, browser = auth.client_address(request), auth.client_browser(request)
+            cookies = access.sign_in_oidc(user.name, user.role, address, browser, user.subject)
+            response = signed_in_response(access, site, request, cookies, next_path, session_s)
         response.cookies = [*response.cookies, site.make_cookie(request, COOKIE, "", 0, _COOKIE_PATH)]
         return response
 

@@ -151,6 +151,8 @@ class StateFile:
     def delete(self) -> None:
         self.copies.remove()
         self.path.unlink(missing_ok=True)
+        with suppress(FileNotFoundError), durable.open_directory(self.path) as folder:
+            os.fsync(folder)
 
     def repair(self) -> FileCondition:
         """Restore the file from its copy or the copy from the file, if the disk allows it. Return the new condition."""

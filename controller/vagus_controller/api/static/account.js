@@ -6,6 +6,7 @@ import { ask } from './dialog.js';
 import { h, replaceChildren } from './dom.js';
 import { page } from './shell.js';
 
+const LAPSES = ' It works only while you keep signing in. For a lasting token, run “sudo vagusctl tokens create NAME” on the controller.';
 const place = (id) => document.getElementById(id);
 const show = (id, visible) => {
   place(id).hidden = !visible;
@@ -66,7 +67,7 @@ async function drawTokens() {
     one.name,
     one.role,
     one.owner === '-' ? 'http.token_file' : one.owner,
-    one.expires_at === null ? 'never' : day(one.expires_at),
+    one.expires_at === null ? 'never' : `${day(one.expires_at)}${one.needs_sign_in ? ', unless its creator signs in again' : ''}`,
     used(one.used_at),
     button('revoke', one.id, 'Revoke', one.name),
   ];
@@ -152,7 +153,7 @@ onSubmit('token-form', async (fields) => {
     expires_in_s: days === '' ? null : Number(days) * 86400,
   });
   await drawTokens();
-  return [document.createTextNode('Copy it now, it is shown only once:'), h('code.secret', { tabindex: 0 }, made.secret), copyButton(made.secret, 'Copy the token')];
+  return [document.createTextNode('Copy it now, it is shown only once:'), h('code.secret', { tabindex: 0 }, made.secret), copyButton(made.secret, 'Copy the token'), ...(made.token.needs_sign_in ? [document.createTextNode(LAPSES)] : [])];
 });
 
 onSubmit('user-form', async (fields) => {

@@ -21,6 +21,7 @@ from vagus_controller.core.detect.machine import text as fault_text
 from vagus_controller.core.detect.machine.fault import parse_fault
 from vagus_controller.core.detect.quorum.text import DOUBTS, OOM_KILLED, STATES, WRITES_REFUSED
 from vagus_controller.core.detect.store import text as store_text
+from vagus_controller.core.detect.store.facts import TOKEN_FAULTS
 from vagus_controller.core.detect.verdict import (
     Facts,
     LinkFacts,
@@ -295,6 +296,8 @@ def ending(cause: IncidentCause, causes: list[Trouble]) -> str:
         return f"the higher load on {join_limited(node_labels(accepted))} now counts as usual"
     if any(trouble.ending is Ending.REPLACED for trouble in causes):
         return f"the fault on {node_label(cause.target)} now has a separate incident"
+    if causes and all(trouble.state in TOKEN_FAULTS for trouble in causes):
+        return store_text.TOKENS_RECOVERED
     if {trouble.state for trouble in causes} == {"needs-approval"}:
         return f"no move of {_pair(cause.target)} is waiting for approval"
     removed = [trouble for trouble in causes if trouble.ending is Ending.UNCONFIGURED]

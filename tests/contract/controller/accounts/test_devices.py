@@ -73,7 +73,8 @@ def test_sign_out_that_cannot_be_saved_says_so_and_is_saved_later(tmp_path: Path
         key, operator = digest(cookie), {"Authorization": f"Bearer {TOKEN}"}
         until(lambda: any(key in file.read_text() for file in tmp_path.rglob("sessions.json")), "the session is saved")
         with monkeypatch.context() as patch:
-            patch.setattr(StateFile, "write", Mock(side_effect=OSError(errno.ENOSPC, "No space left on device")))
+            for method in ("write", "delete"):
+                patch.setattr(StateFile, method, Mock(side_effect=OSError(errno.EROFS, "Read-only file system")))
             if by == "itself":
                 response = client.post("/logout", headers={"Cookie": f"{SESSION_COOKIE}={cookie}"})
                 assert "Max-Age=0" in response.headers["set-cookie"]

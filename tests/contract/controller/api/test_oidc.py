@@ -345,3 +345,74 @@ def test_oidc_username_is_the_verified_email_or_else_includes_the_providers_host
 def test_role_is_derived_from_the_configured_claim(claim: str, claims: dict[str, Any], role: str | None) -> None:
     oidc = OidcConfig(**{field: getattr(OIDC, field) for field in OIDC.__struct_fields__} | {"claim": claim})
     assert role_from_claims(oidc, claims) == role
+
+
+def new_token(client: httpx.Client, name: str = "ci") -> dict[str, str]:
+    made = client.post("/api/v1/tokens", json={"name": name, "role": "operator"}, headers=PAGE_HEADERS).json()
+    assert made["token"]["needs_sign_in"]
+    return {"Authorization": f"Bearer {made['secret']}"}
+
+
+def role_of(api_server: ApiServer, headers: dict[str, str]) -> str | None:
+    return httpx.get(f"{api_server.url}/api/v1/me", headers=headers).json().get("role")
+
+
+def test_token_lasts_no_longer_than_the_latest_sign_in(api_server: ApiServer, client: httpx.Client) -> None:
+    follow_sign_in(api_server, client)
+    token = new_token(client)
+    for day, signs_in, role, warnings in (
+        (3, False, "operator", []),
+        (5, False, "operator", [True]),
+        (7.1, False, None, [False]),
+        (8, True, "operator", []),
+        (300, False, None, []),
+    ):
+        api_server.clock_offset_s = day * 86_400
+        if signs_in:
+            follow_sign_in(api_server, client)
+        assert role_of(api_server, token) == role, day
+        assert [each.works for each in api_server.access.ending_tokens()] == warnings, day
+
+
+@pytest.mark.parametrize(("groups", "role"), [(["viewers"], "viewer"), ([], None)])
+def test_sign_in_with_fewer_rights_limits_earlier_tokens_and_ends_sessions(
+    provider: FakeOidcProvider, tmp_path: Path, groups: list[str], role: str | None
+) -> None:
+    http = oidc_settings(provider, tmp_path, claim="groups", operators=("operators",), viewers=("viewers",))
+    with ApiServer(tmp_path / "vagus.db", **http) as server, anonymous_client(server) as laptop:
+        provider.claims["groups"] = ["operators"]
+        follow_sign_in(server, laptop)
+        token, session = new_token(laptop), {"Cookie": f"{SESSION_COOKIE}={laptop.cookies[SESSION_COOKIE]}"}
+        for subject, expected in (("a namesake", ("operator", "operator")), ("1", (role, None))):
+            provider.claims |= {"sub": subject, "groups": groups}
+            with anonymous_client(server) as phone:
+                follow_sign_in(server, phone)
+                assert subject == "1" or "ci" not in [
+                    each["name"] for each in phone.get("/api/v1/tokens").json() if role
+                ]
+            assert (role_of(server, token), role_of(server, session)) == expected
+    with ApiServer(tmp_path / "vagus.db", **http) as server:
+        assert (role_of(server, token), role_of(server, session)) == (role, None)
+
+
+def test_token_from_release_0_9_gets_one_week_however_often_the_controller_restarts(
+    provider: FakeOidcProvider, tmp_path: Path
+) -> None:
+    http, file = oidc_settings(provider, tmp_path), tmp_path / "accounts.json"
+    with ApiServer(tmp_path / "vagus.db", **http) as server, anonymous_client(server) as client:
+        follow_sign_in(server, client)
+        token = new_token(client)
+    accounts = json.loads(file.read_text())
+    for field in ("subject", "owner_role", "lapses_at"):
+        del accounts["tokens"][0][field]
+    accounts["tokens"][0]["made_at"] -= 300 * 86_400
+    file.write_text(json.dumps(accounts))
+    with ApiServer(tmp_path / "vagus.db", **http) as server:
+        assert role_of(server, token) == "operator"
+    lapses_at = json.loads(file.read_text())["tokens"][0]["lapses_at"]
+    with ApiServer(tmp_path / "vagus.db", **http) as server, anonymous_client(server) as client:
+        assert json.loads(file.read_text())["tokens"][0]["lapses_at"] == lapses_at
+        server.clock_offset_s = 7.1 * 86_400
+        assert role_of(server, token) is None
+        follow_sign_in(server, client)
+        assert role_of(server, token) == "operator"

@@ -105,7 +105,7 @@ def test_only_the_owner_and_operators_can_see_and_revoke(site: Site, kind: str) 
         if owner not in existing:
             existing[owner] = site.new_session(owner) if kind == "sessions" else site.new_token(browsers[owner])
         key, holder = existing[owner]
-        may_see = is_operator or person == owner
+        may_see = is_operator or (person == owner and manages)
         case = (owner, person, is_operator, manages)
         assert (key in site.send(caller, f"GET {kind}").text) == may_see, case
         status = site.send(caller, f"DELETE {kind}/{key}").status_code

@@ -5,9 +5,14 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from vagus_controller.core.detect.store import text
-from vagus_controller.core.detect.store.facts import FileFault, FileFaultKind, StoreFacts
+from vagus_controller.core.detect.store.facts import TOKEN_FAULTS, FileFault, FileFaultKind, StoreFacts
 from vagus_controller.core.detect.verdict import Facts, Verdict, next_verdict
 from vagus_controller.models.records import Severity
+
+
+def token_fault(token_id: str, works: bool, is_renewable: bool) -> FileFault:
+    kind = FileFaultKind.ENDING_TOKEN if works else FileFaultKind.ENDED_TOKEN
+    return FileFault(token_id, kind, text.ending_token(token_id, works=works, is_renewable=is_renewable))
 
 
 def store_verdict(
@@ -24,5 +29,6 @@ def store_verdict(
     else:
         state, reasons = files[0].kind.value, (*details, *problems)
         names = sorted({file.name for file in files if file.kind == state})
-        facts = StoreFacts(files=tuple(names), remedy=text.CHECK_DISK, problems=codes)
+        remedy = text.REPLACE_TOKEN if state in TOKEN_FAULTS else text.CHECK_DISK
+        facts = StoreFacts(files=tuple(names), remedy=remedy, problems=codes)
     return next_verdict(previous, "store", controller, state, Severity.WARNING, reasons[0], reasons[1:], now, facts)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from enum import StrEnum
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from vagus_controller.core.detect.verdict import Facts
 
@@ -21,11 +21,17 @@ class FileFaultKind(StrEnum):
     LOST_DATA = "lost-data"
     CHANGED = "changed-file"
     REPAIRED = "repaired-file"
+    # These two are about an API token in the accounts file. The fault's name is the token's ID.
+    ENDED_TOKEN = "ended-token"
+    ENDING_TOKEN = "ending-token"
 
     @property
     def is_usable(self) -> bool:
         """Whether the controller can work with the file as it is now."""
         return self not in (FileFaultKind.UNREADABLE, FileFaultKind.MISSING)
+
+
+TOKEN_FAULTS: Final = (FileFaultKind.ENDED_TOKEN, FileFaultKind.ENDING_TOKEN)
 
 
 class FileFault(NamedTuple):

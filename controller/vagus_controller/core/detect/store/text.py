@@ -16,7 +16,21 @@ _PHRASES: Final[dict[str, str]] = {
     FileFaultKind.LOST_DATA: "has lost data in {}",
     FileFaultKind.CHANGED: "has found a changed character in {}",
     FileFaultKind.REPAIRED: "has repaired damage to {}",
+    FileFaultKind.ENDED_TOKEN: "refuses the API token {}",
+    FileFaultKind.ENDING_TOKEN: "will soon refuse the API token {}",
 }
+REPLACE_TOKEN: Final = (
+    "find the token with `sudo vagusctl tokens list`, give the program a new one from "
+    "`sudo vagusctl tokens create NAME`, and revoke the old one"
+)
+TOKENS_RECOVERED: Final = "the warning about the API token has ended"
+
+
+def ending_token(token_id: str, *, works: bool, is_renewable: bool) -> str:
+    """Describe a token by its ID only, because viewers may not see other users' names or tokens."""
+    state = "stops working within three days" if works else "has stopped working"
+    renewal = ". Its creator can renew it by signing in with OpenID Connect" if is_renewable else ""
+    return f"the API token {token_id}, which a program has used recently, {state}{renewal}"
 
 
 def phrase(state: str, facts: Facts | None) -> str:
