@@ -35,15 +35,6 @@
   gather_facts: false
   become: true
   tasks:
-    # Restore wg-quick before switching releases, while the release that created the tunnel can still remove it.
-    - name: Releases before 0.3 get their wg-quick tunnel back
-      ansible.builtin.script:
-        cmd: roles/vagus_backup/files/restore-wg-quick {{ (_vagus_rollback_installed.stdout | from_json).previous | quote }}
-        removes: /etc/systemd/system/vagus-tunnel.service
-      register: _vagus_rollback_tunnel
-      changed_when: _vagus_rollback_tunnel.stdout | default('') | trim != ''
-      when: (_vagus_rollback_installed.stdout | from_json).previous is version('0.3', '<')
-
     - name: The previous release is active
       ansible.builtin.command:
         argv: ["{{ vagus_python | default('/usr/bin/python3') }}", /opt/vagus/install-release, --rollback]
@@ -71,7 +62,7 @@
       vars:
         agents: "{{ ['vagus-agent'] if inventory_hostname in groups.vagus_nodes else [] }}"
         controllers: "{{ ['vagus-controller'] if inventory_hostname in groups.vagus_controllers else [] }}"
-      when: _vagus_rollback_result is changed or _vagus_rollback_tunnel is changed # noqa: no-handler
+      when: _vagus_rollback_result is changed # noqa: no-handler
 
 # Query the controller on its own host, even if --limit excludes that host. Only this play detects a failed restart.
 - name: Verify the rollback

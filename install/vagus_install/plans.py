@@ -124,25 +124,22 @@ def node_plan(node: NodeSpec, shipped: ShippedFiles, facts: HostFacts) -> Instal
     obsolete: list[PlannedFile] = []
     if units:
         files.append(_unit_file("vagus-address@.service", shipped))
-    # Releases before 0.6 do not ship this unit. On an installed node, the user decides whether it is enabled.
-    if facts.has_movable_names and f"{NAMES}.service" in shipped:
+    # On an installed node, the user decides whether it is enabled.
+    if facts.has_movable_names:
         files.append(_unit_file(f"{NAMES}.service", shipped)._replace(restart=NAMES))
         units += [] if facts.has_failover else [NAMES]
     if settings.tunnels(config):
         files.append(PlannedFile(TUNNEL_KEY, node.tunnel_key, 0o600, secret=True, restart=AGENT, reload=TUNNEL))
         files.append(_unit_file(f"{TUNNEL}.service", shipped))
         units.append(TUNNEL)
-        # Releases before 0.6 do not ship this unit.
-        if f"{NFTABLES}.service" in shipped:
-            files.append(_unit_file(f"{NFTABLES}.service", shipped))
+        files.append(_unit_file(f"{NFTABLES}.service", shipped))
     access = access_plan(config, shipped)
     files += access.files
     obsolete += access.obsolete
     units += access.units
     if facts.wireguard_go:
         files.append(_drop_in(AGENT, "wireguard-go.conf", _WIREGUARD_GO_DROP_IN))
-    # Releases before 0.3 do not ship the discovery timer.
-    if node.discovers and f"{DISCOVER}.timer" in shipped:
+    if node.discovers:
         cluster = discovery_plan(node.settings, shipped, facts)
         files += [*cluster.files, _unit_file(f"{DISCOVER}.service", shipped), _unit_file(f"{DISCOVER}.timer", shipped)]
         obsolete += cluster.obsolete
@@ -152,7 +149,7 @@ def node_plan(node: NodeSpec, shipped: ShippedFiles, facts: HostFacts) -> Instal
 
 def access_plan(config: settings.Table, shipped: ShippedFiles) -> InstallPlan:
     """Return the plan for `TAILSCALE_UNITS`. A node reads the access rules even if it does not enforce them."""
-    if "tailscale" not in config or not shipped.keys() >= set(TAILSCALE_UNITS):
+    if "tailscale" not in config:
         return InstallPlan([])
     files = [_unit_file(name, shipped) for name in TAILSCALE_UNITS]
     drop_in = PlannedFile(f"{UNITS}/{NETMAP}@.service.d/socket.conf", "", existing="edits")

@@ -58,9 +58,8 @@ def apply(run: InstallRun, config: settings.Table, shipped: ShippedFiles, choice
         choice = run.system.path(REPAIR_FILE).exists()
     choice = choice and "tailscale" in config
     file = PlannedFile(REPAIR_FILE, _FILE_TEXT, existing="keep", reload=AGENT)
-    units = [PlannedFile(f"{UNITS}/{name}", shipped.get(name, ""), existing="edits") for name in (SOCKET, SERVICE)]
-    # Releases before 0.7 do not ship the units.
-    needs_units = config.get("tailscale", {}).get(_KEY, choice) is True and SOCKET in shipped
+    units = [PlannedFile(f"{UNITS}/{name}", shipped[name], existing="edits") for name in (SOCKET, SERVICE)]
+    needs_units = config.get("tailscale", {}).get(_KEY, choice) is True
     if not needs_units and run.system.path(f"{UNITS}/{SOCKET}").exists():
         run.stop(SOCKET)
     wanted = [file] * choice + units * needs_units
@@ -104,7 +103,7 @@ def offer(run: InstallRun, ask: consent.Confirm) -> None:
     """Ask the owner of a newly installed node whether to allow restarts, unless the node only monitors."""
     system = run.system
     config = tomllib.loads(system.read(AGENT_TOML) or "")
-    if "tailscale" not in config or SOCKET not in system.shipped() or monitoring.is_monitor_only(config):
+    if "tailscale" not in config or monitoring.is_monitor_only(config):
         return
     is_decided = _KEY in config["tailscale"] or is_allowed(system, config)
     if not is_decided and ask(_QUESTION):

@@ -37,15 +37,13 @@ def apply(run: InstallRun, shipped: ShippedFiles, choice: bool | None) -> None:
     is_allowed = run.system.path(WATCH_FILE).exists() if choice is None else choice
     file = PlannedFile(WATCH_FILE, _FILE_TEXT, existing="keep")
     answer = PlannedFile(ANSWER_FILE, _ANSWER_TEXT, existing="keep")
-    units = [PlannedFile(f"{UNITS}/{name}", shipped.get(name, ""), existing="edits") for name in (SOCKET, SERVICE)]
-    # Releases before 0.8 do not ship the units.
-    needs_units = is_allowed and SOCKET in shipped
-    if not needs_units and run.system.path(f"{UNITS}/{SOCKET}").exists():
+    units = [PlannedFile(f"{UNITS}/{name}", shipped[name], existing="edits") for name in (SOCKET, SERVICE)]
+    if not is_allowed and run.system.path(f"{UNITS}/{SOCKET}").exists():
         run.stop(SOCKET)
-    wanted = [file] * is_allowed + units * needs_units + [answer] * (choice is False)
+    wanted = [file] * is_allowed + units * is_allowed + [answer] * (choice is False)
     obsolete = [item for item in (file, *units) if item not in wanted and run.system.path(item.path).exists()]
     if wanted or obsolete:
-        run.apply(InstallPlan(wanted, units=[SOCKET] * needs_units, obsolete=obsolete), wait=AGENT)
+        run.apply(InstallPlan(wanted, units=[SOCKET] * is_allowed, obsolete=obsolete), wait=AGENT)
 
 
 def choose(run: InstallRun, *, allowed: bool) -> None:
@@ -64,5 +62,5 @@ def offer(run: InstallRun, ask: consent.Confirm) -> None:
     system = run.system
     has_runtime = any(system.path(file).exists() for file in RUNTIME_PROGRAMS)
     is_decided = any(system.path(file).exists() for file in (WATCH_FILE, ANSWER_FILE))
-    if has_runtime and not is_decided and SOCKET in system.shipped():
+    if has_runtime and not is_decided:
         choose(run, allowed=ask(_QUESTION))

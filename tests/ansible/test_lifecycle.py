@@ -1,6 +1,6 @@
 """Tests a fleet's whole life cycle with the commands from the documentation.
 
-Release 0.2 creates the fleet with one-line join commands. The fleet is then upgraded and extended, etcd is added,
+The previous release creates the fleet with join lines. The fleet is then upgraded and extended, etcd is added,
 Python changes, the VPS is lost and restored elsewhere, the keys are rotated, and vagus is removed. The tests share the
 fleet and must run in order.
 """
@@ -13,6 +13,7 @@ import pytest
 
 import doc_commands
 import etcd_cluster
+import previous_release
 from hosts import HostPlacement, booted
 from joined_fleet import JoinedFleet
 from other_version import BUILT_VERSION
@@ -21,7 +22,6 @@ from snapshot import left_behind
 from vagus_lab.harness.routers import RouterSpec
 from vagus_protocol import __version__
 
-RELEASE_0_2 = "2f273b39f651"
 PLACEMENTS = {
     name: HostPlacement(f"10.99.0.{number}", f"fd99::{number}", home="tokyo" if name == "tokyo" else "")
     for number, name in enumerate(("austin", "tokyo", "berlin", "dallas"), 1)
@@ -32,7 +32,10 @@ HASH_KEYS = "cat /etc/vagus/agent/keys.toml /etc/vagus/agent/wireguard.key /sys/
 
 @pytest.fixture(scope="module")
 def fleet(tmp_path_factory):
-    old, out = extract_source(RELEASE_0_2, tmp_path_factory.mktemp("source")), tmp_path_factory.mktemp("dist")
+    old, out = (
+        extract_source(previous_release.COMMIT, tmp_path_factory.mktemp("source")),
+        tmp_path_factory.mktemp("dist"),
+    )
     with booted(*PLACEMENTS, suite="bookworm", placements=PLACEMENTS, homes={"tokyo": RouterSpec()}) as hosts:
         fleet = JoinedFleet(hosts)
         for name, host in hosts.items():
@@ -62,9 +65,11 @@ def wait_until_proven(fleet, pairs):
     fleet.until(ready)
 
 
-def test_fleet_can_be_set_up_with_the_join_commands_of_release_0_2(fleet):
+def test_fleet_can_be_set_up_with_the_join_commands_of_the_previous_release(fleet):
     install = "./install-release --release . --parts agent,controller --activate"
-    fleet.run_on("austin", f"cd vagus-0.2.0; {install}; vagus-controller setup home austin.example.org")
+    fleet.run_on(
+        "austin", f"cd vagus-{previous_release.VERSION}; {install}; vagus-controller setup home austin.example.org"
+    )
     fleet.until(lambda: fleet.ctl_json("status"))
     fleet.join("austin")
     assert "2 of 2" in fleet.join("tokyo")
@@ -179,8 +184,6 @@ def test_uninstall_leaves_nothing_behind_on_any_host(fleet):
     fleet.run_on("dallas", "vagus-controller uninstall --yes; rm vagus-backup.tar.gz .ssh/known_hosts*")
     for name in ("tokyo", "berlin", "dallas"):
         prefs = json.loads(fleet.run_on(name, "tailscale debug prefs"))
-        # tokyo still has Tailscale's --accept-routes (RouteAll) turned on. Release 0.2 enabled the option without
-        # recording the change, so uninstalling cannot turn the option off.
-        assert (prefs["AdvertiseRoutes"], prefs["RouteAll"]) == (None, name == "tokyo")
+        assert (prefs["AdvertiseRoutes"], prefs["RouteAll"]) == (None, False)
         left = left_behind(fleet.before[name], fleet.hosts[name].snapshot())
         assert [line for line in left if not line.startswith("files: /var/lib/tailscale/prefs.json ")] == []

@@ -1,6 +1,6 @@
-"""Upgrades fleets from release 0.6 and from the previous release with the manual's commands, and rolls them back.
+"""Upgrades a fleet from the previous release with the manual's commands, and rolls it back.
 
-Each release is built from git history with its own build script. Its tests share one fleet and must run in order.
+The release is built from git history with its own build script. The tests share one fleet and must run in order.
 """
 
 from __future__ import annotations
@@ -12,14 +12,16 @@ from typing import Any
 import pytest
 
 import doc_commands
-import previous_release
 from joined_fleet import JoinedFleet, joined_fleet
 from other_version import BUILT_VERSION as NEW
 from playbook_fleet import build_release, extract_source
+from previous_release import COMMIT
+from previous_release import VERSION as OLD
 from vagus_lab.polling import until
+from vagus_lab.tailscale.cluster import TcpFlow, TcpFlows
+from vagus_lab.tailscale.fleet import HERE
+from vagus_lab.tailscale.flows import PORT
 
-COMMITS = {"0.6.0": "919882350aa3", previous_release.VERSION: previous_release.COMMIT}
-ALLOW_RESTARTS = "sudo vagus-agent setup --repair-tailscale"
 PAIR = "austin--tokyo"
 # A command that hashes what a node must keep: its settings, its keys and the tunnel's interface index, which would
 # change if the tunnel were recreated.
@@ -28,26 +30,33 @@ HASH_NODE_STATE = (
 )
 
 
-@pytest.fixture(scope="module", params=COMMITS)
-def old(request: pytest.FixtureRequest) -> str:
-    return request.param
-
-
 @pytest.fixture(scope="module")
-def fleet(old: str, tmp_path_factory: pytest.TempPathFactory) -> Iterator[JoinedFleet]:
+def fleet(tmp_path_factory: pytest.TempPathFactory) -> Iterator[JoinedFleet]:
     """Provide a fleet that the old release has set up. The controller's host also has the new release."""
-    source, out = extract_source(COMMITS[old], tmp_path_factory.mktemp("source")), tmp_path_factory.mktemp("dist")
+    source, out = extract_source(COMMIT, tmp_path_factory.mktemp("source")), tmp_path_factory.mktemp("dist")
     releases = build_release(out / "old", source, builder=source), build_release(out / "new")
     with joined_fleet() as fleet:
         for release in releases:
             fleet.send(release.parent, release.name)
         fleet.run_on("austin", "apt-get install -y -qq --no-install-recommends mosquitto openssl curl </dev/null")
-        fleet.run_on("austin", f"cd vagus-{old}; ./install-release --release . --parts agent,controller --activate")
-        fleet.run_on("austin", f"cd vagus-{old}; vagus-controller setup home austin.example.org")
+        fleet.run_on("austin", f"cd vagus-{OLD}; ./install-release --release . --parts agent,controller --activate")
+        fleet.run_on("austin", f"cd vagus-{OLD}; vagus-controller setup home austin.example.org")
         fleet.until(lambda: fleet.ctl_json("status"))
         for name in fleet.hosts:
             fleet.join(name)
         yield fleet
+
+
+@pytest.fixture(scope="module")
+def flows(fleet: JoinedFleet) -> TcpFlows:
+    """Open a TCP connection that must outlast the upgrade and the rollback."""
+    austin = fleet.hosts["austin"]
+    austin.python(HERE / "flows.py", "serve", name="serve")
+    until(lambda: austin.is_listening(PORT), "the echo server")
+    flows = TcpFlows(fleet.hosts)
+    flows.open([TcpFlow("tokyo", "tokyo>austin", "", austin.service)])
+    flows.assert_all_pass()
+    return flows
 
 
 def get(fleet: JoinedFleet, path: str) -> Any:
@@ -106,58 +115,40 @@ def assert_kept(fleet: JoinedFleet, before: dict[str, set[str]]) -> None:
     assert {kind: lost for kind in before if (lost := before[kind] - after[kind])} == {}
 
 
-def test_fleet_on_the_old_release_can_fail_over_and_back(fleet: JoinedFleet, old: str) -> None:
-    assert_running(fleet, austin=old, tokyo=old)
+def test_fleet_on_the_old_release_can_fail_over_and_back(fleet: JoinedFleet) -> None:
+    assert_running(fleet, austin=OLD, tokyo=OLD)
     fail_over_and_back(fleet)
 
 
-def test_upgraded_fleet_keeps_its_data_and_still_fails_over(fleet: JoinedFleet, old: str) -> None:
+def test_upgraded_fleet_keeps_its_data_and_still_fails_over(fleet: JoinedFleet, flows: TcpFlows) -> None:
     add_user(fleet, "ines")
     before = stored_data(fleet)
 
     [step] = doc_commands.steps("recipes/releases.md", "Upgrade from a release", ("on the controller",))
     assert "sudo vagusctl upgrade --steps" in fleet.run_on("austin", step.commands)
-    assert_running(fleet, austin=NEW, tokyo=old)
-    lacks_repair = old == "0.6.0"
-    wait_for_steps(fleet, {"upgrade-nodes": ["tokyo"]} | ({"allow-restarts": ["austin"]} if lacks_repair else {}))
+    assert_running(fleet, austin=NEW, tokyo=OLD)
+    wait_for_steps(fleet, {"upgrade-nodes": ["tokyo"]})
     # scripts/set-up-controller ends with this command.
     assert "sudo vagus-agent upgrade" in fleet.run_on("austin", "vagus-controller setup")
-    # The old release runs this upgrade, and prints the notes of the new release's installer.
-    notes = fleet.run_on("tokyo", "vagus-agent upgrade")
+    fleet.run_on("tokyo", "vagus-agent upgrade")
     assert_running(fleet, austin=NEW, tokyo=NEW)
-    if lacks_repair:
-        assert ALLOW_RESTARTS in notes
-        wait_for_steps(fleet, {"allow-restarts": ["austin", "tokyo"]})
-        assert ALLOW_RESTARTS in fleet.run_on("austin", "vagusctl upgrade")
-        fleet.run_on("tokyo", ALLOW_RESTARTS.removeprefix("sudo "))
-        fleet.run_on("austin", "vagus-agent setup --no-repair-tailscale")
     wait_for_steps(fleet, {})
-    step, _ = doc_commands.steps("reference/upgrade-notes.md", "From 0.5 to 0.6", ("on each node", "on the node"))
-    for name in fleet.hosts:
-        # On a node that came from release 0.5, the unit is installed but not enabled.
-        fleet.run_on(name, "systemctl disable --now vagus-names")
-        fleet.run_on(name, step.commands)
 
     assert_kept(fleet, before)
     fail_over_and_back(fleet)
-    for name in fleet.hosts:
-        state = fleet.run_on(name, "systemctl show -p ActiveState,NRestarts vagus-names")
-        assert set(state.split()) == {"ActiveState=active", "NRestarts=0"}
+    flows.assert_all_pass()
 
 
-def test_rollback_keeps_the_data_stored_before_and_after_the_upgrade(fleet: JoinedFleet, old: str) -> None:
+def test_rollback_keeps_the_data_stored_before_and_after_the_upgrade(fleet: JoinedFleet, flows: TcpFlows) -> None:
     add_user(fleet, "kenji")
-    fleet.run_on("austin", "vagusctl upgrade --dismiss few-peers")
+    fleet.run_on("austin", "vagusctl upgrade --dismiss upgrade-nodes")
     before = stored_data(fleet)
 
     fleet.run_on("tokyo", "vagus-agent rollback")
-    assert_running(fleet, austin=NEW, tokyo=old)
-    if old == "0.6.0":
-        assert fleet.run_on("tokyo", "find /etc/systemd /run -name 'vagus-repair*'") == ""
+    assert_running(fleet, austin=NEW, tokyo=OLD)
     fleet.run_on("austin", "vagus-agent rollback")
-    assert_running(fleet, austin=old, tokyo=old)
+    assert_running(fleet, austin=OLD, tokyo=OLD)
 
     assert_kept(fleet, before)
     fail_over_and_back(fleet)
-    for name in fleet.hosts:
-        assert fleet.hosts[name].ssh("systemctl is-active vagus-names", check=False).stdout.strip() == "active"
+    flows.assert_all_pass()

@@ -1,4 +1,4 @@
-"""Upgrades a fleet that was installed without Ansible from release 0.2 to this one, and from Debian 12 to 13.
+"""Upgrades a fleet that was installed without Ansible from the previous release, and from Debian 12 to 13.
 
 The tests share one fleet and must run in order.
 """
@@ -10,25 +10,26 @@ import pytest
 from joined_fleet import joined_fleet
 from other_version import BUILT_VERSION as NOW
 from playbook_fleet import REPOSITORY, extract_source
+from previous_release import COMMIT
+from previous_release import VERSION as OLD
 from vagus_protocol import __version__
 
-RELEASE_0_2 = "2f273b39f651"
 RELEASE_DIR = f"vagus-{__version__}"
 
 
 @pytest.fixture(scope="module")
 def fleet(tmp_path_factory):
-    old = extract_source(RELEASE_0_2, tmp_path_factory.mktemp("source"))
+    old = extract_source(COMMIT, tmp_path_factory.mktemp("source"))
     with joined_fleet("bookworm") as fleet:
-        fleet.send_release(old, tmp_path_factory.mktemp("old"), "3.11")
+        fleet.send_release(old, tmp_path_factory.mktemp("old"))
         fleet.send_release(REPOSITORY, tmp_path_factory.mktemp("new"))
         fleet.run_on(
             "austin", "apt-get install -y -qq --no-install-recommends mosquitto openssl curl </dev/null >/dev/null"
         )
         fleet.run_on(
-            "austin", "cd vagus-0.2.0 && ./install-release --release . --parts agent,etcd,controller --activate"
+            "austin", f"cd vagus-{OLD} && ./install-release --release . --parts agent,etcd,controller --activate"
         )
-        fleet.run_on("austin", "cd vagus-0.2.0 && vagus-controller setup home austin.example.org")
+        fleet.run_on("austin", f"cd vagus-{OLD} && vagus-controller setup home austin.example.org")
         for name in ("austin", "tokyo"):
             fleet.join(name)
         yield fleet
@@ -63,31 +64,31 @@ def test_one_command_upgrades_the_controller_host(fleet):
         "austin", f"diff -r {RELEASE_DIR} /opt/vagus/offered; test ! -e /etc/systemd/system/vagus-upgrade.service"
     )
     assert fleet.run_on("austin", "cat /sys/class/net/wg-vagus/ifindex") == tunnel
-    fleet.wait_for_versions(austin=NOW, tokyo="0.2.0")
+    fleet.wait_for_versions(austin=NOW, tokyo=OLD)
     assert fleet.ctl_json("status")["version"] == NOW
     assert '"changed": false' in fleet.run_on("austin", command)
 
 
-def test_failover_works_with_an_agent_of_release_0_2_and_the_current_controller(fleet):
+def test_failover_works_with_an_agent_of_the_previous_release_and_the_current_controller(fleet):
     assert_fails_over(fleet)
 
 
-def test_controller_host_can_be_rolled_back_to_release_0_2_and_upgraded_again(fleet):
-    assert "0.2.0" in fleet.run_on("austin", "vagus-agent rollback")
-    fleet.run_on("austin", "diff -r vagus-0.2.0 /opt/vagus/offered")
-    fleet.wait_for_versions(austin="0.2.0", tokyo="0.2.0")
+def test_controller_host_can_be_rolled_back_to_the_previous_release_and_upgraded_again(fleet):
+    assert OLD in fleet.run_on("austin", "vagus-agent rollback")
+    fleet.run_on("austin", f"diff -r vagus-{OLD} /opt/vagus/offered")
+    fleet.wait_for_versions(austin=OLD, tokyo=OLD)
     fleet.run_on("austin", f"/opt/vagus/install-release --activate {NOW} --restart")
-    fleet.wait_for_versions(austin=NOW, tokyo="0.2.0")
+    fleet.wait_for_versions(austin=NOW, tokyo=OLD)
 
 
-def test_node_broken_by_a_python_upgrade_is_repaired_by_running_the_join_command_again(fleet):
+def test_node_can_be_upgraded_after_debian(fleet):
     fleet.upgrade_debian("tokyo")
-    fleet.run_on("tokyo", "systemctl is-active vagus-tunnel", fails=True)
-    fleet.join("tokyo", "--again")
+    fleet.wait_for_versions(austin=NOW, tokyo=OLD)
+    fleet.run_on("tokyo", "vagus-agent upgrade")
     fleet.wait_for_versions(austin=NOW, tokyo=NOW)
 
 
-def test_failover_works_with_the_current_agent_and_a_controller_of_release_0_2(fleet):
+def test_failover_works_with_the_current_agent_and_a_controller_of_the_previous_release(fleet):
     fleet.run_on("austin", "vagus-agent rollback")
-    fleet.wait_for_versions(austin="0.2.0", tokyo=NOW)
+    fleet.wait_for_versions(austin=OLD, tokyo=NOW)
     assert_fails_over(fleet)

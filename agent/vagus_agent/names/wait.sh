@@ -19,7 +19,7 @@ follow_up_s=15
 with_agent_s=900
 without_agent_s=180
 # Bash can only compare the times of two files, so each path that exists has a stamp here with its last known time.
-# Without this folder, as with an edited unit of an earlier release, every poll runs stat.
+# Without this folder, as with an edited unit, every poll runs stat.
 stamps=${RUNTIME_DIRECTORY:-}
 
 stamps_match() {

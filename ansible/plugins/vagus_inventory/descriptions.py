@@ -7,9 +7,7 @@ from importlib.resources import files
 from pathlib import Path
 from typing import Any
 
-from vagus_install import repair, workloads
 from vagus_install.machine import BrokerSpec, ControllerSpec, NodeSpec
-from vagus_install.plans import NAMES, TAILSCALE_UNITS
 
 
 def build_task(
@@ -18,19 +16,8 @@ def build_task(
     """Return the input for `vagus_install.playbook` that installs or removes `role`, depending on `state`."""
     payload: dict[str, Any] = {"role": role, "state": state, "restart": restart, "check": check}
     if state == "present":
-        # Release 0.1 lacks some of the example files that the installer needs. Start with the files of the local
-        # vagus_agent package, and let the release's own files override them.
-        # The units for Tailscale and containers need a release that ships them.
-        newer = (
-            *TAILSCALE_UNITS,
-            f"{NAMES}.service",
-            repair.SOCKET,
-            repair.SERVICE,
-            workloads.SOCKET,
-            workloads.SERVICE,
-        )
-        local = (file for file in (files("vagus_agent") / "examples").iterdir() if file.name not in newer)
-        examples = (*local, *Path(plan["release_dir"], "systemd").iterdir())
+        # The release's own files override those of the local package.
+        examples = (*(files("vagus_agent") / "examples").iterdir(), *Path(plan["release_dir"], "systemd").iterdir())
         payload["shipped"] = {file.name: file.read_text() for file in examples}
         payload["description"] = build_spec(plan, role, reloads=reloads)._asdict()
         payload["has_repair_choice"] = role == "node" and plan["node"]["has_repair_choice"]

@@ -13,8 +13,7 @@ from vagus_install import authority, mosquitto
 from vagus_inventory import secrets, settings
 from vagus_inventory.fleet import InventoryFleet, InventoryHost
 
-# The first line of the broker's ACL file. A controller of release 0.2 reads this line to learn that Ansible also
-# manages users on the broker.
+# The first line of the broker's ACL file. It tells the controller that Ansible manages the broker's users.
 _ACL_HEADER: Final = "# Written by Ansible (role vagus_broker).\n"
 
 

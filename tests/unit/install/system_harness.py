@@ -17,6 +17,14 @@ from vagus_install.system import LocalSystem
 SITE_PACKAGES = "/opt/vagus/current/lib/python3.11/site-packages"
 
 
+def release_dir(folder):
+    """Put this release's units into `folder`, where Ansible reads them, and return its path."""
+    (folder / "systemd").mkdir(exist_ok=True)
+    for example in REPOSITORY.glob("*/vagus_*/examples/*"):
+        (folder / "systemd" / example.name).write_text(example.read_text())
+    return str(folder)
+
+
 class FakeSystem(LocalSystem):
     """A fake machine.
 

@@ -7,10 +7,9 @@ import tomllib
 import pytest
 
 from unit.install.new_node import new_node, set_up
-from vagus_agent.diagnostics import upgrade_steps
 from vagus_agent.names import updater
 from vagus_install import line
-from vagus_install.machine import AGENT_TOML, ETC
+from vagus_install.machine import AGENT_TOML
 
 pytestmark = pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16", "utf-16-be"])
 
@@ -26,13 +25,6 @@ def test_installer_reads_the_settings(encoding, tmp_path, monkeypatch):
     assert line.existing_settings(system) == expected
     set_up(yes=True)
     assert "vagus-agent" in system.enabled
-
-
-def test_upgrade_steps_depend_on_the_same_settings(encoding, tmp_path, monkeypatch):
-    system = new_node(tmp_path, monkeypatch)
-    system.put("/etc/systemd/system/vagus-agent.service", "")
-    save_as(encoding, system.path(AGENT_TOML))
-    assert upgrade_steps._failover_settings(system.path(ETC).parent)["node"] == "tokyo"
 
 
 def test_names_updater_reads_the_settings(encoding, tmp_path, monkeypatch):

@@ -15,7 +15,7 @@ from msgspec.structs import replace
 
 from sources import REPOSITORY
 from unit.ansible.inventory_samples import valid_fleet
-from unit.install.system_harness import SITE_PACKAGES, FakeSystem
+from unit.install.system_harness import SITE_PACKAGES, FakeSystem, release_dir
 from vagus_agent.settings.loader import load
 from vagus_controller.config import JoinConfig
 from vagus_controller.joining.registry import RegistryEntry
@@ -24,7 +24,6 @@ from vagus_controller.maintenance import fleet_settings as controller
 from vagus_install import bundle, cluster, line, node, outside, playbook, record, remove, settings, survey
 from vagus_install.apply import InstallRun
 from vagus_install.machine import AGENT_TOML, ETCD_TOML, TUNNEL_KEY, UNITS, InstallError, NodeSpec
-from vagus_install.plans import TAILSCALE_UNITS
 from vagus_inventory import descriptions, plan, secrets
 
 JOIN = JoinConfig(
@@ -72,10 +71,7 @@ def test_all_three_ways_to_install_a_node_write_identical_files(machine, tmp_pat
         {}, users=["controller", *names], tunnels=names, hosts=["a"], random=os.urandom
     )
     planned = plan.host_plan(fleet, fleet.hosts["tokyo"], stored_secrets, "", enforce_access=True)
-    planned["release_dir"] = str(tmp_path)
-    (tmp_path / "systemd").mkdir()
-    for name in TAILSCALE_UNITS:
-        (tmp_path / "systemd" / name).write_text(machine.shipped()[name])
+    planned["release_dir"] = release_dir(tmp_path)
     task = descriptions.build_task(planned, "node", "present", restart=False, reloads=False, check=False)
     described = NodeSpec(**task["description"])
     by_ansible, by_hand = FakeSystem(tmp_path / "ansible"), FakeSystem(tmp_path / "hand")
@@ -171,13 +167,6 @@ def test_access_units_use_a_custom_socket_and_are_uninstalled(machine):
     assert repeated.changes == []
     remove.remove(InstallRun(machine), ["node"], remove_shared=True)
     assert (machine.glob(f"{UNITS}/vagus-*"), machine.active) == ([], set())
-
-
-def test_join_line_does_not_enforce_access_with_a_release_that_cannot(machine):
-    for name in TAILSCALE_UNITS:
-        machine.path(f"{SITE_PACKAGES}/vagus_agent/examples/{name}").unlink()
-    join(machine)
-    assert "enforce_access" not in machine.read(AGENT_TOML)
 
 
 def test_check_mode_lists_the_same_changes_that_a_real_run_makes(machine):

@@ -11,7 +11,7 @@ import tomllib
 import pytest
 
 from unit.install.new_node import host_plan, new_node, set_up
-from unit.install.system_harness import SITE_PACKAGES
+from unit.install.system_harness import release_dir
 from vagus_agent.settings.loader import load
 from vagus_install import consent, monitoring, playbook, record, remove, repair, survey, toml_text
 from vagus_install.apply import InstallRun
@@ -101,13 +101,6 @@ def test_option_changes_nothing_without_tailscale_or_under_ansible(machine):
     assert machine.files() == before
 
 
-def test_release_without_the_units_does_not_ask(machine):
-    for name in (repair.SOCKET, repair.SERVICE):
-        machine.path(f"{SITE_PACKAGES}/vagus_agent/examples/{name}").unlink()
-    set_up(yes=True)
-    assert not FILES & machine.files().keys()
-
-
 def test_uninstalling_removes_the_choice_the_units_and_their_state(machine):
     set_up(yes=True)
     machine.put(f"{repair.STATE_DIR}/attempts", "")
@@ -126,17 +119,14 @@ def test_installer_does_not_wait_for_a_tailscaled_that_hangs(tmp_path, monkeypat
 
 
 def test_ansible_variable_is_off_by_default_and_a_second_run_changes_nothing(machine, tmp_path):
-    (tmp_path / "systemd").mkdir()
-    for name in (repair.SOCKET, repair.SERVICE):
-        (tmp_path / "systemd" / name).write_text(machine.shipped()[name])
     for variables in ({}, {"vagus_repair_tailscale": True}, {}):
-        planned = host_plan(**variables) | {"release_dir": str(tmp_path)}
+        planned = host_plan(**variables) | {"release_dir": release_dir(tmp_path)}
         task = descriptions.build_task(planned, "node", "present", restart=False, reloads=False, check=False)
         for run in (InstallRun(machine, force=True), repeated := InstallRun(machine, force=True)):
             playbook.run_task(run, json.loads(json.dumps(task)))
         assert (is_on(machine), repeated.changes) == (bool(variables), [])
     assert not machine.path(repair.ANSWER_FILE).exists()
-    planned = host_plan(vagus_repair_tailscale=False) | {"release_dir": str(tmp_path)}
+    planned = host_plan(vagus_repair_tailscale=False) | {"release_dir": release_dir(tmp_path)}
     task = descriptions.build_task(planned, "node", "present", restart=False, reloads=False, check=False)
     playbook.run_task(InstallRun(machine, force=True), task)
     assert machine.path(repair.ANSWER_FILE).exists()

@@ -7,6 +7,7 @@ import json
 import pytest
 
 from unit.install.new_node import host_plan, new_node, set_up
+from unit.install.system_harness import release_dir
 from vagus_agent.diagnostics import upgrade_steps
 from vagus_controller.upgrade.steps import StepFleet, StepNode, remaining_steps
 from vagus_install import playbook, remove, workloads
@@ -61,11 +62,8 @@ def test_upgrade_lists_the_step_until_the_owner_has_chosen(machine, choice):
 
 
 def test_ansible_variable_sets_the_choice_and_a_second_run_changes_nothing(machine, tmp_path):
-    (tmp_path / "systemd").mkdir()
-    for name in (workloads.SOCKET, workloads.SERVICE):
-        (tmp_path / "systemd" / name).write_text(machine.shipped()[name])
     for variables in ({}, {"vagus_watch_containers": True}, {"vagus_watch_containers": False}):
-        planned = host_plan(**variables) | {"release_dir": str(tmp_path)}
+        planned = host_plan(**variables) | {"release_dir": release_dir(tmp_path)}
         task = descriptions.build_task(planned, "node", "present", restart=False, reloads=False, check=False)
         for run in (InstallRun(machine, force=True), repeated := InstallRun(machine, force=True)):
             playbook.run_task(run, json.loads(json.dumps(task)))

@@ -1,12 +1,17 @@
 ---
-- name: The release manages WireGuard peers
+- name: Check whether wg-quick manages the backup's interface
+  ansible.builtin.stat:
+    path: /etc/systemd/system/multi-user.target.wants/wg-quick@{{ _vagus_common_plan.vars.vagus_backup_interface }}.service
+  register: _vagus_backup_wg_quick
+
+- name: The backup's interface is free for vagus
   ansible.builtin.assert:
-    that: _vagus_common_plan.version is version('0.3', '>=')
+    that: not _vagus_backup_wg_quick.stat.exists
     fail_msg: >-
-      vagus_release_dir is release {{ _vagus_common_plan.version }}, and this site.yml needs 0.3 or newer. Upgrade with
-      rollout.yml first, or run site.yml from the source tree of {{ _vagus_common_plan.version }}. No host was changed.
+      wg-quick manages {{ _vagus_common_plan.vars.vagus_backup_interface }} on this host. Run
+      `sudo systemctl disable --now wg-quick@{{ _vagus_common_plan.vars.vagus_backup_interface }}` there and run site.yml
+      again, or choose another vagus_backup_interface
     quiet: true
-  run_once: true
 
 - name: The kernel has WireGuard, or wireguard-go is allowed
   ansible.builtin.assert:

@@ -1,5 +1,5 @@
 ---
-- name: The wg-quick tunnel of release 0.1 or 0.2 is removed
+- name: The wg-quick files that an early release has left, with their key, are removed
   when: _vagus_common_plan.vars.vagus_backup_manage
   block:
     - name: The tunnel's units are stopped and disabled
