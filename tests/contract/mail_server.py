@@ -7,7 +7,7 @@ import ssl
 import threading
 from base64 import b64decode
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 
 
 class MailServer(socketserver.TCPServer):
@@ -17,23 +17,36 @@ class MailServer(socketserver.TCPServer):
         super().__init__(("127.0.0.1", 0), _Session)
         self.port, self.password, self.method = self.server_address[1], password, method
         self.recipients: list[str] = []
+        # If set, the server offers STARTTLS.
+        self.starttls: ssl.SSLContext | None = None
+        # Whether each login was encrypted.
+        self.logins: list[bool] = []
 
 
 class _Session(socketserver.StreamRequestHandler):
     server: MailServer
+    greeting = "220 ready"
 
     def exchange(self, reply: str) -> str:
-        self.wfile.write(f"{reply}\r\n".encode())
+        if reply:
+            self.wfile.write(f"{reply}\r\n".encode())
         return self.rfile.readline().decode().strip()
 
     def handle(self) -> None:
-        reply = "220 ready"
+        reply = self.greeting
         while command := self.exchange(reply):
             reply = "250 ok"
             match command[:4].upper():
                 case "EHLO":
-                    reply = f"250-hello\r\n250 AUTH {self.server.method}"
+                    offer = "250-STARTTLS\r\n" if self.server.starttls else ""
+                    reply = f"250-hello\r\n{offer}250 AUTH {self.server.method}"
+                case "STAR" if self.server.starttls:
+                    self.wfile.write(b"220 go on\r\n")
+                    with suppress(OSError), self.server.starttls.wrap_socket(self.request, server_side=True) as secure:
+                        _EncryptedSession(secure, self.client_address, self.server)
+                    return
                 case "AUTH":
+                    self.server.logins.append(isinstance(self.request, ssl.SSLSocket))
                     if self.server.method == "LOGIN":
                         self.exchange("334 ")
                     password = b64decode(self.exchange("334 ")).decode().rpartition("\0")[2]
@@ -46,6 +59,10 @@ class _Session(socketserver.StreamRequestHandler):
                     self.exchange("354 go on")
                     while self.rfile.readline() not in (b".\r\n", b""):
                         pass
+
+
+class _EncryptedSession(_Session):
+    greeting = ""
 
 
 @contextmanager

@@ -8,25 +8,33 @@ import socket
 import ssl
 from collections.abc import Iterable
 
+from vagus_controller.notify.redirects import RedirectRefused
 from vagus_controller.notify.resolver import RESOLVER
 
 
-def network_failure(error: BaseException | None, timeout_s: float, hosts: Iterable[str]) -> str:
+def network_failure(
+    error: BaseException | None, timeout_s: float, hosts: Iterable[str], *, is_mail: bool = False
+) -> str:
     """Return the reason for a failed connection to one of `hosts`, or "" if `error` has another cause."""
     while error is not None:
-        if reason := _reason(error, timeout_s):
+        if reason := _reason(error, timeout_s, is_mail=is_mail):
             stale = any(map(RESOLVER.is_stale, hosts))
             return f"{reason} (DNS is failing, so vagus used the last known address)" if stale else reason
         error = error.exceptions[0] if isinstance(error, ExceptionGroup) else error.__cause__ or error.__context__
     return ""
 
 
-def _reason(error: BaseException, timeout_s: float) -> str:
+def _reason(error: BaseException, timeout_s: float, *, is_mail: bool) -> str:
     match error:
+        case RedirectRefused():
+            return str(error)
         case TimeoutError():
             return f"no response within {timeout_s:g} s"
         case ssl.SSLCertVerificationError():
-            return "the service's certificate is expired, issued for another name, or not trusted by this machine"
+            remedy = ": use the name in the certificate, or add verify=no to the URL to skip the check" * is_mail
+            return (
+                f"the service's certificate is expired, issued for another name, or not trusted by this machine{remedy}"
+            )
         case ssl.SSLError():
             return "TLS failed: check the URL's scheme and port"
         case socket.gaierror(errno=socket.EAI_AGAIN | socket.EAI_FAIL):
@@ -54,4 +62,7 @@ def _mail_reason(error: smtplib.SMTPException) -> str:
             return f"the mail server rejected the message (SMTP {error.smtp_code})"
         case smtplib.SMTPServerDisconnected():
             return "" if error.__context__ else "the mail server closed the connection"
-    return "the mail server does not offer STARTTLS or a password login on this port"
+    return (
+        "the mail server does not offer STARTTLS or a password login on this port: try port 587, or port 465 with "
+        "mode=ssl. To send the password unencrypted, add mode=insecure to the URL"
+    )

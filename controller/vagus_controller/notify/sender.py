@@ -15,7 +15,7 @@ from typing import Any, Final
 from vagus_controller.config import Channel
 from vagus_controller.core.notifications.notification import Notification
 from vagus_controller.models.records import Severity
-from vagus_controller.notify import apprise_tls, mail
+from vagus_controller.notify import apprise_tls, encryption, mail, redirects
 from vagus_controller.notify.failures import network_failure
 from vagus_controller.notify.hosts import service_hosts
 from vagus_controller.notify.limits import fit_message
@@ -111,7 +111,7 @@ class AppriseSender:
         text = notification.text or f"Incident {notification.incident}"
         hosts: set[str] = set()
         _captured.warning, _captured.error = "the service rejected the notification", None
-        with RESOLVER.handling(hosts.add):
+        with RESOLVER.handling(hosts.add), redirects.guarding(self._service):
             try:
                 self._prepare_service(notification)
                 content = fit_message(self._service, notification.title, text + delay_note)
@@ -124,7 +124,9 @@ class AppriseSender:
         if accepted:
             return ""
         self.retry_after_s = _captured.retry_after_s
-        return network_failure(_captured.error, self._timeout_s, hosts) or redact(_captured.warning, self.url)
+        is_mail = hasattr(self._service, "smtp_host")
+        failure = network_failure(_captured.error, self._timeout_s, hosts, is_mail=is_mail)
+        return failure or redact(_captured.warning, self.url)
 
     def _prepare_service(self, notification: Notification) -> None:
         plugin = type(self._service).__name__
@@ -173,7 +175,7 @@ def create_service(url: str, timeout_s: float = TIMEOUT_S) -> Any:
     apprise_tls.allow_plain_cas()
     scheme, separator, _ = url.partition("://")
     manager = NotificationManager()  # type: ignore[no-untyped-call]
-    example = "an Apprise URL such as tgram://BOT_TOKEN/CHAT_ID or mailto://USER:PASSWORD@example.org"
+    example = "an Apprise URL such as tgram://BOT_TOKEN/CHAT_ID or mailtos://USER:PASSWORD@example.org"
     if not separator:
         raise ConfigError([f"is not a URL: expected {example}"])
     if webhook := _WEBHOOK_SCHEMES.get(scheme.lower()):
@@ -191,6 +193,7 @@ def create_service(url: str, timeout_s: float = TIMEOUT_S) -> Any:
         templates = [template.replace("{schema}", scheme) for template in manager[scheme.lower()].templates[:3]]
         raise ConfigError([f"is not a complete {scheme} URL: expected {' or '.join(templates)}"])
     service.socket_connect_timeout = service.socket_read_timeout = timeout_s
+    encryption.require_tls(service, arguments)
     return service
 
 
