@@ -14,9 +14,8 @@ from vagus_protocol.messages import Compressed
 from vagus_protocol.report_dictionary import DICTIONARY
 
 
-def compress(payload: bytes, *, with_dictionary: bool = False) -> bytes:
-    """Compress a report. `with_dictionary` halves a small one, but needs controllers of release 0.7 or later."""
-    stream = zlib.compressobj(zdict=DICTIONARY) if with_dictionary else zlib.compressobj()
+def compress(payload: bytes) -> bytes:
+    stream = zlib.compressobj(zdict=DICTIONARY)
     return encode(Compressed(v=1, zlib=stream.compress(payload) + stream.flush()))
 
 

@@ -22,18 +22,10 @@ RELEASES = sorted(SURFACE.glob("*.json"))
 # Incompatible changes that are allowed, each with the reason why the earlier release was wrong. List only bug fixes
 # here; behaviour that worked must not change.
 ACCEPTED_CHANGES: dict[str, str] = {
-    "setting notify.channel[].wait_s of the controller was 60.0 by default, not 'automatic'": (
-        "The monitored nodes of a large fleet flooded the channels with brief outages; other nodes still get 60 s"
-    ),
-    "setting notify.channel[].repeat_s of the controller was 14400.0 by default, not 'automatic'": (
-        "A warning was repeated six times a day; a critical incident still is"
-    ),
     "setting failover.quality.heavy_loss of the controller was 0.0 by default, not 0.1": (
         "A pair stayed on a path that lost a tenth of its packets, unless setup had written the fleet's settings"
     ),
-    "variable vagus_secrets_file was 'vagus-secrets.yml' by default, not ''": (
-        "Ansible read it as an inventory there; where a file of that name is, it is still the one that counts"
-    ),
+    "scripts/record-wire was a command": "It was an alias for contributors, which the manual did not show",
 }
 
 
@@ -299,7 +291,7 @@ def changed_surface(key_path: str, value: Any) -> dict[str, Any]:
     [
         ("commands > vagus-agent doctor", None, "vagus-agent doctor was a command"),
         ("commands > vagusctl events > --limit", None, "vagusctl events: --limit was there"),
-        ("commands > vagusctl events > --since", {"takes": "one", "required": True}, "--since is required"),
+        ("commands > vagusctl events > --from", {"takes": "one", "required": True}, "--from is required"),
         ("commands > install-release > --root > default", "/usr", "had the default /opt/vagus, not /usr"),
         ("settings > agent > probe.port", None, "setting probe.port of the agent was there"),
         ("settings > controller > http.port", 80, "was 8118 by default, not 80"),

@@ -17,8 +17,7 @@ from vagus_agent.kernel.entries import PeerState
 from vagus_agent.links.budget import ProbeBudget
 from vagus_agent.wireguard import endpoints
 from vagus_agent.wireguard.mesh import Mesh, MeshHost, MeshMember
-from vagus_agent.wireguard.replay import Freshness
-from vagus_protocol.discovery import Endpoint, pack, unpack
+from vagus_protocol.discovery import Endpoint
 
 KEY = bytes(32)
 FLOW_S = 30.0
@@ -66,20 +65,6 @@ class Sealed(NamedTuple):
     sender: str
     receiver: str
     inner: Datagram | float | None
-
-
-class OlderMesh(Mesh):
-    """Imitates the address discovery of release 0.3, which accepts replayed pings and does not number its replies."""
-
-    def configure(self, host, members, now):
-        super().configure(host, members, now)
-        for peer in self._peers.values():
-            peer.pings.classify = lambda nonce, now: Freshness.FRESH
-
-    def _pong(self, peer, ping, target, local, candidates):
-        super()._pong(peer, ping, target, local, None if ping.candidates is None else self._own_candidates())
-        send, receiver = self.sends.pop(), (KEY, peer.member.name, "backup")
-        self.sends.append(send._replace(data=pack(unpack(send.data, *receiver), *receiver)))
 
 
 class NatSite:
@@ -146,7 +131,7 @@ class NatNode:
         if site.kind.ipv6:
             self.local += (ip_interface(f"2001:db8:{site.public.packed[2]}::{number}/64"),)
         self.agent, self.mesh, self.timer = SimProcess(world.scheduler, name), None, inf
-        self.powered, self.can_ping, self.mesh_class = False, True, Mesh
+        self.powered, self.can_ping = False, True
         self.peers, self.flows, self.unacknowledged = {}, {}, {}
         # A copy of every address discovery packet that this node received. Tests replay them, as an eavesdropper could.
         self.recorded = []
@@ -163,7 +148,7 @@ class NatNode:
         self.agent.start()
         cached = self.mesh.last_direct if self.mesh else {}
         nonce, budget = self.world.rng.getrandbits(63), ProbeBudget(len(others))
-        self.mesh, self.timer = self.mesh_class(self.name, "backup", KEY, nonce, cached, budget), inf
+        self.mesh, self.timer = Mesh(self.name, "backup", KEY, nonce, cached, budget), inf
         self.mesh.configure(
             MeshHost(self.port, self.local, relays=bool(self.aliases)), [node.member for node in others], self.world.now
         )

@@ -11,8 +11,7 @@ from math import inf
 
 import pytest
 
-from sim.nat import KEY, VPS, NatFleet, OlderMesh, SiteSpec
-from vagus_agent.wireguard.mesh import Mesh
+from sim.nat import KEY, VPS, NatFleet, SiteSpec
 from vagus_protocol.discovery import Endpoint, Ping, pack, unpack
 from vagus_protocol.probe import name_hash
 
@@ -20,10 +19,9 @@ STRANGER = Endpoint(ip_address("203.0.113.66"), 4000)
 MONTH_S = 30 * 86400.0
 
 
-def record_packets(sender_class=Mesh):
+def record_packets():
     """Return a fleet, and the pings and pongs that a1 has sent to the VPS."""
     fleet = NatFleet(0, v=VPS, a=SiteSpec())
-    fleet.nodes["a1"].mesh_class = sender_class
     fleet.run(100)
     packets = list(fleet.nodes["v1"].recorded)
     pings = [unpack(data, KEY, "v1", "backup") for data in packets]
@@ -58,11 +56,10 @@ def restart(fleet, names):
         fleet.nodes[name].start()
 
 
-@pytest.mark.parametrize("sender_class", [Mesh, OlderMesh])
 @pytest.mark.parametrize("restarted", [(), ("v1",), ("a1",), ("v1", "a1")])
 @pytest.mark.parametrize(("running_s", "later_s"), [(0, 0), (30, 0), (30, MONTH_S)])
-def test_discovery_packets_replayed_by_a_stranger_get_no_answer(sender_class, restarted, running_s, later_s):
-    fleet, packets = record_packets(sender_class)
+def test_discovery_packets_replayed_by_a_stranger_get_no_answer(restarted, running_s, later_s):
+    fleet, packets = record_packets()
     restart(fleet, restarted)
     fleet.run(running_s)
     assert replay(fleet.nodes["v1"].mesh, packets, STRANGER, fleet.now + later_s) == []
@@ -77,9 +74,8 @@ def test_packets_replayed_from_the_peers_own_address_reveal_no_addresses(restart
     assert not any(answer.candidates for answer in replay(mesh, packets, mesh.endpoint("a1"), fleet.now))
 
 
-@pytest.mark.parametrize("sender_class", [Mesh, OlderMesh])
-def test_replayed_pings_of_an_offline_peer_reveal_no_addresses_even_after_a_restart(sender_class):
-    fleet, packets = record_packets(sender_class)
+def test_replayed_pings_of_an_offline_peer_reveal_no_addresses_even_after_a_restart():
+    fleet, packets = record_packets()
     fleet.nodes["a1"].power_off()
     fleet.run(100)
     assert replay(fleet.nodes["v1"].mesh, packets, STRANGER, fleet.now + MONTH_S) == []

@@ -9,18 +9,15 @@ from itertools import combinations
 
 import pytest
 
-from sim.nat import CARRIER_GRADE, VPS, NatFleet, OlderMesh, SiteSpec
+from sim.nat import CARRIER_GRADE, VPS, NatFleet, SiteSpec
 from vagus_agent.wireguard import mesh
 
 FIVE = {"v": VPS, "a": SiteSpec(nodes=2), "b": SiteSpec(delay=0.06), "c": CARRIER_GRADE}
 
 
-def settled_fleet(seed=0, older=(), **kinds):
-    """Return a fleet in which every pair has a backup. The sites in `older` run release 0.3."""
+def settled_fleet(seed=0, **kinds):
+    """Return a fleet in which every pair has a backup."""
     fleet = NatFleet(seed, **(kinds or FIVE))
-    for site in older:
-        for node in fleet.sites[site].nodes:
-            node.mesh_class = OlderMesh
     fleet.run(15)
     assert not fleet.dead_pairs()
     return fleet
@@ -50,7 +47,7 @@ def suboptimal_pairs(fleet):
     return pairs
 
 
-def run_random_schedule(seed, older=()):
+def run_random_schedule(seed):
     rng = random.Random(seed)
     kinds = {"v": replace(VPS, ipv6=rng.random() < 0.5)}
     if rng.random() < 0.3:
@@ -58,7 +55,7 @@ def run_random_schedule(seed, older=()):
     for name in "abc":
         traits = {trait: rng.random() < 0.3 for trait in ("hard", "tracks", "ipv6")}
         kinds[name] = SiteSpec(rng.choice((1, 1, 2)), rng.choice((1, 1, 2)), delay=rng.uniform(0.005, 0.08), **traits)
-    fleet = settled_fleet(seed, older, **kinds)
+    fleet = settled_fleet(seed, **kinds)
     fleet.stream(*rng.sample(sorted(fleet.nodes), 2), every_s=0.5)
     for _ in range(rng.randint(1, 5)):
         node, site = rng.choice([*fleet.nodes.values()]), fleet.sites[rng.choice("abc")]
@@ -92,12 +89,6 @@ def run_random_schedule(seed, older=()):
 @pytest.mark.parametrize("seed", [*range(36), 41, 451, 465, 469])
 def test_backup_network_recovers_from_random_faults_behind_random_routers(seed):
     run_random_schedule(seed)
-
-
-@pytest.mark.parametrize("older", ["v", "a", "abc", "vb"])
-@pytest.mark.parametrize("seed", range(2))
-def test_nodes_discover_each_other_when_some_run_release_0_3(seed, older):
-    run_random_schedule(seed, older)
 
 
 def test_fleet_of_18_nodes_connects_and_then_sends_few_discovery_pings():

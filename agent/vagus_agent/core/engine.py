@@ -228,7 +228,7 @@ class AgentCore:
         self.outbox.tick_at(self.pacer.schedule.due)
 
     def _set_pace(self, now: float) -> None:
-        watched = self.pacer.ranking.watched if self.controllers.allows_pacing() else None
+        watched = self.pacer.ranking.watched
         self.prober.set_pace(watched, self.links.carriers(), now, self.pacer.ranking.busy, self._protected())
         if self.prober.stale:
             self.outbox.poll_prober()

@@ -237,15 +237,12 @@ class Reporter:
         lists = (message.units and message.units.active, message.workloads and message.workloads.listed)
         nodes = sources.kubernetes.pop_update(now)
         calm = self._core.batcher.is_calm(now)
-        compress = (
-            calm or len(self._core.links.all) > report.FEW_LINKS
-        ) and self._core.controllers.allows_compression()
+        compress = (calm or len(self._core.links.all) > report.FEW_LINKS) and self._core.controllers.has_leader()
         # The report's interval depends on the broker session, so publish only once the MQTT thread has announced one.
         if self._core.controllers.session is not None:
             self._uplink.publish_report(
                 payload if nodes is None else report.with_nodes(payload, nodes),
                 compress=compress,
-                with_dictionary=self._core.controllers.allows_dictionary(),
                 calm=calm,
             )
         return len(payload) - sum(len(msgspec.json.encode(each)) for each in lists if each)

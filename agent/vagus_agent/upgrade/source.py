@@ -123,8 +123,6 @@ class ReleaseSource:
             raise UpgradeError(f"{label}: {tls.clock_hint(error) or tls.reason(error)}") from None
         except (OSError, http.client.HTTPException, UnicodeError) as error:
             raise UpgradeError(f"{label}: {getattr(error, 'strerror', None) or error}") from None
-        if response.status == 404:
-            raise UpgradeError(f"{label}: this controller is older than 0.3; upgrade it first")
         if response.status != 200:
             text = "".join(char for char in content[:300].decode(errors="replace") if char.isprintable())
             raise UpgradeError(f"{label}: {text}")

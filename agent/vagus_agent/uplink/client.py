@@ -207,7 +207,7 @@ class Uplink:
         self._backlog = Backlog(settings.backlog)
         self._retained: dict[topics.NodeLeaf, bytes] = {}
         self._unsent: set[topics.NodeLeaf] = set()
-        self._reports: deque[tuple[bytes, bool, bool, bool]] = deque(maxlen=4)
+        self._reports: deque[tuple[bytes, bool, bool]] = deque(maxlen=4)
         self._down_paths: list[tuple[str, str]] = []
         self._brokers = settings.brokers
         self._return_soon = False
@@ -260,9 +260,7 @@ class Uplink:
         except TimeoutError:
             log.warning("mqtt: no clean disconnect within %g s; the broker will publish the last will", STOP_S)
 
-    def publish_report(
-        self, payload: bytes, *, compress: bool = False, with_dictionary: bool = False, calm: bool = False
-    ) -> None:
+    def publish_report(self, payload: bytes, *, compress: bool = False, calm: bool = False) -> None:
         """Publish a report with QoS 0. Without a session, the report is dropped, because the next report replaces it.
 
         `compress` takes effect only if the broker allows compressed reports. After a `calm` report, the broker is
@@ -270,7 +268,7 @@ class Uplink:
         """
         with self._lock:
             if self._rotation.current is not None:
-                self._reports.append((payload, compress, with_dictionary, calm))
+                self._reports.append((payload, compress, calm))
         self._wake_thread()
 
     def publish_event(self, event: Event) -> None:
@@ -500,9 +498,9 @@ class Uplink:
                     client.expect_reply()
             self._unsent.clear()
             while self._reports:
-                payload, compress, with_dictionary, calm = self._reports.popleft()
+                payload, compress, calm = self._reports.popleft()
                 with client.corked():
-                    self._send_report(client, payload, compress, with_dictionary)
+                    self._send_report(client, payload, compress)
                     client.expect_reply(calm=calm)
             if self._unheard_until is not None and now >= self._unheard_until:
                 self._unheard_until = None
@@ -514,14 +512,14 @@ class Uplink:
                 self._backlog.mark_sent(client.publish(self._topics["event"], encode(event), qos=1).mid)
                 client.expect_reply()
 
-    def _send_report(self, client: _UplinkConnection, payload: bytes, compress: bool, with_dictionary: bool) -> None:
+    def _send_report(self, client: _UplinkConnection, payload: bytes, compress: bool) -> None:
         """Publish a report, compressed if `compress` is True and the broker allows compressed reports.
 
-        Compressed reports use a separate topic. A broker ACL from before release 0.3 forbids that topic, and the broker
+        Compressed reports use a separate topic. The ACL of an owner's own broker may forbid that topic, and the broker
         would silently drop the reports. The agent therefore first sends a test message to the topic.
         """
         if compress and client.compresses:
-            client.publish(self._compressed, compression.compress(payload, with_dictionary=with_dictionary), qos=0)
+            client.publish(self._compressed, compression.compress(payload), qos=0)
             return
         client.publish(self._topics["report"], payload, qos=0)
         if compress and client.compresses is None and client.test_mid is None:

@@ -51,9 +51,7 @@ def merge(config: Config, roster: Roster | None) -> RosterMerge:
     accepted = [*config.peers]
     refused = {}
     links = sum(len(config.paths_to(peer)) for peer in accepted)
-    # A controller before release 0.7 may list more nodes than fit. Keep the relays then, because other pairs need them.
-    is_too_large = links + sum(len(each.paths) for each in roster.members if each.name not in configured) > MAX_LINKS
-    for member in sorted(roster.members, key=lambda each: (is_too_large and not _is_relay(each), each.name)):
+    for member in sorted(roster.members, key=lambda each: each.name):
         if member.name in configured:
             continue
         peer = _to_peer(config, member, accepted)
@@ -126,10 +124,6 @@ def with_known_tunnels(member: Member, previous: Member | None) -> Member:
         return member
     missing = {path: previous.paths[path] for path in previous.tunnels if not member.paths[path]}
     return replace(member, paths=member.paths | missing, tunnels=previous.tunnels | member.tunnels)
-
-
-def _is_relay(member: Member) -> bool:
-    return any(tunnel.relay for tunnel in member.tunnels.values())
 
 
 def _to_peer(config: Config, member: Member, others: Sequence[Peer]) -> Peer | str:

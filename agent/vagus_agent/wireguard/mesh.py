@@ -192,9 +192,6 @@ class _MeshPeer:
     # True if the peer's IPv6 endpoint has lost full-size packets.
     avoids_ipv6: bool = False
     pings: PingWindow = field(default_factory=PingWindow)
-    # True if the peer runs an old release, such as 0.3. Its pongs lack the counter that we need to detect replayed
-    # pings.
-    lacks_counter: bool = False
     # An attacker could resend an old ping from the peer. When in doubt, we ping the sender to check that the peer is
     # really there. This is the time of the last such check.
     challenged_at: float = -inf
@@ -398,10 +395,6 @@ class Mesh:
             self._on_pong(peer, ping, read_counter(data), source, now)
             return
         freshness = peer.pings.classify(ping.nonce, now)
-        if freshness is Freshness.UNKNOWN and peer.lacks_counter and source == peer.current and not peer.failed:
-            # A peer on an older release cannot prove that its ping is not a replay. Trust the ping anyway, because it
-            # comes from the working endpoint that is already in use.
-            freshness = Freshness.FRESH
         if freshness is Freshness.FRESH:
             peer.pings.record(ping.nonce, now)
             if self._can_use(peer, source, now):
@@ -497,8 +490,6 @@ class Mesh:
         del self._pending[pong.nonce]
         if counter is not None:
             peer.pings.record(counter, now)
-        if pong.candidates is None:
-            peer.lacks_counter = counter is None
         if not self._can_use(peer, source, now):
             peer.ping_soon(now)
             return

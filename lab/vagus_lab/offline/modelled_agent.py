@@ -227,7 +227,7 @@ class ModelledAgent:
     def _send_report(self, payload: bytes, system: m.System) -> None:
         now = self._world.now
         if self._batcher.is_calm(now) or len(self._links) > report.FEW_LINKS:
-            compressed = compression.compress(payload, with_dictionary=True)
+            compressed = compression.compress(payload)
             self._world.from_agent(topics.compressed(self.config.fleet, self.name), compressed)
         else:
             self._publish("report", payload)

@@ -2,7 +2,7 @@
 
 tests/contract/test_surface.py checks later releases against the recording.
 
-    scripts/record-release 0.2          # at a release: also writes tests/contract/surface/0.2.json
+    scripts/record-release 0.9          # at a release: also writes tests/contract/surface/0.9.json
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """Samples of the formats that side.py does not cover.
 
-These are the pings that discover WireGuard endpoints, probes that get no reply ("beats"), full-size ("wide") probes,
-compressed reports and upgrade messages. Every release since 0.3 records its samples in datagrams.json.
+These are the pings that discover WireGuard endpoints, full-size ("wide") probes,
+compressed reports and upgrade messages. Every release records its samples in datagrams.json.
 """
 
 from __future__ import annotations
@@ -34,8 +34,7 @@ def encode_samples() -> dict[str, bytes]:
         "pong": Ping(sender, 4, pong=True, observed=ipv6, candidates=(ipv4,)),
     }
     views = ((probe.path_hash(PATH), LinkState.UP),)
-    boot_of_0_3 = 0xBEA703 << 40 | 5
-    beat = probe.Packet(probe.Kind.BEAT, sender, receiver, boot_of_0_3, 6, 7, 8, 9, 10, views)
+    wide = probe.Packet(probe.Kind.WIDE, sender, receiver, 0xBEA703 << 40 | 5, 6, 7, 8, 9, 10, views)
     firewall = ports.Firewall(kind="nftables", interface="wg-vagus", chain="inet filter input", explicit=True)
     enclosed = {
         "query": ports.Query(id=1, address="10.99.0.1", port=2380, blocked=(2380,)),
@@ -47,14 +46,12 @@ def encode_samples() -> dict[str, bytes]:
     )
     return {
         **{f"ping {name}": discovery.pack(ping, PROBE_KEY, NODE, PATH) for name, ping in pings.items()},
-        "probe beat": probe.pack(beat, PROBE_KEY),
-        "probe padded": probe.pack(beat._replace(kind=probe.Kind.WIDE), PROBE_KEY, 200),
+        "probe padded": probe.pack(wide, PROBE_KEY, 200),
         **{
             f"ports {name}": probe.enclose(sender, receiver, encode(message), PROBE_KEY)
             for name, message in enclosed.items()
         },
         "compressed report": compression.compress(encode(build.report(NODE))),
-        "compressed report with the dictionary": compression.compress(encode(build.report(NODE)), with_dictionary=True),
         "topic compressed": topics.compressed(FLEET, NODE).encode(),
         "status of an upgrade": upgrades.seal(upgrades.Status(nonce="1", state=state), NODE_KEY),
         "answer to that status": upgrades.seal(response, NODE_KEY),

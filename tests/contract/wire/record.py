@@ -1,6 +1,6 @@
 """Records the messages that this release writes and accepts, for the tests of later releases.
 
-    scripts/record-release 0.2       # at a release: also writes tests/contract/wire/0.2
+    scripts/record-release 0.9       # at a release: also writes tests/contract/wire/0.9
 
 It writes these files:
 

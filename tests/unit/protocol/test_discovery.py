@@ -47,10 +47,9 @@ def test_malformed_ping_with_a_valid_signature_is_dropped(rest):
 
 
 @given(PINGS, NUMBERS)
-def test_ping_counter_is_ignored_by_older_releases(ping, counter):
+def test_ping_counter_leaves_the_rest_of_the_ping_unchanged(ping, counter):
     data = pack(ping, *TO, counter)
     assert len(data) <= MAX_PACKET
-    # The optional counter must not affect the rest of the ping, because release 0.3 does not know the counter.
     assert unpack(data, *TO) == ping
     assert read_counter(data) == (counter if ping.candidates is None else None)
     assert read_counter(pack(ping, *TO)) is None

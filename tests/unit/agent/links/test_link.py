@@ -30,7 +30,7 @@ from vagus_agent.links.link import TRANSITIONS
 from vagus_agent.links.move_checks import VerificationResult
 from vagus_agent.links.prober import ProbeDatagram, Prober
 from vagus_protocol.messages import LinkState, Pressure, System
-from vagus_protocol.probe import MAX_PACKET, Kind, Packet, pack, unpack
+from vagus_protocol.probe import MAX_PACKET, Kind, Packet, unpack
 
 
 def exchange_probes(network: ProbeNetwork) -> list[tuple[str, bytes]]:
@@ -378,26 +378,6 @@ def test_an_echo_is_never_larger_than_its_probe() -> None:
         assert len(echo.data) <= len(probe.data)
         packet = unpack(echo.data, KEY)
         assert packet.kind is Kind.ECHO  # type: ignore[union-attr]
-
-
-@pytest.mark.parametrize("copies", [False, True])
-def test_node_never_asks_release_0_3_for_probes_without_an_echo(copies: bool) -> None:
-    """Release 0.3 sends such probes ("beats") to a peer whose `boot` field starts with 0xBEA703."""
-    prober = Prober(config("a", ("b",)), KEY, 0xBEA703 << 40, 0.0, 0.0)
-    prober.announce_copies(copies)
-    packet = unpack(prober.poll(0.0)[0].data, KEY)
-    assert isinstance(packet, Packet)
-    assert packet.boot >> 40 != 0xBEA703
-
-
-def test_beat_of_release_0_3_is_accepted_and_gets_no_echo() -> None:
-    network = healthy_network()
-    probe = network.probers["b"].poll(network.now + 1)[0]
-    packet = unpack(probe.data, KEY)
-    assert isinstance(packet, Packet)
-    beat = pack(packet._replace(kind=Kind.BEAT, hold_us=250_000), KEY)
-    assert network.probers["a"].on_datagram(beat, "b", probe.path, network.now, network.now, 0.0) == []
-    assert network.probers["a"].rejected == 0
 
 
 def test_every_link_state_can_be_entered_and_left() -> None:

@@ -189,17 +189,6 @@ def test_peer_that_left_the_fleet_is_no_longer_probed_at_full_rate() -> None:
     assert not watch.watched
 
 
-def test_all_links_are_probed_at_full_rate_under_an_older_controller() -> None:
-    network = running_network(names=NAMES[:3])
-    for name, prober in network.probers.items():
-        prober.set_pace(None, {}, network.now)
-        network.due[name] = network.now
-    since = cut(network, NAMES[0], "overlay")
-    network.run(1)
-    assert detection_times(network, since, NAMES[0]).keys() == set(NAMES[1:3])
-    assert {link.schedule.idle_interval for prober in network.probers.values() for link in prober.links} == {0.25}
-
-
 def test_daily_traffic_is_estimated_plausibly_for_a_fleet_of_18_nodes() -> None:
     config = replace(
         AGENT_CONFIG, peers=tuple(Peer(name=name, addresses=()) for name in NAMES[1:]), paths=AGENT_CONFIG.paths[:2]

@@ -9,7 +9,7 @@ import pytest
 from unit.agent.links.network_harness import KEY, ProbeNetwork, config
 from vagus_agent.links.prober import ProbeDatagram, Prober
 from vagus_protocol.messages import LinkState
-from vagus_protocol.probe import MAX_PACKET, unpack
+from vagus_protocol.probe import MAX_PACKET
 
 
 class BlackHoleNetwork(ProbeNetwork):
@@ -135,26 +135,6 @@ def test_large_probes_lost_before_an_outage_count_only_if_they_had_proven_a_blac
     assert link.wide.black_hole == (net.lost_s("a", "overlay") is not None) == (small_loss == 0)
     net.run(10.0)
     assert link.wide.black_hole
-
-
-def test_large_probes_are_not_sent_to_peers_that_do_not_support_them() -> None:
-    net = BlackHoleNetwork()
-
-    def transmit_as_old_agent(sender: str, sends: list[ProbeDatagram]) -> None:
-        """Act like an older agent, which does not announce support for wide probes."""
-        for send in sends:
-            packet = unpack(send.data, KEY)
-            assert not isinstance(packet, str)
-        net.probers["a"]._peers["b"].answers_wide = False
-        net.probers["b"]._peers["a"].answers_wide = False
-        ProbeNetwork.transmit(net, sender, [send for send in sends if len(send.data) <= MAX_PACKET])
-        net.wide_sizes += [len(send.data) for send in sends if len(send.data) > MAX_PACKET]
-
-    net.transmit = transmit_as_old_agent  # type: ignore[method-assign]
-    net.run(1.0)
-    net.wide_sizes.clear()
-    net.run(60.0)
-    assert net.wide_sizes == []
 
 
 @pytest.mark.parametrize("end", ["a", "b"])

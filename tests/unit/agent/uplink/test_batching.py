@@ -59,7 +59,7 @@ def test_one_high_sample_costs_only_two_reports() -> None:
     assert [at for at in sent if 100 <= at < 120] == [100, 104, 106, 116]
 
 
-def test_nothing_is_held_back_for_an_old_controller_or_with_a_chosen_interval() -> None:
+def test_nothing_is_held_back_without_a_leader_or_with_a_chosen_interval() -> None:
     assert list(run(lambda _: {"calm_load": None})) == list(run(lambda _: {}, fixed=True)) == list(range(0, 200, 2))
 
 

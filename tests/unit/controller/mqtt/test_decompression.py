@@ -19,14 +19,13 @@ def test_dictionary_never_changes():
     assert zlib.adler32(DICTIONARY) == 0x8834FAC9
 
 
-@pytest.mark.parametrize("with_dictionary", [True, False])
 @pytest.mark.parametrize("leads", [True, False])
-def test_compressed_report_is_processed_once_and_republished_only_by_leader(leads, with_dictionary):
+def test_compressed_report_is_processed_once_and_republished_only_by_leader(leads):
     harness, published = ControllerHarness(), []
     harness.engine.leadership.leads = leads
     expander = ReportExpander(harness.engine, lambda *message: published.append(message))
     report = encode(build.report("a", 1000, links=harness.links("a")))
-    assert expander.receive(COMPRESSED, compression.compress(report, with_dictionary=with_dictionary), harness.now)
+    assert expander.receive(COMPRESSED, compression.compress(report), harness.now)
     assert harness.engine.fleet.nodes["a"].seq == 1000
     assert published == [(PLAIN, report)] * leads
     assert expander.receive(PLAIN, report, harness.now), "the leader's uncompressed copy must be consumed"
