@@ -20,6 +20,7 @@ from vagus_runtime.settings import read_toml
 try:
     from vagus_controller.accounts import console
     from vagus_controller.config import Config
+    from vagus_controller.joining import issued_keys
     from vagus_controller.joining.provision import keys_file, provision
     from vagus_controller.maintenance import commands as maintenance
     from vagus_controller.models.records import Refused
@@ -225,11 +226,17 @@ def _write_node_keys(options: argparse.Namespace) -> int:
     for node in options.nodes:
         if not is_name(node):
             return _fail(f"{node!r} is not a valid node name", EXIT_USAGE)
-    key = read_fleet_key(options.key_file) if options.key_file else load_fleet_key(load(options.config))
+    if options.key_file:
+        key, salts = read_fleet_key(options.key_file), issued_keys.read(options.key_file)
+        salts = issued_keys.listed_salts(salts, options.nodes, key)
+    else:
+        config = load(options.config)
+        key = load_fleet_key(config)
+        salts = issued_keys.read_salts(config, key, options.nodes)
     if options.out is not None:
         options.out.mkdir(mode=0o700, parents=True, exist_ok=True)
     for node in options.nodes:
-        text = keys_file(key, node)
+        text = keys_file(key, node, salts.get(node, ""))
         if options.out is None:
             _echo(text)
         else:

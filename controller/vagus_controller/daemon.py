@@ -185,6 +185,7 @@ class Controller:
             self._outbox.decision,
             monotonic(),
             lambda state: self._store.save_state("upgrade-backlog", state),
+            lambda node: self._engine.keys.salt(node),  # noqa: PLW0108 (the engine does not exist yet)
         )
         self._rollout = RolloutProcess(
             config.http,
@@ -193,7 +194,6 @@ class Controller:
             lambda state: self._store.save_state("upgrade-rollout", state),
         )
         self._replica = RegistryReplica(config, fleet_key, self._publish_retained)
-        self._fleet_key = fleet_key
         expected = (*config.nodes, *self._joiner.names) if config.nodes and self._joiner.is_loaded else ()
         self._engine: Engine = Engine(
             msgspec.structs.replace(config, nodes=tuple(dict.fromkeys(expected))),
@@ -364,7 +364,11 @@ class Controller:
             tasks += [asyncio.ensure_future(joining), asyncio.ensure_future(catching_up)]
         if (join := self.config.join) is not None and join.brokers:
             redirecting = redirects.run(
-                self.config.fleet, self._fleet_key, join, lambda: self.broker.broker, self._membership.absent_nodes
+                self.config.fleet,
+                self._engine.keys.key,
+                join,
+                lambda: self.broker.broker,
+                self._membership.absent_nodes,
             )
             tasks.append(asyncio.ensure_future(redirecting))
         stopping = asyncio.ensure_future(self._stop.wait())

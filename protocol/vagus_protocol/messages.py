@@ -1565,3 +1565,5 @@ class Orders(Payload, frozen=True, kw_only=True):
     peering: Peering | None = None
     mutes: tuple[Mute, ...] = ()
     restarts: tuple[OrderedRestart, ...] = ()
+    # The salt of each node's key, if it has one. The members' cards were verified with these keys.
+    key_salts: dict[Name, Text] = {}

@@ -3,7 +3,7 @@
 The fleet key has 32 bytes, and only controllers hold it. This module derives three kinds of key from the fleet key:
 
 - A node key signs the controller's messages to one node, and that node's `Card`. Each agent has only its own node key,
-  so a stolen node cannot sign for another node.
+  so a stolen node cannot sign for another node. If a name is used again, a salt gives the new machine another key.
 
 - The probe key authenticates the packets that test links. All agents share this key.
 
@@ -49,8 +49,29 @@ class _Envelope(msgspec.Struct, frozen=True):
 _envelope = msgspec.json.Decoder(prepared(_Envelope))
 
 
-def node_key(fleet_key: bytes, node: str) -> bytes:
-    return hmac.digest(fleet_key, b"vagus/1/node-key\0" + node.encode(), hashlib.sha256)
+def node_key(fleet_key: bytes, node: str, salt: str = "") -> bytes:
+    return hmac.digest(fleet_key, b"vagus/1/node-key\0" + _salted(node, salt), hashlib.sha256)
+
+
+def key_id(fleet_key: bytes) -> str:
+    return hmac.digest(fleet_key, b"vagus/1/key-id", "sha256")[:8].hex()
+
+
+def key_salt(fleet_key: bytes, unique: str) -> str:
+    """Return a salt for a node's key and broker password. It is no secret."""
+    return f"{key_id(fleet_key)}-{hashlib.sha256(unique.encode()).hexdigest()[:32]}"
+
+
+def is_current_salt(fleet_key: bytes, salt: str) -> bool:
+    """Return whether the salt was made for this fleet key.
+
+    A new fleet key locks out all former machines, so it ends every salt.
+    """
+    return bool(salt) and salt.startswith(f"{key_id(fleet_key)}-")
+
+
+def _salted(name: str, salt: str) -> bytes:
+    return (f"{name}\0{salt}" if salt else name).encode()
 
 
 def probe_key(fleet_key: bytes) -> bytes:
@@ -61,9 +82,9 @@ def orders_key(fleet_key: bytes) -> bytes:
     return hmac.digest(fleet_key, b"vagus/1/orders-key", hashlib.sha256)
 
 
-def broker_password(fleet_key: bytes, user: str) -> str:
+def broker_password(fleet_key: bytes, user: str, salt: str = "") -> str:
     """Derive the password of a broker user that `vagus-controller provision` creates."""
-    return hmac.digest(fleet_key, b"vagus/1/broker-password\0" + user.encode(), hashlib.sha256).hex()
+    return hmac.digest(fleet_key, b"vagus/1/broker-password\0" + _salted(user, salt), hashlib.sha256).hex()
 
 
 def parse_key(text: str) -> bytes | Rejected:

@@ -193,6 +193,7 @@ class Engine:
         self.started = self._last_call_at = now
         self._local_health = LocalHealth(now, TICK_S)
         self._assignments = Assignments(config.fleet, config.name, fleet_key, session)
+        self.keys = self._assignments.keys
         self._assignments.set_report(config.report)
         self._thresholds = Thresholds(config.thresholds, self.fleet.site_of)
         self.liveness = LivenessDetector(config, self._is_in_window)
@@ -211,7 +212,7 @@ class Engine:
         self.drills = Drills(
             self.fleet, self.failover, self.plans, self.pauses, self.outbox, self.situation, liveness_verdicts
         )
-        self.rosters = Rosters(config.fleet, config.nodes, self._assignments.key, config.join)
+        self.rosters = Rosters(config.fleet, config.nodes, self.keys.key, config.join)
         self.fleet.was_monitored = self.rosters.peers.is_only_monitored
         self.fleet.is_frugal = self.rosters.peers.is_frugal
         self.restarts = Restarts(
@@ -237,6 +238,8 @@ class Engine:
             self.restarts,
             self.outbox,
             self._invalidate_old_orders,
+            self.keys,
+            self._on_new_key,
         )
         self._conditions = Conditions(self.fleet, self.failover, self.cluster)
         self._assessor = Assessor(self.fleet, self.failover)
@@ -611,17 +614,19 @@ class Engine:
         self.load.on_presence(self.fleet.nodes.get(node), now)
         self.machines.on_presence(self.fleet.nodes.get(node), now)
         if presence.card and node in self.fleet.nodes:
-            self._on_card(node, presence.card, now)
+            self._on_card(node, presence, now)
         if presence.online and self._settled and self.leadership.leads:
             if not presence.automatic:
                 self.renew_permits(now)
             self._publish_desired(node)
             self._announcements_left = _ANNOUNCE_TICKS
 
-    def _on_card(self, node: str, text: str, now: float) -> None:
-        card = self.rosters.on_card(node, text)
+    def _on_card(self, node: str, presence: Presence, now: float) -> None:
+        card = self.rosters.on_card(node, presence.card)
         if isinstance(card, Rejected):
-            self.outbox.warn(node, engine_text.unsigned_card(node, card))
+            # When the broker disconnects a replaced machine, it publishes that machine's last will.
+            if presence.online or not self.keys.salt(node):
+                self.outbox.warn(node, engine_text.unsigned_card(node, card))
             return
         self.fleet.nodes[node].public_ports = {} if self.rosters.restriction(node) else public_ports(card.member)
         if card.epoch > self.leadership.epoch:
@@ -639,7 +644,7 @@ class Engine:
         if sent is not None and payload == sent.payload:
             self._overwritten.discard(node)
             return
-        desired = open_sealed(payload, self._assignments.key(node), self.config.fleet, node)
+        desired = open_sealed(payload, self.keys.key(node), self.config.fleet, node)
         if isinstance(desired, Rejected):
             if payload:
                 self.outbox.warn(node, engine_text.unsigned_desired(node, desired))
@@ -707,6 +712,25 @@ class Engine:
         self.removed.discard(node)
         self.fleet.expect(node)
         self.rosters.expect(node)
+
+    def set_key_salts(self, salts: Mapping[str, str]) -> None:
+        """Set the salts of the nodes' keys, from this controller's files."""
+        for node in self.keys.set_own(salts):
+            self._on_new_key(node)
+
+    def _on_new_key(self, node: str) -> None:
+        """Drop the node's former machine from the rosters, and replace the messages that were signed for it."""
+        self.rosters.remove(node)
+        self._assignments.sent.pop(node, None)
+        self._unchanged_since = None
+        if (state := self.fleet.nodes.get(node)) is None or state.presence is None or node in self.removed:
+            return
+        # The new machine's card may have arrived before its salt, which comes from another controller.
+        self.rosters.on_card(node, state.presence.card)
+        if self._settled and self.leadership.leads:
+            self._send_roster(node, b"")
+            if self._publish_desired(node) is None:
+                self._send_desired(node, b"")
 
     def remove(self, node: str) -> None:
         """Remove a node from the peer lists (rosters) of all other nodes, and send the removed node an empty peer list.

@@ -8,6 +8,7 @@ requests of both the operator and the machine.
 from __future__ import annotations
 
 import hashlib
+import hmac
 import re
 import secrets
 from collections.abc import Callable, Collection, Mapping
@@ -20,7 +21,7 @@ from msgspec.structs import replace
 from vagus_controller.config import Config, JoinConfig
 from vagus_controller.core.fleet.facts import JoinRecord
 from vagus_controller.history.database import START_TIMEOUT_S
-from vagus_controller.joining import endpoints, kinds, registry, registry_file, replica
+from vagus_controller.joining import endpoints, issued_keys, key_salts, kinds, registry, registry_file, replica
 from vagus_controller.joining.kinds import BackupUse, NodeKind
 from vagus_controller.joining.progress import JoinProgress
 from vagus_controller.joining.provision import build_archive, keys_file
@@ -31,7 +32,7 @@ from vagus_controller.models.views import AddedView, JoiningView, LineView
 from vagus_controller.storage.state_file import DamagedFile
 from vagus_controller.upgrade import releases
 from vagus_install import bundle, names
-from vagus_protocol.signing import broker_password
+from vagus_protocol.signing import broker_password, key_salt, node_key
 from vagus_runtime.settings import ConfigError
 
 _PIN: Final = re.compile(r"sha256//[A-Za-z0-9+/]{43}=")
@@ -71,6 +72,8 @@ class Claim(Struct, frozen=True, kw_only=True):
     ipv6: bool = True
     # The UDP ports that other programs on the machine already use.
     udp_ports: tuple[int, ...] = ()
+    # The SHA-256 of the node key that the machine has now, in hex digits; "" if it has none.
+    key_hash: Annotated[str, Meta(pattern="^[0-9a-f]{0,64}$")] = ""
 
 
 class FleetHooks(NamedTuple):
@@ -132,6 +135,15 @@ class Joiner:
         # The time until which each machine that is installing vagus keeps its place.
         self._places_held: dict[str, float] = {}
         self._records: tuple[registry.Registry | None, dict[str, JoinRecord]] = (None, {})
+        self._salts: tuple[registry.Registry | None, dict[str, str]] = (None, {})
+        self._listed_salts: dict[str, str] = {}
+        try:
+            if config.nodes:
+                self._listed_salts = issued_keys.listed_salts(
+                    issued_keys.read(config.fleet_key_file), config.nodes, fleet_key
+                )
+        except ConfigError as error:
+            self.problem = self.problem or f"{error}, then restart"
 
     # --- operator requests -------------------------------------------------------------------------------------------
 
@@ -165,7 +177,15 @@ class Joiner:
         )
 
     def add(
-        self, name: str, site: str, endpoint: str, *, again: bool, who: str, monitored: bool | None = None
+        self,
+        name: str,
+        site: str,
+        endpoint: str,
+        *,
+        again: bool,
+        who: str,
+        monitored: bool | None = None,
+        is_update: bool = False,
     ) -> LineView:
         """Create a join line. If `monitored` is None, a node keeps its kind, and a new one gets the fleet's default."""
         join = self.settings
@@ -178,7 +198,13 @@ class Joiner:
         secret, command = self.new_line(site)
         overridden = tuple(key for key, value in (("site", site), ("endpoint", endpoint)) if value and again)
         asked = (*overridden, *kinds.asked(monitored=monitored))
-        line = JoinLine(secret=registry.digest(secret), ends_at=self._clock() + LINE_LIFETIME_S, asked=asked)
+        line = JoinLine(
+            secret=registry.digest(secret),
+            ends_at=self._clock() + LINE_LIFETIME_S,
+            asked=asked,
+            is_first=self._is_unused(name),
+            is_update=is_update,
+        )
         entry = RegistryEntry(name=name, site=site, endpoint=endpoint, who=who, line=line, monitored=bool(monitored))
         invited = registry.invite(self._registry, entry, self._hooks.names(), again=again)
         if self._kind(invited.find(name) or entry) is NodeKind.MONITORED and endpoint:
@@ -206,7 +232,7 @@ class Joiner:
         if entry is None or entry.joined_at is None or name in self._config.nodes:
             raise KeyError(name)
         if enabled or name in use.nodes or not (join.monitor_only or entry.is_monitored):
-            return self.add(name, "", "", again=True, who=who, monitored=not enabled)
+            return self.add(name, "", "", again=True, who=who, monitored=not enabled, is_update=True)
         kinds.check_monitored(join, entry, use)
         # Dropping the node's line also cancels an earlier request to turn failover on.
         self._save(registry.with_monitored(self._registry, replace(entry, line=None), monitored=True))
@@ -237,6 +263,19 @@ class Joiner:
             records = {node.name: JoinRecord(node.addresses, node.inner, node.name in holders) for node in joined}
             self._records = self._registry, records
         return self._records[1]
+
+    @property
+    def key_salts(self) -> Mapping[str, str]:
+        """Return the salt of each node's keys, or "". A node is missing if its salt cannot be read."""
+        if self._salts[0] is not self._registry:
+            salts = key_salts.salts_of(self._registry, self._fleet_key, self._listed_salts)
+            self._salts = (
+                self._registry,
+                salts
+                if self.is_loaded
+                else {name: salt for name, salt in self._listed_salts.items() if name not in self.names},
+            )
+        return self._salts[1]
 
     @property
     def removed(self) -> tuple[str, ...]:
@@ -316,7 +355,7 @@ class Joiner:
         join = self.settings
         port = tunnel_port(flannel_wireguard=claim.flannel_wireguard, used_ports=claim.udp_ports)
         current, entry = self._registry, registry.find_by_secret(self._registry, secret, self._clock())
-        kind = self._kind(entry)
+        kind, salt = self._kind(entry), self._choose_salt(entry, claim, is_local=is_local)
         if _has_unused_line(entry):
             current = registry.with_monitored(current, entry, monitored=kind is NodeKind.MONITORED)
         updated, entry = registry.claim(
@@ -337,14 +376,15 @@ class Joiner:
         )
         if updated is not self._registry:
             # Save before answering, so that two machines can never get the same name.
-            self._save(updated)
+            self._save_join(updated, entry, salt)
             self._audit(entry.who, "add node", entry.name, f"joined from {client}")
         self._places_held.pop(entry.name, None)
         return self.build_files(entry, claim, kind)
 
-    def register(self, entry: RegistryEntry) -> None:
-        """Save a node that has joined with a shared line."""
-        self._save(registry.with_entry(self._registry, entry))
+    def register(self, entry: RegistryEntry, join_id: str) -> None:
+        """Save a node that has joined with a shared line. `join_id` identifies the line and the machine."""
+        salt = "" if self._is_unused(entry.name) else key_salt(self._fleet_key, join_id)
+        self._save_join(registry.with_entry(self._registry, entry), entry, salt)
 
     def mark_restricted(self, marks: Mapping[str, bool]) -> None:
         """Record for each of these nodes whether it joined with a shared line. The next `tick` saves that."""
@@ -354,7 +394,7 @@ class Joiner:
 
     def build_files(self, entry: RegistryEntry, claim: Claim, kind: NodeKind) -> bytes:
         """Return the /etc/vagus files of a node that has joined, as a tar archive."""
-        join, key = self.settings, self._fleet_key
+        join, key, salt = self.settings, self._fleet_key, self.key_salts[entry.name]
         port = tunnel_port(flannel_wireguard=claim.flannel_wireguard, used_ports=claim.udp_ports)
         broker_node = next((node for node in self._registry.nodes if node.here), None)
         tailscale = claim.tailscale or join.keep_addresses
@@ -363,7 +403,10 @@ class Joiner:
             fleet, used = self._config.fleet, claim.udp_ports
             return agent_toml(fleet, join, entry, broker_node, tailscale=tailscale, port=port, used_ports=used)
 
-        files = {"keys.toml": keys_file(key, entry.name), "mqtt-password": broker_password(key, entry.name) + "\n"}
+        files = {
+            "keys.toml": keys_file(key, entry.name, salt),
+            "mqtt-password": broker_password(key, entry.name, salt) + "\n",
+        }
         # The node on this machine needs an endpoint that is not known yet, so setup lets it join again instead.
         if kind is NodeKind.WAITING and not entry.here:
             files["failover.toml"] = settings(replace(join, monitor_only=False))
@@ -387,6 +430,31 @@ class Joiner:
             )
         return self._config.join
 
+    def _is_unused(self, name: str) -> bool:
+        """Return whether it is certain that no machine has had the keys of this name."""
+        join = self.settings
+        # A backup lacks the nodes that joined after it, and a standby may not have heard of the latest ones.
+        if (self._directory / "restored").exists() or join.brokers[:1] not in ((), (join.address,)):
+            return False
+        try:
+            return key_salts.is_unused(self._registry, name) and name not in issued_keys.read(
+                self._config.fleet_key_file
+            )
+        except ConfigError:
+            return False
+
+    def _choose_salt(self, entry: RegistryEntry, claim: Claim, *, is_local: bool) -> str:
+        """Return the salt for the machine that uses the node's line."""
+        assert entry.line is not None
+        if entry.line.is_first:
+            return ""
+        salt = self.key_salts[entry.name]
+        key_hash = registry.digest(node_key(self._fleet_key, entry.name, salt).hex())
+        # Setup changes the node on the controller's machine with a line. That machine has the fleet key anyway.
+        if (entry.line.is_update or (is_local and entry.here)) and hmac.compare_digest(claim.key_hash, key_hash):
+            return salt
+        return key_salt(self._fleet_key, f"{entry.line.secret} {claim.claimant}")
+
     def _kind(self, entry: RegistryEntry) -> NodeKind:
         return kinds.decide(self.settings, self._registry, entry, self._backup_use(entry.name))
 
@@ -403,6 +471,9 @@ class Joiner:
 
     def _save(self, changed: registry.Registry) -> None:
         self._write(replica.with_timestamps(self._registry, changed, self._clock()))
+
+    def _save_join(self, changed: registry.Registry, entry: RegistryEntry, salt: str) -> None:
+        self._write(key_salts.with_salt(replica.with_timestamps(self._registry, changed, self._clock()), entry, salt))
 
     def _write(self, changed: registry.Registry) -> None:
         try:

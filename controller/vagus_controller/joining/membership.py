@@ -39,6 +39,7 @@ class FleetMembership:
         self._update_records()
 
     def _update_records(self) -> None:
+        self._engine.set_key_salts(self._joiner.key_salts)
         self._engine.rosters.set_records((self._shared or self._joiner).records)
 
     def _on_joined(self, name: str) -> None:
@@ -52,6 +53,7 @@ class FleetMembership:
         self, name: str, site: str, endpoint: str, *, again: bool, who: str, monitored: bool | None = None
     ) -> LineView:
         line = self._joiner.add(name, site, endpoint, again=again, who=who, monitored=monitored)
+        self._engine.set_key_salts(self._joiner.key_salts)
         self._engine.add(name)
         return line
 

@@ -95,7 +95,7 @@ class ProfileEditor:
         def is_taken(name: str) -> bool:
             if name in labels:
                 return not again or bool(labels[name])
-            # A node's keys are derived from its name, so a removed machine would get its access back.
+            # A removed node's history stays under its name.
             is_used = name in (config.name, *self._engine.removed) or bool(naming.holder_of(name, labels))
             return is_used or is_reserved(name, [config.mqtt.username])
 

@@ -7,6 +7,7 @@ The command writes these files:
   - `DIR/nodes/NODE.tar` holds one node's keys, broker password and CA certificate. On the node, `tar -x -C /` unpacks
     these files to /etc/vagus.
   - The controller's fleet key, broker password and CA certificate go to the paths in the controller's settings.
+  - `issued-keys.json`, beside the fleet key, makes sure that a name that is used again gets other keys.
 
 Passwords and node keys are derived from the fleet key. The same fleet key therefore produces the same secrets, and a
 new fleet key changes all of them. The CA is random instead, so later runs reuse the existing CA.
@@ -24,8 +25,9 @@ from pathlib import Path
 from typing import Final
 
 from vagus_controller.config import Config
-from vagus_controller.joining import registry_file
-from vagus_controller.settings.loader import read_fleet_key
+from vagus_controller.joining import issued_keys, key_salts, registry_file
+from vagus_controller.joining.registry import Registry
+from vagus_controller.settings.loader import ConfigError, read_fleet_key
 from vagus_install import authority, mosquitto, plans, record
 from vagus_install.machine import AGENT, BROKER, CONTROLLER, BrokerSpec, InstallError, PlannedFile
 from vagus_install.names import HOME_ASSISTANT, is_reserved
@@ -48,10 +50,10 @@ def provision(config: Config, directory: Path, addresses: Sequence[str], echo: P
     """
     broker, nodes = directory / "broker", directory / "nodes"
     join = config.join
-    added = [entry.name for entry in registry_file.read(config.http.accounts).nodes] if join is not None else []
-    names = list(dict.fromkeys((*config.nodes, *added)))
+    known = registry_file.read(config.http.accounts) if join is not None else Registry()
+    names = list(dict.fromkeys((*config.nodes, *(entry.name for entry in known.nodes))))
     if join is not None and is_managed_by_ansible(directory):
-        _add_users(broker, names, read_fleet_key(Path(config.fleet_key_file)), echo)
+        _add_users(broker, names, known, read_fleet_key(Path(config.fleet_key_file)), echo)
         return
     addresses = addresses or _new_addresses(config, broker)
     _check_preconditions(config, directory, addresses)
@@ -59,6 +61,11 @@ def provision(config: Config, directory: Path, addresses: Sequence[str], echo: P
         echo(f"warning: node {name} has the name of a broker user with other rights: rename the node")
     owners = _owners(BROKER, CONTROLLER)
     key = _ensure_fleet_key(Path(config.fleet_key_file), owners, echo)
+    # Only a node that has keys gets an archive, so a leftover archive shows that its node has left.
+    members = list(dict.fromkeys((*config.nodes, *(each.name for each in known.nodes if each.joined_at is not None))))
+    departed = {file.stem for file in nodes.glob("*.tar")} - {*members}
+    listed = _record_issued_keys(config, key, members, departed, owners, echo)
+    salts = key_salts.salts_of(known, key, listed)
 
     _write(plans.broker_plan(BrokerSpec(), str(broker)).files, owners)
     if not (broker / "ca.key").exists():
@@ -81,7 +88,7 @@ def provision(config: Config, directory: Path, addresses: Sequence[str], echo: P
         pair = authority.issue_server_certificate(ca, hosts, _read_text(broker / "key.pem"))
         echo(f"{broker / 'certificate.pem'}: for {', '.join(hosts)}")
     guests = [HOME_ASSISTANT] if config.home_assistant.enabled else []
-    users = {user: broker_password(key, user) for user in (config.mqtt.username, *names, *guests)}
+    users = {user: broker_password(key, user, salts.get(user, "")) for user in (config.mqtt.username, *names, *guests)}
     spec = BrokerSpec(
         settings="" if (broker / "mosquitto.conf").exists() else mosquitto.settings(),
         acl=mosquitto.acl(
@@ -103,16 +110,35 @@ def provision(config: Config, directory: Path, addresses: Sequence[str], echo: P
     _write(files, owners)
     echo(f"{broker / 'passwords'}: for {', '.join(users)}")
 
-    for stale in {*nodes.glob("*.tar")} - {nodes / f"{node}.tar" for node in names}:
-        stale.unlink()
+    for node in departed:
+        (nodes / f"{node}.tar").unlink()
     mtime = int(Path(config.fleet_key_file).stat().st_mtime)
-    for node in names:
-        node_files = {"keys.toml": keys_file(key, node), "mqtt-password": users[node] + "\n"}
+    for node in members:
+        node_files = {"keys.toml": keys_file(key, node, salts[node]), "mqtt-password": users[node] + "\n"}
         file, archive = nodes / f"{node}.tar", build_archive(node_files, ca["certificate"], mtime)
         # This runs several times for each new node. Rewriting hundreds of unchanged files would wear an SD card.
         if not file.exists() or file.read_bytes() != archive:
             durable.write(file, archive, owner=(0, 0))
         echo(str(file))
+
+
+def _record_issued_keys(
+    config: Config, key: bytes, members: Iterable[str], departed: Iterable[str], owners: Owners, echo: Printer
+) -> dict[str, str]:
+    """Update `issued-keys.json`, and return the salts of the nodes that the settings file lists."""
+    try:
+        issued = issued_keys.read(config.fleet_key_file)
+    except ConfigError as error:
+        if config.nodes:
+            raise
+        # Nodes with join lines do not depend on the file, and a removed one must still lose its password.
+        echo(f"warning: {error}")
+        return {}
+    retired = {name: issued_keys.next_salt(key, issued.get(name, "")) for name in departed}
+    if (renewed := dict.fromkeys(members, "") | issued | retired) != issued:
+        file = issued_keys.path(config.fleet_key_file)
+        _write([PlannedFile(str(file), issued_keys.encode(renewed), 0o640, CONTROLLER)], owners)
+    return issued_keys.listed_salts(renewed, config.nodes, key)
 
 
 def _new_addresses(config: Config, broker: Path) -> Sequence[str]:
@@ -141,26 +167,32 @@ def _needs_certificate(certificate: str, host: str, broker: Path) -> bool:
     return not covers_host and authority.has_issued(broker / "ca.pem", certificate)
 
 
-def _add_users(broker: Path, names: Sequence[str], key: bytes, echo: Printer) -> None:
+def _add_users(broker: Path, names: Sequence[str], known: Registry, key: bytes, echo: Printer) -> None:
     """Update the password file of a broker that Ansible set up. `names` lists all nodes.
 
     The passwords that Ansible generated for the nodes in its inventory are kept.
     """
     passwords = broker / "passwords"
     existing = {line.partition(":")[0]: line for line in passwords.read_text().splitlines()}
-    derived = {user: mosquitto.password_line(user, broker_password(key, user)) for user in (*existing, *names)}
-    lines = {user: derived[user] for user in names} | {
-        user: line for user, line in existing.items() if line != derived[user]
+
+    def derive(user: str, salt: str) -> str:
+        return mosquitto.password_line(user, broker_password(key, user, salt))
+
+    salts = key_salts.salts_of(known, key, {})
+    lines = {user: derive(user, salts.get(user, "")) for user in names} | {
+        user: line
+        for user, line in existing.items()
+        if all(line != derive(user, salt) for salt in key_salts.all_salts(known, key, user))
     }
     spec = BrokerSpec(passwords="".join(f"{lines[user]}\n" for user in sorted(lines)))
     _write(plans.broker_plan(spec, str(broker)).files, _owners(BROKER))
     echo(f"{passwords}: for {', '.join(sorted(lines))}")
 
 
-def keys_file(fleet_key: bytes, node: str) -> str:
+def keys_file(fleet_key: bytes, node: str, salt: str = "") -> str:
     return (
         f"# Keys of node {node}: its keys_file, mode 0640\n"
-        f'node = "{node_key(fleet_key, node).hex()}"\nprobe = "{probe_key(fleet_key).hex()}"\n'
+        f'node = "{node_key(fleet_key, node, salt).hex()}"\nprobe = "{probe_key(fleet_key).hex()}"\n'
     )
 
 

@@ -47,12 +47,17 @@ class JoinLine(Struct, frozen=True, kw_only=True):
     An operator can invite an existing node again, with a new site or endpoint. `asked` names the options that were
     given ("site", "endpoint"). These options replace the values in the node's agent.toml. `asked` also holds the
     operator's choice between failover and monitoring, if there was one (see kinds.py).
+
+    `is_first` is true if no machine has had the keys of the node's name (see key_salts.py). `is_update` is true if the
+    line only changes the node's kind, so that the machine keeps its keys.
     """
 
     secret: str
     ends_at: float
     claimant: str = ""
     asked: tuple[str, ...] = ()
+    is_first: bool = False
+    is_update: bool = False
 
 
 class RegistryEntry(Struct, frozen=True, kw_only=True):
@@ -103,6 +108,7 @@ class Registry(Struct, frozen=True, kw_only=True):
     removed: tuple[str, ...] = ()
     retired: tuple[str, ...] = ()
     # Maps a node name to the time it was last added, changed or removed, in Unix milliseconds. See replica.py.
+    # No entry of a name that a machine has used may be dropped. The keys with a colon belong to key_salts.py.
     changed: dict[str, int] = {}
 
     def find(self, name: str) -> RegistryEntry | None:
@@ -144,6 +150,9 @@ def expire(registry: Registry, now: float) -> Registry:
             registry = _end_line(registry, entry, "expired")
             if entry.joined_at is None:
                 registry = replace(registry, nodes=tuple(node for node in registry.nodes if node.name != entry.name))
+                if entry.line.is_first:
+                    changed = {name: stamp for name, stamp in registry.changed.items() if name != entry.name}
+                    registry = replace(registry, changed=changed)
             else:
                 registry = with_entry(registry, replace(entry, line=None))
     return registry

@@ -36,6 +36,7 @@ from vagus_controller.models.shared_lines import CreatedLineView, SharedLineView
 from vagus_controller.storage.state_file import DamagedFile
 from vagus_controller.upgrade import releases
 from vagus_protocol.messages import Name
+from vagus_protocol.signing import key_id
 from vagus_runtime.settings import ConfigError
 
 log = logging.getLogger("vagus.joining")
@@ -76,7 +77,7 @@ class SharedJoiner:
         event: Callable[[str, str, str, str, Severity], object],
     ) -> None:
         self._config = config
-        self._key_id = shared_lines.key_id(fleet_key)
+        self._key_id = key_id(fleet_key)
         self._joiner = joiner
         self._hooks = hooks
         self._clock = clock
@@ -300,7 +301,7 @@ class SharedJoiner:
             monitored=True,
             restricted=True,
         )
-        self._joiner.register(entry)
+        self._joiner.register(entry, f"{line.secret} {place.machine}")
         self.on_joined(entry.name)
         used = len({place.name, *(each.name for each in line.places)})
         reason = f"joined from {client} with shared line {line.id}, as machine {used} of {line.count}"

@@ -111,10 +111,6 @@ class Applicant(NamedTuple):
     node: str = ""
 
 
-def key_id(fleet_key: bytes) -> str:
-    return hmac.digest(fleet_key, b"vagus/1/key-id", "sha256")[:8].hex()
-
-
 def state_of(line: SharedLine, current_key_id: str, now: float) -> SharedLineState:
     if line.is_revoked:
         return SharedLineState.REVOKED

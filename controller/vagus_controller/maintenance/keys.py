@@ -24,7 +24,7 @@ from typing import Final, NamedTuple
 import msgspec
 
 from vagus_controller.config import Config
-from vagus_controller.joining import registry_file
+from vagus_controller.joining import issued_keys, registry_file
 from vagus_controller.joining.provision import Printer, is_managed_by_ansible, provision
 from vagus_controller.maintenance import live, machine
 from vagus_controller.maintenance.remote import RootShell
@@ -54,6 +54,7 @@ class FleetKeys(msgspec.Struct, frozen=True):
 class _RemoteNode(NamedTuple):
     shell: RootShell
     roster_file: str
+    old_key: bytes
 
 
 def pending_folder(settings: Path) -> Path:
@@ -92,11 +93,13 @@ def rotate(settings: Path, echo: Printer, *, user: str | None, skip: Collection[
             name: open_shell([] if name == own_node else item) for name, item in hosts.items() if name not in skipped
         }
         standbys = {address: open_shell([address]) for address in others if address not in skipped}
-        nodes = _connect(config, shells, standbys, echo)
+        old_key = read_fleet_key(pending / "old.key") if (pending / "old.key").exists() else load_fleet_key(config)
+        salts = issued_keys.read_salts(config, old_key, config.nodes)
+        nodes = _connect(config, shells, standbys, echo, old_key, salts)
         echo("2/4  Making new keys")
-        keys, old_key = _load_or_create_keys(config, pending)
+        keys = _load_or_create_keys(config, pending)
         echo("3/4  Installing them, and restarting all agents at once")
-        failed = _distribute_keys(settings, config, keys, old_key, nodes, standbys)
+        failed = _distribute_keys(settings, config, keys, nodes, standbys)
     if failed:
         lines = "".join(f"{name}: {reason}\n" for name, reason in failed.items())
         raise Refused(f"{lines}the others have their new keys. Run this again, with --skip for what stays out of reach")
@@ -159,7 +162,12 @@ def _require_idle_fleet(config: Config) -> None:
 
 
 def _connect(
-    config: Config, shells: Mapping[str, RootShell], standbys: Mapping[str, RootShell], echo: Printer
+    config: Config,
+    shells: Mapping[str, RootShell],
+    standbys: Mapping[str, RootShell],
+    echo: Printer,
+    old_key: bytes,
+    salts: Mapping[str, str],
 ) -> dict[str, _RemoteNode]:
     """Connect to every node and standby controller, and verify that each is the expected machine.
 
@@ -171,7 +179,15 @@ def _connect(
         echo(f"     {name}")
         try:
             if name in shells:
-                nodes[name] = _RemoteNode(shell, _roster_file(shell, config.fleet, name))
+                nodes[name] = _RemoteNode(
+                    shell, _roster_file(shell, config.fleet, name), node_key(old_key, name, salts.get(name, ""))
+                )
+                if salts.get(name):
+                    _require_node_key(
+                        shell,
+                        name,
+                        {nodes[name].old_key, node_key(load_fleet_key(config), name)} - {node_key(old_key, name)},
+                    )
             elif _read_remote_settings(shell, "/etc/vagus/controller.toml").get("fleet") != config.fleet:
                 raise Refused(f"that machine is no controller of fleet {config.fleet}")
         except Refused as refused:
@@ -183,6 +199,12 @@ def _connect(
             "--no-ssh and bring them their keys yourself"
         )
     return nodes
+
+
+def _require_node_key(shell: RootShell, name: str, keys: Collection[bytes]) -> None:
+    """Refuse a machine that has none of the `keys`. A replaced machine may still answer to the node's host name."""
+    if _read_remote_settings(shell, _AGENT_FILES[0]).get("node") not in [key.hex() for key in keys]:
+        raise Refused(f"that machine has the keys of an earlier node {name}, which was removed or replaced")
 
 
 def _read_remote_settings(shell: RootShell, path: str) -> dict[str, object]:
@@ -206,8 +228,8 @@ def _roster_file(shell: RootShell, fleet: str, name: str) -> str:
     return f"{agent_settings.get('state_dir', '/var/lib/vagus-agent')}/roster.json"
 
 
-def _load_or_create_keys(config: Config, folder: Path) -> tuple[FleetKeys, bytes]:
-    """Return the new keys and the old fleet key.
+def _load_or_create_keys(config: Config, folder: Path) -> FleetKeys:
+    """Return the new keys.
 
     If an interrupted rotation left new keys in `folder`, reuse those keys. Otherwise create new keys.
     """
@@ -220,14 +242,13 @@ def _load_or_create_keys(config: Config, folder: Path) -> tuple[FleetKeys, bytes
         # Write old.key last, because its presence marks the folder as complete.
         durable.write(folder / "old.key", load_fleet_key(config).hex().encode())
     contents = ((folder / name).read_text() for name in ("fleet.key", "certificate", "key"))
-    return FleetKeys(config.fleet, *contents), read_fleet_key(folder / "old.key")
+    return FleetKeys(config.fleet, *contents)
 
 
 def _distribute_keys(
     settings: Path,
     config: Config,
     keys: FleetKeys,
-    old_key: bytes,
     nodes: Mapping[str, _RemoteNode],
     standbys: Mapping[str, RootShell],
 ) -> dict[str, str]:
@@ -248,7 +269,7 @@ def _distribute_keys(
         shell.run("tar -x -m -C / && sync -f /etc/vagus", (settings.parent / f"nodes/{name}.tar").read_bytes())
         # Re-sign the agent's saved roster (its list of fleet members) with the new key, so that the agent keeps its
         # peers and routes across the restart.
-        roster = open_roster(shell.run(f"cat {file} 2>/dev/null || true"), node_key(old_key, name), config.fleet, name)
+        roster = open_roster(shell.run(f"cat {file} 2>/dev/null || true"), nodes[name].old_key, config.fleet, name)
         if isinstance(roster, Roster):
             shell.run(f"runuser -u vagus-agent -- tee {file} >/dev/null", seal_roster(roster, node_key(new_key, name)))
 

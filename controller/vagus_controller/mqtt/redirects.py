@@ -14,7 +14,7 @@ from typing import Final
 
 from vagus_controller.config import JoinConfig
 from vagus_protocol.messages import BrokerAddress, Redirect
-from vagus_protocol.signing import node_key, seal_redirect
+from vagus_protocol.signing import seal_redirect
 
 # The agents' default `probe.port`.
 _PORT: Final = 5180
@@ -35,7 +35,7 @@ def advertised_broker(join: JoinConfig, connected_broker: str) -> BrokerAddress:
 
 async def run(
     fleet: str,
-    fleet_key: bytes,
+    key: Callable[[str], bytes],
     join: JoinConfig,
     session: Callable[[], str],
     absent: Callable[[], Mapping[str, Sequence[str]]],
@@ -43,7 +43,7 @@ async def run(
     """Periodically send the broker's address to every node that is not reporting.
 
     `session()` returns the current broker as HOST:PORT, or "" while disconnected. `absent()` returns the nodes that are
-    not reporting, with their service addresses.
+    not reporting, with their service addresses. `key(node)` returns a node's key.
     """
     while True:
         await asyncio.sleep(_INTERVAL_S)
@@ -51,7 +51,7 @@ async def run(
             continue
         broker = advertised_broker(join, session())
         for node, addresses in absent().items():
-            datagram = seal_redirect(Redirect(v=1, fleet=fleet, node=node, broker=broker), node_key(fleet_key, node))
+            datagram = seal_redirect(Redirect(v=1, fleet=fleet, node=node, broker=broker), key(node))
             for address in addresses:
                 family = socket.AF_INET6 if ":" in address else socket.AF_INET
                 # Sending fails if there is no route yet or no IPv6. The next round tries again.

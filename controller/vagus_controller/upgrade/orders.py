@@ -42,7 +42,8 @@ class Upgrades:
 
     `release` is the release directory, or None if `[join]` is not configured. `names` returns the fleet's node names,
     and `record(who, action, node, reason)` writes a ledger entry. `now` is monotonic time. The methods `offer` and
-    `file` read from disk. `save` receives each change of the `backlog` to store.
+    `file` read from disk. `save` receives each change of the `backlog` to store. `salt(node)` returns the salt
+    of a node's key.
     """
 
     def __init__(
@@ -53,11 +54,13 @@ class Upgrades:
         record: Callable[[str, str, str, str], object] = lambda *_: None,
         now: float = -STATE_TTL_S,
         save: Callable[[bytes], None] = lambda _: None,
+        salt: Callable[[str], str] = lambda _: "",
     ) -> None:
         self.backlog = UpgradeBacklog()
         self._save = save
         self._release = release
         self._fleet_key = fleet_key
+        self._salt = salt
         self._names = names
         self._record = record
         # The controller learns that a node accepts upgrades only when the node asks. A node that has lost its
@@ -133,7 +136,7 @@ class Upgrades:
     def _node_key(self, node: str) -> bytes:
         if node not in self._names():
             raise Refused(_UNKNOWN_NODE_ERROR)
-        return node_key(self._fleet_key, node)
+        return node_key(self._fleet_key, node, self._salt(node))
 
     # --- Requests from operators -------------------------------------------------------------------------------------
 

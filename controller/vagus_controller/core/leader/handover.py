@@ -17,6 +17,7 @@ from vagus_controller.core.failover.pauses import Pauses
 from vagus_controller.core.failover.pauses_text import scope_name
 from vagus_controller.core.failover.policy import FailoverPolicy, Pair
 from vagus_controller.core.fleet.fleet import Fleet
+from vagus_controller.core.fleet.node_keys import NodeKeys
 from vagus_controller.core.fleet.rosters import Rosters
 from vagus_controller.core.leader import text
 from vagus_controller.core.leader.leadership import Leadership
@@ -54,7 +55,7 @@ class Handover:
 
     The callback `invalidate_old_orders()` keeps a later leader from using outdated orders. It sends one node a new
     `Desired` message, which contains the version of the current orders. A later leader reads that message, and ignores
-    all orders with an older version.
+    all orders with an older version. `on_new_key(node)` is called if adopted orders change a node's key.
     """
 
     def __init__(
@@ -68,6 +69,8 @@ class Handover:
         restarts: Restarts,
         outbox: Outbox,
         invalidate_old_orders: Callable[[], None],
+        keys: NodeKeys,
+        on_new_key: Callable[[str], None],
     ) -> None:
         self._order_log = order_log
         self._leadership = leadership
@@ -78,6 +81,8 @@ class Handover:
         self._restarts = restarts
         self._outbox = outbox
         self._invalidate_old_orders = invalidate_old_orders
+        self._keys = keys
+        self._on_new_key = on_new_key
         # The previous leader's unfinished plan and drill. The value becomes None when this controller takes them over.
         self._inherited: InheritedWork | None = None
         # `windows` holds the maintenance windows to publish for the next leader, and is set from outside this class.
@@ -141,7 +146,8 @@ class Handover:
         drill = self._drills.order or (self._inherited or _NO_WORK).drill
         pauses, restarts = tuple(self._pauses.active), self._restarts.attempts
         members, peering = self._rosters.members, self._rosters.peers.state
-        return OrdersContent(pauses, self.plan, drill, members, self.windows, self.mutes, restarts, peering)
+        salts = tuple(self._keys.salts.items())
+        return OrdersContent(pauses, self.plan, drill, members, self.windows, self.mutes, restarts, peering, salts)
 
     def pop_windows(self) -> tuple[str, tuple[WindowOrder, ...]] | None:
         """Return the previous leader's name and maintenance windows once. Later calls return None."""
@@ -194,10 +200,16 @@ class Handover:
         self._newer = None
         self._pauses.restore(orders.pauses, now)
         self._restarts.adopt(from_orders(orders.restarts, now))
+        for node in self._keys.adopt(orders.key_salts):
+            self._on_new_key(node)
         # Release 0.1 does not publish the member list. A fleet whose peers are all in settings files has no members
         # either, but its choice of peers applies to the nodes that use the roster later.
         if orders.members or not self._rosters.members:
-            self._rosters.adopt(orders.members, orders.peering)
+            # A member that was admitted with another key is a machine that has been replaced since.
+            members = (
+                each for each in orders.members if self._keys.has_salt(each.name, orders.key_salts.get(each.name, ""))
+            )
+            self._rosters.adopt(tuple(members), orders.peering)
         if orders.windows is not None:
             self._inherited_windows = (orders.controller, orders.windows)
         self._inherited = InheritedWork(plan=orders.plan, drill=orders.drill)

@@ -50,6 +50,7 @@ class OrdersContent(NamedTuple):
     mutes: tuple[Mute, ...] = ()
     restarts: tuple[Attempt, ...] = ()
     peering: Peering = Peering()
+    key_salts: tuple[tuple[str, str], ...] = ()
 
     def has_removals_since(self, previous: OrdersContent) -> bool:
         """Return whether a plan, drill, maintenance window, mute or pause in `previous` has ended."""
@@ -131,4 +132,5 @@ class OrderLog:
             windows=content.windows,
             mutes=content.mutes,
             restarts=to_orders(content.restarts, now),
+            key_salts=dict(content.key_salts),
         )

@@ -12,10 +12,11 @@ from msgspec.structs import asdict, replace
 from vagus_controller.config import ReportConfig
 from vagus_controller.core.failover.policy import FailoverPolicy
 from vagus_controller.core.fleet.fleet import Fleet
+from vagus_controller.core.fleet.node_keys import NodeKeys
 from vagus_controller.core.fleet.pair import ordered
 from vagus_controller.core.fleet.sleep import SleepPlan
 from vagus_protocol.messages import Assignment, CheckOrder, CheckTrial, Desired, Observed, ReportSettings, RestartOrder
-from vagus_protocol.signing import node_key, seal
+from vagus_protocol.signing import seal
 
 Term = tuple[int, int]
 
@@ -51,8 +52,7 @@ class Assignments:
         self._fleet_name = fleet_name
         self._controller = controller
         self._session = session
-        self._fleet_key = fleet_key
-        self._keys: dict[str, bytes] = {}
+        self.keys = NodeKeys(fleet_key)
         self._generation = 0
         self.sent: dict[str, SentDesired] = {}
         self._report: ReportSettings | None = None
@@ -140,7 +140,7 @@ class Assignments:
             check_trials=checks.trials,
         )
         sent = self.sent[node] = SentDesired(
-            seal(desired, self.key(node)), summary, (epoch, self._generation), self._report, restart, checks
+            seal(desired, self.keys.key(node)), summary, (epoch, self._generation), self._report, restart, checks
         )
         return sent, True
 
@@ -162,9 +162,3 @@ class Assignments:
             return False
         refused = (observed.refused_epoch, observed.refused_generation)
         return observed.generation > sent.term[1] or refused == sent.term
-
-    def key(self, node: str) -> bytes:
-        key = self._keys.get(node)
-        if key is None:
-            key = self._keys[node] = node_key(self._fleet_key, node)
-        return key

@@ -35,7 +35,7 @@ from vagus_lab.offline import messages as build
 from vagus_protocol import topics
 from vagus_protocol.codec import encode
 from vagus_protocol.messages import Card, Member, Roster, Tunnel
-from vagus_protocol.signing import node_key, open_roster, seal_card
+from vagus_protocol.signing import open_roster, seal_card
 
 Files = dict[str, dict[str, Any]]
 
@@ -96,7 +96,8 @@ class JoiningFleet:
                 if "tunnel" in path
             },
         )
-        self._cards[name] = seal_card(Card(v=1, fleet="test", member=member), node_key(KEY, name))
+        self._cards[name] = seal_card(Card(v=1, fleet="test", member=member), bytes.fromhex(files["keys.toml"]["node"]))
+        self.engine.set_key_salts(self.joiner.key_salts)
         self.engine.rosters.on_card(name, self._cards[name])
         presence = replace(build.presence(name), monitor_only=only_monitors(files))
         self.engine.on_message(topics.node("test", name, "presence"), encode(presence), self.now)
@@ -116,7 +117,7 @@ class JoiningFleet:
 
     def roster(self, name: str) -> Roster:
         self.settle()
-        return open_roster(self.engine.rosters.sent[name], node_key(KEY, name), "test", name)
+        return open_roster(self.engine.rosters.sent[name], self.engine.keys.key(name), "test", name)
 
     def backup_addresses(self, name: str) -> tuple[str, ...]:
         return next(node.backup_addresses for node in self.joiner.joining().nodes if node.name == name)

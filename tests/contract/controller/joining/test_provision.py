@@ -153,7 +153,7 @@ def test_provisioning_a_new_node_leaves_the_files_of_other_nodes_unchanged(
     assert read_tree(tmp_path) == before
     assert run_provision(change=('"berlin"', '"lisbon"')) == 0
     changed = {name for name, data in read_tree(tmp_path).items() if before.get(name) != data}
-    assert changed == {"controller.toml", "broker/passwords", "nodes/lisbon.tar"}
+    assert changed == {"controller.toml", "broker/passwords", "controller/issued-keys.json", "nodes/lisbon.tar"}
     assert not (tmp_path / "nodes/berlin.tar").exists()
 
 
