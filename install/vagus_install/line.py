@@ -414,12 +414,14 @@ def _request_once(path: str, body: bytes | None) -> bytes:
     # Python 3.13 would reject a CA from a plain `openssl req -x509`.
     context.verify_flags &= ~ssl.VERIFY_X509_STRICT
     url = urllib.parse.urlsplit(f"{PARAMETERS['url']}/{path}")
+    handlers: list[urllib.request.BaseHandler] = [urllib.request.HTTPSHandler(context=context)]
     if PARAMETERS.get("loopback"):
+        handlers.append(urllib.request.ProxyHandler({}))
         # The certificate names only the public address. It must still come from the fleet's own CA.
         url, context.check_hostname = url._replace(netloc=f"127.0.0.1:{url.port}"), False
     try:
         try:
-            with urllib.request.urlopen(url.geturl(), body, timeout=60, context=context) as response:
+            with urllib.request.build_opener(*handlers).open(url.geturl(), body, timeout=60) as response:
                 content: bytes = response.read()
                 return content
         except urllib.error.HTTPError as error:

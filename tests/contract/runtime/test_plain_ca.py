@@ -117,6 +117,16 @@ def test_client_accepts_the_ca_and_still_verifies_chain_and_name(client, own, ot
     assert accepted == [True, False, False]
 
 
+def test_join_script_reaches_its_own_machine_without_the_proxy(own, monkeypatch):
+    with socketserver.TCPServer(("127.0.0.1", 0), None, bind_and_activate=False) as closed:
+        closed.server_bind()
+        monkeypatch.setenv("https_proxy", f"http://127.0.0.1:{closed.server_address[1]}")
+        monkeypatch.setenv("no_proxy", "")
+        monkeypatch.setattr(line, "PARAMETERS", {"ca": own.ca.read_text(), "loopback": True})
+        with serving(own, "127.0.0.1", answer_http) as address:
+            assert join(address)
+
+
 def test_broker_login_accepts_the_ca_and_still_verifies_chain_and_name(own, other):
     def log_in(ca, host, port):
         broker = BrokerConfig(host=host, port=int(port), tls=True)
