@@ -2,21 +2,15 @@
 
 This module does not verify certificates, because it must be able to read expired certificates too. Skipping
 verification is safe, because no data is sent after the handshake.
-
-Python decodes only the certificates that it trusts. This module therefore parses the few fields that it needs from the
-DER encoding (RFC 5280, section 4.1).
 """
 
 from __future__ import annotations
 
 import asyncio
-import re
 import ssl
 import time
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
-from datetime import UTC, datetime
-from pathlib import Path
 from typing import Any, Final, Literal, NamedTuple, Protocol
 
 from vagus_runtime import names, threads, tls
@@ -29,9 +23,6 @@ CHECK_INTERVAL_S: Final = 3600.0
 # The minimum time between two checks, in seconds. This limits the checks when a client keeps reconnecting.
 _MIN_INTERVAL_S: Final = 10.0
 _TIMEOUT_S: Final = 5.0
-_PEM: Final = re.compile("-----BEGIN CERTIFICATE-----.*?-----END CERTIFICATE-----", re.DOTALL)
-_VERSION_TAG: Final = 0xA0
-_UTC_TIME_TAG: Final = 0x17
 
 
 class TlsFiles(Protocol):
@@ -62,8 +53,8 @@ class Expiry(NamedTuple):
 
 
 class _CertificateFields(NamedTuple):
-    subject: bytes
-    issuer: bytes
+    subject: object
+    issuer: object
     not_after: float
 
 
@@ -74,14 +65,14 @@ def server_expiries(host: str, port: int, files: TlsFiles, timeout_s: float) -> 
     """
     where = f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
     try:
-        chain = _fetch_chain(host, port, files, timeout_s)
+        chain = [certificate.get_info() for certificate in _fetch_chain(host, port, files, timeout_s)]
+        served = [_fields(certificate) for certificate in chain]
     except (OSError, ValueError):
         return []
-    served = _decode("".join(certificate.public_bytes() for certificate in chain))
     if not served:
         return []
-    expiries = [Expiry("server", where, served[0].not_after, chain[0].get_info().get("subjectAltName", ()))]
-    trusted = _read(files.ca_file)
+    expiries = [Expiry("server", where, served[0].not_after, chain[0].get("subjectAltName", ()))]
+    trusted = _read(files.ca_file, _authorities)
     ca = min(_issuers(served, trusted), key=lambda certificate: certificate.not_after, default=None)
     if ca is not None:
         expiries.append(Expiry("ca", files.ca_file if ca in trusted else where, ca.not_after))
@@ -89,7 +80,7 @@ def server_expiries(host: str, port: int, files: TlsFiles, timeout_s: float) -> 
 
 
 def client_expiries(files: TlsFiles) -> list[Expiry]:
-    return [Expiry("client", files.cert_file, certificate.not_after) for certificate in _read(files.cert_file)[:1]]
+    return [Expiry("client", files.cert_file, found.not_after) for found in _read(files.cert_file, _first_certificate)]
 
 
 class CertificateMonitor:
@@ -176,56 +167,37 @@ def _issuers(served: list[_CertificateFields], trusted: list[_CertificateFields]
     return chain[1:]
 
 
-def _read(file: str) -> list[_CertificateFields]:
+def _read(file: str, decode: Callable[[str], list[Any]]) -> list[_CertificateFields]:
     """Return the certificates in `file`, or an empty list if the file is unusable.
 
     No error is reported here, because the code that opens the real connection reports it.
     """
     if file:
-        with suppress(OSError, UnusableFile), tls.pem(file) as clean:
-            return _decode(Path(clean).read_text(errors="replace"))
+        with suppress(OSError, ValueError), tls.pem(file) as clean:
+            return [_fields(certificate) for certificate in decode(clean)]
     return []
 
 
-def _decode(pem: str) -> list[_CertificateFields]:
-    certificates = []
-    for block in _PEM.findall(pem):
-        with suppress(ValueError, IndexError):
-            _serial, _algorithm, issuer, period, subject = _signed_fields(ssl.PEM_cert_to_DER_cert(block))[:5]
-            certificates.append(_CertificateFields(subject, issuer, _parse_time(*_der_elements(period)[1])))
-    return certificates
+def _authorities(file: str) -> list[Any]:
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.load_verify_locations(file)
+    return context.get_ca_certs()
 
 
-def validity(der: bytes) -> tuple[float, float] | None:
-    """Return the Unix times at which a certificate becomes valid and expires, or None if it is malformed."""
-    try:
-        begins, ends = _der_elements(_signed_fields(der)[3])
-        return _parse_time(*begins), _parse_time(*ends)
-    except (ValueError, IndexError):
-        return None
+def _first_certificate(file: str) -> list[Any]:
+    # The public functions of `ssl` decode a file's certificate only if it is a CA.
+    return [ssl._ssl._test_decode_cert(file)]  # type: ignore[attr-defined]
 
 
-def _signed_fields(der: bytes) -> list[bytes]:
-    certificate = _der_elements(der)[0][1]
-    return [value for tag, value in _der_elements(_der_elements(certificate)[0][1]) if tag != _VERSION_TAG]
+def _fields(certificate: dict[str, Any]) -> _CertificateFields:
+    not_after = ssl.cert_time_to_seconds(certificate["notAfter"])
+    return _CertificateFields(certificate["subject"], certificate["issuer"], float(not_after))
 
 
-def _der_elements(der: bytes) -> list[tuple[int, bytes]]:
-    """Return the tag and value of each top-level DER element."""
-    elements, offset = [], 0
-    while offset < len(der):
-        tag, length = der[offset], der[offset + 1]
-        offset += 2
-        if length & 0x80:
-            size = length & 0x7F
-            length, offset = int.from_bytes(der[offset : offset + size]), offset + size
-        elements.append((tag, der[offset : offset + length]))
-        offset += length
-    return elements
-
-
-def _parse_time(tag: int, digits: bytes) -> float:
-    if tag == _UTC_TIME_TAG:
-        digits = (b"20" if digits < b"50" else b"19") + digits
-    month, day, hour, minute, second = (int(digits[offset : offset + 2]) for offset in range(4, 14, 2))
-    return datetime(int(digits[:4]), month, day, hour, minute, second, tzinfo=UTC).timestamp()
+def validity(session: Any) -> tuple[float, float] | None:
+    """Return the Unix times at which a TLS server's certificate becomes valid and expires, or None if unreadable."""
+    with suppress(OSError, ValueError):
+        for certificate in session._sslobj.get_unverified_chain() or ():
+            info = certificate.get_info()
+            return float(ssl.cert_time_to_seconds(info["notBefore"])), _fields(info).not_after
+    return None

@@ -73,12 +73,12 @@ class CheckRun:
             server_hostname=None if context is None else host.removesuffix("."),
         )
         if (session := writer.get_extra_info("ssl_object")) is not None:
-            self._note_certificate(session.getpeercert(binary_form=True))
+            self._note_certificate(session)
         return reader, writer
 
-    def _note_certificate(self, der: bytes | None) -> None:
+    def _note_certificate(self, session: ssl.SSLObject) -> None:
         """Only the first certificate counts, because a redirect may lead to somebody else's server."""
-        if self.result.certificate_expires_s is None and der and (period := certificates.validity(der)):
+        if self.result.certificate_expires_s is None and (period := certificates.validity(session)):
             begins, ends = period
             left_s = round(ends - read_clocks()[0])
             self.result = replace(self.result, certificate_expires_s=left_s, certificate_lifetime_s=ends - begins)

@@ -83,10 +83,11 @@ def test_expiry_is_reported_only_for_cas_that_the_servers_certificate_depends_on
     unrelated, old, renewed = pem("other", -1), pem("ca", 3), pem("ca", 900)
     intermediate = pem("intermediate", 40, "ca")
     (tmp_path / "broker.crt").write_text(pem("broker", 90, "intermediate") + intermediate)
-    bundle, damaged = tmp_path / "bundle", "-----BEGIN CERTIFICATE-----\nMAE=\n-----END CERTIFICATE-----\n"
+    bundle = tmp_path / "bundle"
     with Mosquitto(tls=broker_files(tmp_path)) as broker:
         for trusted, where, days in (
-            (unrelated + damaged + old, str(bundle), 3),
+            (unrelated + old, str(bundle), 3),
+            (old.replace(" CERTIFICATE-", " TRUSTED CERTIFICATE-"), str(bundle), 3),
             (unrelated + old + renewed, f"127.0.0.1:{broker.port}", 40),
         ):
             bundle.write_text(trusted)
