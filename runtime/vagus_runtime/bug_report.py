@@ -19,7 +19,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-from vagus_runtime import redaction
+from vagus_runtime import durable, redaction
 from vagus_runtime.redaction import REMOVED
 from vagus_runtime.settings import ConfigError, parse_toml, read_text
 
@@ -75,11 +75,8 @@ def write(
             if command[0] == journal[0]:
                 output = _without_quoted_settings(output)
             sections.append(f"### {title}\n{output}\n")
-        with tempfile.TemporaryDirectory(dir=target.parent, prefix=".vagus-") as folder:
-            partial = Path(folder, "report")
-            partial.touch(0o600)
-            partial.write_text("\n".join(redact(section, secrets) for section in sections), "utf-8", "replace")
-            partial.replace(target)
+        report = "\n".join(redact(section, secrets) for section in sections)
+        durable.write(target, report.encode(errors="replace"), owner=(os.geteuid(), os.getegid()))
     except OSError as error:
         error.filename = str(target)
         raise

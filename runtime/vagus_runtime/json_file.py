@@ -10,7 +10,7 @@ from typing import Generic, TypeVar
 import msgspec
 
 from vagus_protocol.json_text import from_json
-from vagus_runtime import text, threads
+from vagus_runtime import durable, text, threads
 
 T = TypeVar("T")
 
@@ -42,15 +42,9 @@ class JsonFile(Generic[T]):
 
 
 def write_atomically(path: Path, data: bytes) -> None:
-    """Replace `path` atomically, syncing first the file and then its directory."""
-    temporary = path.with_suffix(".new")
+    """Like `durable.write`, but create the directory if it is missing."""
     path.parent.mkdir(parents=True, exist_ok=True)
-    with temporary.open("wb") as file:
-        file.write(data)
-        file.flush()
-        os.fsync(file.fileno())
-    temporary.replace(path)
-    sync(path.parent)
+    durable.write(path, data)
 
 
 def sync(path: Path) -> None:

@@ -29,6 +29,7 @@ from vagus_agent.repair.request import RepairAnswer
 from vagus_agent.repair.service import RepairService
 from vagus_agent.schedule import periods
 from vagus_protocol.messages import LinkState, Repair, RestartOrder, RestartOutcome, Tailscale, Units
+from vagus_runtime import durable
 
 
 @pytest.fixture
@@ -138,7 +139,7 @@ async def test_corrupt_record_blocks_only_the_waiting_order(folder: Path) -> Non
 
 @in_event_loop
 async def test_order_that_cannot_be_saved_is_refused(folder: Path) -> None:
-    (folder / "state/restart-orders.new").mkdir(parents=True)
+    durable.partial_path(folder / "state/restart-orders.json").mkdir(parents=True)
     async with running(folder) as node:
         assert await node.order("a") is RestartOutcome.UNCHECKED
         assert "restart" not in node.requests

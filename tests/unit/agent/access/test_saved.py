@@ -6,6 +6,7 @@ import pytest
 
 from access_samples import VPS, filter_rule, policy
 from vagus_agent.access.saved import PolicyFile
+from vagus_runtime import durable
 
 RULES = policy(filter_rule([VPS[4]], first=22), routes=("192.168.1.0/24",), shields_up=True)
 
@@ -31,7 +32,7 @@ def test_damaged_or_newer_file_counts_as_missing(tmp_path, caplog, old, new):
 def test_old_rules_are_deleted_if_new_ones_cannot_be_written(tmp_path):
     file = PolicyFile(str(tmp_path))
     file.save(policy(filter_rule()))
-    file.path.with_suffix(".new").mkdir()
+    durable.partial_path(file.path).mkdir()
     with pytest.raises(IsADirectoryError):
         file.save(RULES)
     assert file.load() is None
