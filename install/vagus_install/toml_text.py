@@ -28,8 +28,8 @@ def dumps(tables: Mapping[str, Any], comments: Mapping[str, str] | None = None, 
 
 
 def format_line(key: str, value: object) -> str:
-    """Format one `key = value` line, or "" for None. JSON strings, numbers and lists are also valid TOML."""
-    return "" if value is None else f"{key} = {json.dumps(value, ensure_ascii=False)}\n"
+    """Format one `key = value` line, or "" for None. JSON values are also valid TOML, once DEL is escaped."""
+    return "" if value is None else f"{key} = {json.dumps(value, ensure_ascii=False)}\n".replace("\x7f", "\\u007f")
 
 
 def set_values(text: str, table: str, values: Mapping[str, object]) -> str:
@@ -79,10 +79,18 @@ def _candidates(text: str, table: str, key: str, new: str) -> Iterator[str]:
         for first in range(start, end):
             if re.match(rf"\s*{re.escape(key)}\s*=", lines[first]):
                 # The old value may be a list that spans several lines, so try every possible last line.
-                yield from ("".join((*lines[:first], new, *lines[last:])) for last in range(first + 1, end + 1))
+                for last in range(first + 1, end + 1):
+                    comment = _trailing_comment("".join(lines[first:last]))
+                    yield "".join((*lines[:first], new.replace("\n", f"{comment}\n"), *lines[last:]))
         while end > start and lines[end - 1].strip()[:1] in ("", "#"):
             end -= 1
         yield "".join((*lines[:end], new, *lines[end:]))
+
+
+def _trailing_comment(entry: str) -> str:
+    """Return the comment after a `key = value` entry. It starts at the first # that follows a complete value."""
+    starts = (mark.start() for mark in re.finditer("[ \t]*#", entry))
+    return next((entry[start:].partition("\n")[0] for start in starts if _try_parse(entry[:start])), "")
 
 
 def _try_parse(text: str) -> object:
