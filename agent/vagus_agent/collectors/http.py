@@ -11,6 +11,7 @@ from contextlib import contextmanager
 from typing import Final
 
 _MAX_RESPONSES: Final = 8
+_MAX_HEADER_BYTES: Final = 300 << 10
 
 
 class HttpError(Exception):
@@ -44,14 +45,19 @@ async def get(
     writer.write(f"{method} {target} HTTP/1.1\r\n{headers}\r\n".encode("ascii"))
     # Skip informational (1xx) responses, which precede the final one.
     for _ in range(_MAX_RESPONSES):
+        data = bytearray()
         try:
-            head = (await reader.readuntil(b"\r\n\r\n")).decode("latin-1").split("\r\n")
+            while not data.endswith((b"\n\r\n", b"\n\n")):
+                data += await reader.readuntil(b"\n")
+                if len(data) > _MAX_HEADER_BYTES:
+                    raise HttpError("sent response headers that are too large")
         except asyncio.IncompleteReadError as error:
             raise HttpError(
-                "does not speak HTTP" if error.partial else "closed the connection without a response"
+                "does not speak HTTP" if data or error.partial else "closed the connection without a response"
             ) from None
         except asyncio.LimitOverrunError:
             raise HttpError("does not speak HTTP: the response headers never end") from None
+        head = data.decode("latin-1").split("\n")
         version, rest = head[0].partition(" ")[::2]
         code = rest[:3]
         if not version.startswith("HTTP/1.") or not (code.isascii() and code.isdecimal() and len(code) == 3):
