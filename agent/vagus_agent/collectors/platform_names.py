@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-import shlex
+import platform
 from pathlib import Path
 from typing import Final
 
@@ -22,16 +22,12 @@ def board_model(root: Path = Path("/")) -> str:
     return product if product.startswith(vendor) else _one_line(f"{vendor} {product}")
 
 
-def os_name(root: Path = Path("/")) -> str:
-    """Return `PRETTY_NAME` from os-release(5), or "" if there is none."""
-    for line in (_read(root / "etc/os-release") or _read(root / "usr/lib/os-release")).splitlines():
-        key, _, value = line.partition("=")
-        if key == "PRETTY_NAME":
-            try:
-                return _one_line(" ".join(shlex.split(value)))
-            except ValueError:
-                return _one_line(value)
-    return ""
+def os_name() -> str:
+    """Return `PRETTY_NAME` from os-release(5), or "" if the file is unreadable."""
+    try:
+        return _one_line(platform.freedesktop_os_release()["PRETTY_NAME"])
+    except (OSError, ValueError):
+        return ""
 
 
 def _read(path: Path) -> str:

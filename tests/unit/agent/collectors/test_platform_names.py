@@ -43,5 +43,8 @@ def test_board_model(tmp_path: Path, files: dict[str, bytes], expected: str) -> 
         ({}, ""),
     ],
 )
-def test_os_name(tmp_path: Path, files: dict[str, bytes], expected: str) -> None:
-    assert os_name(write(tmp_path, files)) == expected
+def test_os_name(tmp_path: Path, files: dict[str, bytes], expected: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    root = write(tmp_path, files)
+    monkeypatch.setattr("platform._os_release_candidates", (f"{root}/etc/os-release", f"{root}/usr/lib/os-release"))
+    monkeypatch.setattr("platform._os_release_cache", None)
+    assert os_name() == expected
