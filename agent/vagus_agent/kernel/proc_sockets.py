@@ -18,9 +18,15 @@ _PROTOCOLS: Final[dict[int, str]] = {socket.IPPROTO_TCP: "tcp", socket.IPPROTO_U
 _MESSAGE: Final = struct.Struct("=BBBB2s2s16s16s24xII")
 
 
-def sockets(protocol: int, states: int) -> Iterator[bytes]:
+def local_endpoints(protocol: int, process: str) -> Iterator[tuple[bytes, int]]:
+    """Yield the packed address and the port of each socket in the network of `process`, a folder of /proc."""
+    for family, _, _, _, port, _, address, *_ in map(_MESSAGE.unpack, sockets(protocol, -1, process)):
+        yield address[:4] if family == socket.AF_INET else address, int.from_bytes(port)
+
+
+def sockets(protocol: int, states: int, process: str = "/proc/thread-self") -> Iterator[bytes]:
     """Yield an inet_diag_msg for each socket that is in one of `states`, a bit mask. Raises OSError."""
-    table = f"/proc/thread-self/net/{_PROTOCOLS[protocol]}"
+    table = f"{process}/net/{_PROTOCOLS[protocol]}"
     yield from _read_table(table, socket.AF_INET, states)
     try:
         yield from _read_table(f"{table}6", socket.AF_INET6, states)

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import os
 import signal
-import sys
+import socket
 from collections.abc import Iterator
 from contextlib import suppress
 from ipaddress import IPv6Address, ip_address
@@ -16,6 +16,8 @@ from typing import Final, NamedTuple
 
 from msgspec import Struct
 
+from vagus_agent.collectors.mounts import parse_mountinfo
+from vagus_agent.kernel import proc_sockets
 from vagus_agent.names.hosts import DNS_PORT, HOSTS_FILE
 
 # The settings of servers that read the hosts file by default. The program dnsmasq alone proves nothing, because
@@ -108,28 +110,20 @@ def _network(process: Path) -> int:
 
 def _has_server(process: Path) -> bool:
     """Return whether other machines can reach a socket on the DNS port. A local cache passes nothing on."""
-    for table in ("udp", "udp6"):
-        # The kernel may lack IPv6.
-        with suppress(FileNotFoundError):
-            for line in (process / "net" / table).read_text().splitlines()[1:]:
-                address, _, port = line.split()[1].partition(":")
-                if int(port, 16) == DNS_PORT and not _is_loopback(address):
-                    return True
-    return False
+    endpoints = proc_sockets.local_endpoints(socket.IPPROTO_UDP, str(process))
+    return any(port == DNS_PORT and not _is_loopback(address) for address, port in endpoints)
 
 
-def _is_loopback(text: str) -> bool:
-    # The kernel prints an address as 32-bit words in the machine's byte order.
-    words = (int(text[start : start + 8], 16).to_bytes(4, sys.byteorder) for start in range(0, len(text), 8))
-    address = ip_address(b"".join(words))
+def _is_loopback(packed: bytes) -> bool:
+    address = ip_address(packed)
     return (address.ipv4_mapped or address if isinstance(address, IPv6Address) else address).is_loopback
 
 
 def _mounts(process: Path) -> Iterator[_MountedPath]:
-    for line in (process / "mountinfo").read_text(errors="replace").splitlines():
-        device, source, target = line.split(" ")[2:5]
+    for mount in parse_mountinfo((process / "mountinfo").read_text(errors="replace")).values():
         # A container keeps the old file if an editor replaces it, and gets the new one at its next start.
-        yield _MountedPath(device, PurePosixPath(source.removesuffix("//deleted")), PurePosixPath(target))
+        source = PurePosixPath(mount.root.removesuffix("//deleted"))
+        yield _MountedPath(mount.device, source, PurePosixPath(mount.point))
 
 
 def _locate(file: Path, process: Path) -> _MountedPath | None:

@@ -82,11 +82,11 @@ class Machine:
 
     def listen(self, pid, *addresses):
         """Make `addresses` the ones with a socket on port 53 in the process's network."""
-        tables = {4: "header\n 7: 00000000:14E9 0\n", 6: "header\n"}
+        tables = {4: "header\n 7: 00000000:14E9 00000000:0000 07 0:0 00:0 0 0 0 1\n", 6: "header\n"}
         for address in map(ip_address, addresses):
             words = (address.packed[start : start + 4] for start in range(0, len(address.packed), 4))
             text = "".join(f"{int.from_bytes(word, sys.byteorder):08X}" for word in words)
-            tables[address.version] += f" 9: {text}:0035 0\n"
+            tables[address.version] += f" 9: {text}:0035 00000000:0000 07 0:0 00:0 0 0 0 1\n"
         for name, version in (("udp", 4), ("udp6", 6)):
             (self.root / f"proc/{pid}/net/{name}").write_text(tables[version])
 
