@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import socket
 from collections.abc import Iterator
 from typing import Final, NamedTuple
@@ -47,12 +46,10 @@ class NotificationSocket:
                 _CONFIG, netlink.ACK, group.to_bytes(4), attribute(_CONFIG_COMMAND, bytes([_BIND])), *options
             )
             self._socket.send(bind)
-            for reply in netlink.parse(self._socket.recv(65536)):
-                if reply.is_last and reply.errno:
-                    raise OSError(reply.errno, f"NFLOG group {group}: {os.strerror(reply.errno)}")
-        except OSError:
+            list(netlink.replies(self._socket))
+        except OSError as error:
             self.close()
-            raise
+            raise OSError(error.errno, f"NFLOG group {group}: {error.strerror}") from None
 
     def fileno(self) -> int:
         return self._socket.fileno()

@@ -166,7 +166,7 @@ def matching_connections(socket_filter: bytes | None) -> frozenset[tuple[int, by
     with socket.socket(socket.AF_NETLINK, socket.SOCK_RAW | socket.SOCK_CLOEXEC, netlink.SOCK_DIAG) as kernel:
         kernel.settimeout(1.0)
         kernel.send(netlink.message(_TCPDIAG_GETSOCK, netlink.DUMP, request, socket_filter))
-        return frozenset((message[_STATE_OFFSET], message[_ENDS]) for message in _read_replies(kernel))
+        return frozenset((message[_STATE_OFFSET], message[_ENDS]) for message in netlink.replies(kernel))
 
 
 def _totals(message: bytes) -> tuple[int, int, int]:
@@ -198,15 +198,4 @@ def _query(protocol: int, states: int, extensions: int) -> Iterator[bytes]:
         for family in _FAMILIES:
             request = _REQUEST.pack(family, protocol, extensions, states)
             kernel.send(netlink.message(_SOCK_DIAG_BY_FAMILY, netlink.DUMP, request))
-            yield from _read_replies(kernel)
-
-
-def _read_replies(kernel: socket.socket) -> Iterator[bytes]:
-    while True:
-        for reply in netlink.parse(kernel.recv(65536)):
-            if reply.is_last:
-                # If a kernel module is missing, the error arrives in the dump's final message.
-                if reply.errno:
-                    raise OSError(reply.errno, "the kernel lists no sockets")
-                return
-            yield reply.body
+            yield from netlink.replies(kernel)

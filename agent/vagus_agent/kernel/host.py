@@ -2,10 +2,8 @@
 
 from __future__ import annotations
 
-import fcntl
 import os
 import socket
-import struct
 import subprocess
 import threading
 from collections.abc import Callable, Container, Sequence
@@ -16,9 +14,8 @@ from typing import Final
 import psutil
 
 from vagus_agent.config import Address, Config
+from vagus_agent.kernel import interfaces
 
-_SIOCGIFFLAGS, _SIOCGIFMTU = 0x8913, 0x8921
-_IFF_POINTOPOINT: Final = 0x10
 # Seconds to wait for an external program. These programs either finish quickly or hang.
 _TIMEOUT_S: Final = 5.0
 _RUNNING_UNIT_PREFIX: Final = "/run/systemd/units/invocation:"
@@ -47,14 +44,12 @@ def address_devices(config: Config) -> dict[str, frozenset[str]]:
 
 
 def read_mtu(interface: str) -> int | None:
-    answer = _ioctl(interface, _SIOCGIFMTU)
-    return None if answer is None else int(struct.unpack_from("i", answer, 16)[0])
+    return None if (link := interfaces.read_link(interface)) is None else link.mtu
 
 
 def is_tunnel(interface: str) -> bool:
     """Return whether the interface is a point-to-point tunnel, such as WireGuard or Nebula."""
-    answer = _ioctl(interface, _SIOCGIFFLAGS)
-    return answer is not None and bool(struct.unpack_from("H", answer, 16)[0] & _IFF_POINTOPOINT)
+    return (link := interfaces.read_link(interface)) is not None and link.is_tunnel
 
 
 def missing_modules(names: Sequence[str], root: Path = Path("/")) -> list[str] | None:
@@ -68,15 +63,6 @@ def missing_modules(names: Sequence[str], root: Path = Path("/")) -> list[str] |
     except OSError:
         return None
     return [name for name in names if f"/{name}.ko" not in listed]
-
-
-def _ioctl(interface: str, command: int) -> bytes | None:
-    request = struct.pack("16s16x8x", interface.encode())
-    try:
-        with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as control:
-            return fcntl.ioctl(control, command, request)
-    except OSError:
-        return None
 
 
 def address_units(config: Config) -> dict[str, str]:

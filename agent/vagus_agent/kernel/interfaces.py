@@ -25,7 +25,7 @@ LOOPBACK: Final = 1
 _NEW_LINK, _DELETE_LINK, _GET_LINK = 16, 17, 18
 _NEW_ADDRESS, _DELETE_ADDRESS, _GET_ADDRESS = 20, 21, 22
 _NAME, _MTU, _LINK_INFO, _GSO_MAX_SEGS, _KIND, _UP = 3, 4, 18, 40, 1, 1
-_ADDRESS, _LOCAL, _NO_DAD = 1, 2, 2
+_ADDRESS, _LOCAL, _NO_DAD, _POINT_TO_POINT = 1, 2, 2, 0x10
 _LINK_HEAD: Final = struct.Struct("=4xiII")
 _ADDRESS_HEAD: Final = struct.Struct("=BBBxI")
 _U32: Final = struct.Struct("=I")
@@ -42,6 +42,8 @@ class NetworkLink(NamedTuple):
     ifindex: int
     up: bool
     mtu: int
+    is_tunnel: bool
+    kind: bytes
 
 
 def read_link(name: str) -> NetworkLink | None:
@@ -52,7 +54,10 @@ def read_link(name: str) -> NetworkLink | None:
             return None
         raise
     index, flags, _ = _LINK_HEAD.unpack_from(reply)
-    return NetworkLink(index, bool(flags & _UP), *_U32.unpack(dict(attributes(reply[_LINK_HEAD.size :]))[_MTU]))
+    fields = dict(attributes(reply[_LINK_HEAD.size :]))
+    (mtu,) = _U32.unpack(fields[_MTU])
+    kind = dict(attributes(fields.get(_LINK_INFO, b""))).get(_KIND, b"").rstrip(b"\0")
+    return NetworkLink(index, bool(flags & _UP), mtu, bool(flags & _POINT_TO_POINT), kind)
 
 
 def add_link(name: str, kind: str) -> None:

@@ -55,7 +55,8 @@ class NetlinkMessage(NamedTuple):
         This works only if the socket has the options NETLINK_EXT_ACK and NETLINK_CAP_ACK.
         """
         # The error number is followed by the request's header, and then by the attributes.
-        fields = dict(attributes(self.body[4 + _HEADER.size :])) if self.flags & _ACK_TLVS else {}
+        has_text = self.kind == ERROR and self.flags & _ACK_TLVS
+        fields = dict(attributes(self.body[4 + _HEADER.size :])) if has_text else {}
         return fields.get(_EXPLANATION, b"").rstrip(b"\0").decode(errors="replace")
 
 
@@ -92,13 +93,25 @@ def parse(data: bytes) -> Iterator[NetlinkMessage]:
         offset += (length + 3) & ~3
 
 
+def replies(kernel: socket.socket) -> Iterator[bytes]:
+    """Yield the body of each reply, up to the acknowledgement or the end of the dump. Raises OSError."""
+    while True:
+        for reply in parse(kernel.recv(65536)):
+            if not reply.is_last:
+                yield reply.body
+            elif reply.errno:
+                raise OSError(reply.errno, reply.explanation or os.strerror(reply.errno))
+            else:
+                return
+
+
 def request(protocol: int, *messages: bytes, max_bytes: float = inf) -> list[bytes]:
     """Send netlink messages to the kernel, and return the bodies of the replies. Raises OSError.
 
     One of the messages must have the flag ACK or DUMP, so that the kernel marks the end of its replies. Reading stops
     early once the replies exceed `max_bytes`.
     """
-    replies: list[bytes] = []
+    bodies: list[bytes] = []
     with socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, protocol) as kernel:
         kernel.settimeout(_TIMEOUT_S)
         batch = b"".join(messages)
@@ -107,13 +120,8 @@ def request(protocol: int, *messages: bytes, max_bytes: float = inf) -> list[byt
             with suppress(PermissionError):
                 kernel.setsockopt(socket.SOL_SOCKET, _SO_SNDBUFFORCE, len(batch))
         kernel.send(batch)
-        while max_bytes >= 0:
-            data = kernel.recv(65536)
-            max_bytes -= len(data)
-            for reply in parse(data):
-                if reply.is_last:
-                    if reply.errno:
-                        raise OSError(reply.errno, os.strerror(reply.errno))
-                    return replies
-                replies.append(reply.body)
-    return replies
+        for body in replies(kernel):
+            bodies.append(body)
+            if (max_bytes := max_bytes - _HEADER.size - len(body)) < 0:
+                break
+    return bodies

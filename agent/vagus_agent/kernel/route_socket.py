@@ -1,14 +1,11 @@
 """Implements `ip route get`, `show`, `replace` and `del`, each as one netlink request.
 
-The functions are synchronous, because the kernel's reply is already there when `send` returns. With pyroute2, each
-route change would have to wait for the event loop. The event loop is busiest when the whole overlay has failed, which
-is exactly when routes must change quickly. pyroute2 is also slow to read a table.
+The functions are synchronous, because the kernel's reply is already there when `send` returns. The agent reads its
+routes at every check, and pyroute2's messages take many times longer to decode.
 """
 
 from __future__ import annotations
 
-import errno
-import os
 import socket
 import struct
 from collections.abc import Callable, Mapping
@@ -182,25 +179,16 @@ def _send(kernel: socket.socket, kind: int, flags: int, body: bytes) -> None:
 def dump(kernel: socket.socket, kind: int, body: bytes) -> list[bytes]:
     """Request a listing, and return the body of each entry. Raises OSError."""
     _send(kernel, kind, netlink.DUMP, body)
-    bodies: list[bytes] = []
-    while True:
-        for reply in netlink.parse(kernel.recv(65536)):
-            if not reply.is_last:
-                bodies.append(reply.body)
-            # ENOENT is expected here, because the kernel treats an empty table as nonexistent.
-            elif reply.errno not in (0, errno.ENOENT):
-                raise OSError(reply.errno, os.strerror(reply.errno))
-            else:
-                return bodies
+    try:
+        return list(netlink.replies(kernel))
+    except FileNotFoundError:
+        return []  # The kernel treats an empty table as nonexistent.
 
 
 def request(kernel: socket.socket, kind: int, flags: int, body: bytes) -> bytes:
     """Send a request that has exactly one reply, and return the reply's body. Raises OSError."""
     _send(kernel, kind, flags, body)
-    reply = next(netlink.parse(kernel.recv(8192)))
-    if reply.kind == netlink.ERROR and reply.errno:
-        raise OSError(reply.errno, reply.explanation or os.strerror(reply.errno))
-    return reply.body
+    return next(netlink.replies(kernel), b"")
 
 
 def _pack(attributes: Mapping[int, object]) -> bytes:

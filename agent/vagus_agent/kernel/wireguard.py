@@ -18,7 +18,7 @@ from ipaddress import ip_address, ip_network
 from typing import Final, NamedTuple
 
 from vagus_agent.config import Network
-from vagus_agent.kernel import netlink
+from vagus_agent.kernel import interfaces, netlink
 from vagus_agent.kernel.entries import PeerChange, PeerState
 from vagus_agent.kernel.netlink import attribute, attributes, nested
 from vagus_protocol.discovery import Endpoint
@@ -99,8 +99,6 @@ _KEY, _FLAGS, _ENDPOINT, _KEEPALIVE, _HANDSHAKE, _RX, _TX, _ALLOWED = 1, 3, 4, 5
 _REMOVE, _REPLACE_ALLOWED, _UPDATE_ONLY = 1, 2, 4
 _FAMILY, _ADDRESS, _MASK = 1, 2, 3
 _LIST_ITEM: Final = 0
-# Constants from linux/rtnetlink.h and if_link.h.
-_GET_LINK, _LINK_HEAD_BYTES, _LINK_NAME, _LINK_INFO, _LINK_KIND = 18, 16, 3, 18, 1
 
 
 def _is_kernel_wireguard(interface: str) -> bool:
@@ -109,10 +107,7 @@ def _is_kernel_wireguard(interface: str) -> bool:
     Call this before `_kernel_request`. On a kernel without WireGuard, every such request would make the kernel run
     modprobe.
     """
-    request = netlink.message(_GET_LINK, netlink.ACK, bytes(_LINK_HEAD_BYTES), attribute(_LINK_NAME, interface))
-    [reply] = netlink.request(netlink.ROUTE, request)
-    info = dict(attributes(reply[_LINK_HEAD_BYTES:])).get(_LINK_INFO, b"")
-    return dict(attributes(info)).get(_LINK_KIND) == b"wireguard\0"
+    return (link := interfaces.read_link(interface)) is not None and link.kind == b"wireguard"
 
 
 def _kernel_request(interface: str, command: int, flags: int, *parts: bytes) -> list[bytes]:
