@@ -25,8 +25,8 @@ _DATA_DIR_OPTIONS: Final = ("data-dir", "d")
 _ROLES: Final = ("server", "agent")
 # k3s renames its process to k3s-server or k3s-agent.
 _PROGRAM: Final = re.compile(r"k3s(-\w+)?")
-# Matches the data-dir entry in YAML. Its value may be quoted or plain, and may start on the next line.
-_YAML_ENTRY: Final = r"""(?m)^{indent}["']?(?:data-dir|d)["']?[ \t]*:(?:[ \t]*\n{indent}[ \t])?[ \t]*{value}"""
+# Matches the data-dir entry in YAML. Its value may be quoted, plain or folded, and may start on the next line.
+_YAML_ENTRY: Final = r"""(?m)^{indent}["']?(?:data-dir|d)["']?[ \t]*:(?:[ \t>|+-]*\n{indent}[ \t])?[ \t]*{value}"""
 _YAML_VALUE: Final = r"""(?:"([^"\n]*)"|'([^'\n]*)'|(.*?)(?:[ \t]*(?<=[ \t])#.*|[ \t]*)$)"""
 
 
@@ -136,6 +136,8 @@ def _configured_data_dir(text: str) -> str:
     # Rancher writes its drop-ins as JSON, which is valid YAML.
     with suppress(ValueError, AttributeError, RecursionError):
         return str(json.loads(text).get("data-dir") or "")
+    if re.search(r"(?m)^(--- )?\{", text):
+        text = re.sub(r"\s*[{,}]\s*", "\n", text)  # Turn flow style into one entry a line.
     first_key = re.search(r"""(?m)^( *)["'\w]""", text)
     entries = re.findall(_YAML_ENTRY.format(indent=first_key[1] if first_key else "", value=_YAML_VALUE), text)
     value = "".join(entries[-1]) if entries else ""

@@ -19,7 +19,10 @@ from vagus_runtime.text import UnusableFile
 
 _PEM_KEYS: Final = ("certificate-authority", "client-certificate", "client-key")
 _KEYS: Final = "|".join(("server", "tls-server-name", "token", *_PEM_KEYS, *(f"{key}-data" for key in _PEM_KEYS)))
-_ENTRY: Final = re.compile(rf"""^[ \t-]*"?({_KEYS})"?:[ \t]+(?:"([^"\n]*)"|'([^'\n]*)'|(\S+))""", re.MULTILINE)
+# A value in quotes, or a plain one. That ends at a comment, at the end of its line, or at a separator of flow style.
+_VALUE: Final = r"""(?:"([^"\n]*)"|'([^'\n]*)'|(\S.*?)(?=[ \t]+#|[ \t]*(?:,\s|\}|$)))"""
+# Matches a comment, or an entry in block or flow style.
+_ENTRY: Final = re.compile(rf"""(?:^|[ \t])#.*|(?:^[ \t-]*|[{{,][ \t]*)"?({_KEYS})"?:[ \t]+{_VALUE}""", re.MULTILINE)
 # The systemd drop-ins examples/k3s.conf and kubeadm.conf pass the kubeconfig to the agent. If the file does not exist,
 # they pass this text as its content.
 _MISSING: Final = "missing"
@@ -66,7 +69,8 @@ def _parse_entries(content: str) -> dict[str, str]:
     for key, *spellings in _ENTRY.findall(content):
         if key in entries:
             raise UnusableFile(f"has more than one cluster or user; {_MINIFY_HINT}")
-        entries[key] = "".join(spellings)
+        if key:
+            entries[key] = "".join(spellings)
     return entries
 
 

@@ -117,6 +117,8 @@ DATA_DIR_SOURCES = {
     "plain and CRLF": {CONFIG: f"---\r\ndata-dir: {SSD}\r\n"},
     "indented, single quotes": {CONFIG: f"  token: x\n  data-dir: '{SSD}' # SSD"},
     "next line": {CONFIG: f"data-dir:\n  {SSD}\n"},
+    "folded": {CONFIG: f"data-dir: >-\n  {SSD}\n"},
+    "flow style": {CONFIG: f"{{token: x, data-dir: {SSD}, tls-san: [a, b]}}\n"},
     "config drop-ins": {
         CONFIG: "data-dir: /old",
         f"{CONFIG}.d/10.yaml": "data-dir: /older",
