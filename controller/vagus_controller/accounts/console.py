@@ -6,6 +6,7 @@ The command also works while the controller runs. Anyone who can write to the ac
 from __future__ import annotations
 
 import argparse
+import errno
 import getpass
 import secrets
 import sys
@@ -64,6 +65,12 @@ def run(http: HttpConfig, options: argparse.Namespace, echo: Callable[[str], Non
         file.change(change)
     except KeyError as error:
         raise Refused(f"{error.args[0]!r} not found; see `sudo vagus-controller users list`") from None
+    except OSError as error:
+        if error.errno not in (errno.ENOSPC, errno.EDQUOT, errno.EROFS):
+            raise
+        raise Refused(
+            f"{file.path}: nothing was changed: {error.strerror}. Free some space or check the disk, and try again"
+        ) from None
     echo(f"{file.path}: {summary}")
 
 

@@ -4,17 +4,18 @@ from __future__ import annotations
 
 import shutil
 import subprocess
+from argparse import Namespace
 from collections.abc import Iterator
 from pathlib import Path
 
 import httpx
 import pytest
 
-from accounts_under_test import PASSWORD, VIEWER, VIEWER_PASSWORD
+from accounts_under_test import PASSWORD, VIEWER, VIEWER_PASSWORD, make_access
 from contract.api_harness import TOKEN, ApiServer
 from contract.clients import PAGE_HEADERS, anonymous_client, assert_problem, signed_in
 from unit.controller.history.store_harness import fill_disk
-from vagus_controller.accounts import model
+from vagus_controller.accounts import console, model
 from vagus_controller.accounts.files import AccountsFile
 from vagus_controller.api.auth import SESSION_COOKIE
 from vagus_controller.models.records import Refused
@@ -82,6 +83,18 @@ def test_account_change_on_a_full_disk_is_refused_and_changes_nothing(disk: Path
         assert (disk / "accounts.json").read_bytes() == before
         assert works(server, phone)
         assert works(server, {"Authorization": f"Bearer {made['secret']}"})
+
+
+@pytest.mark.parametrize("fault", ["full", "read-only"])
+def test_users_command_says_that_the_disk_refused_a_removal(disk: Path, fault: str) -> None:
+    _, http = make_access(disk, TOKEN)
+    if fault == "full":
+        fill_disk(disk / "ballast")
+    else:
+        subprocess.run(["mount", "-o", "remount,ro", disk], check=True)
+    with pytest.raises(Refused, match="nothing was changed"):
+        console.run(http, Namespace(what="remove", name=VIEWER), print)
+    assert AccountsFile(disk).read().find_user(VIEWER)
 
 
 def test_new_password_file_on_a_full_disk_is_not_undone_by_the_next_change(disk: Path, tmp_path: Path) -> None:

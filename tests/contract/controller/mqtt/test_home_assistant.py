@@ -145,7 +145,10 @@ def test_bridge_from_the_documentation_forwards_entities_to_home_assistants_brok
         "/etc/mosquitto/vagus-ca.pem": str(ca),
         "PASSWORD": (broker_dir / "homeassistant-password").read_text().strip(),
     }
-    with broker, Mosquitto(options=bridge_settings(**replacements)) as assistant_broker:
+    # The leader is the second of two controllers, as after a standby has taken over.
+    first = bridge_settings(**replacements | {"CONTROLLER": "first", "connection vagus": "connection first"})
+    bridges = first + bridge_settings(**replacements)
+    with broker, Mosquitto(options=bridges) as assistant_broker:
         controller.start()
         try:
             retained = wait_for_entities(assistant_broker, *FLEET, *A, *B)
