@@ -2,26 +2,21 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Sequence
 from typing import Final
 
-from rich.cells import cell_len
+from rich.cells import cell_len, chop_cells
 from rich.console import Console
 from rich.text import Text
 
 from vagus_controller.ctl.styles import text
 from vagus_controller.models.records import Severity
-from vagus_runtime.wrapping import TOKEN, split_command
+from vagus_runtime.wrapping import wrap
 
 NO_ACTION: Final = "No action is needed."
 
 _INDENT: Final = "  "
 _MIN_WIDTH: Final = 8
-# A command in backticks, or a number with its unit. These stay on one line.
-_UNBREAKABLE: Final = re.compile(r"`[^`]+`|\d (?:ms|s|min|h|d|%)(?!\w)")
-# Stands in for their spaces during wrapping. `text` never lets this private-use character through.
-_GLUE: Final = "\ue000"
 
 
 def print_wrapped(
@@ -36,28 +31,13 @@ def print_wrapped(
     """Print a paragraph, wrapped to the terminal. `first` and `rest` precede its first and its other lines."""
     width = max(console.width - max(len(first), len(rest)), _MIN_WIDTH)
     content = text(message, severity)
-    for index, line in enumerate(_wrap(console, content.plain, width) or [""]):
+    lines: list[str] = []
+    for line in wrap(content.plain, width, length=cell_len):
+        # Split a word that is wider than the terminal, unless it is part of a command.
+        lines += [line] if " " in line or "`" in line else chop_cells(line, width)
+    for index, line in enumerate(lines or [""]):
         shown = Text(line, style="bold" if bold else content.style)
         console.print(Text(rest if index else first).append_text(shown), no_wrap=True, overflow="ignore", crop=False)
-
-
-def _wrap(console: Console, message: str, width: int) -> list[str]:
-    """Wrap a paragraph. A command wider than `width` continues with backslashes, so that it can be pasted."""
-    lines: list[str] = []
-    start = 0
-    for token in TOKEN.finditer(message):
-        if token[0].count("`") >= 2 and cell_len(token[0]) > width:
-            lines += _wrap_words(console, message[start : token.start()], width)
-            lines += split_command(token[0], width)
-            start = token.end() + 1
-    return lines + _wrap_words(console, message[start:], width)
-
-
-def _wrap_words(console: Console, words: str, width: int) -> list[str]:
-    if not words:
-        return []
-    glued = _UNBREAKABLE.sub(lambda match: match[0].replace(" ", _GLUE), words)
-    return [line.plain.replace(_GLUE, " ").rstrip() for line in Text(glued).wrap(console, width, overflow="fold")]
 
 
 def explain(console: Console, headline: str, severity: Severity | None, *details: str) -> None:
