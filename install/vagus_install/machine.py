@@ -81,6 +81,7 @@ class ControllerSpec(NamedTuple):
     joins: bool = False
     join_certificate_file: str = ""
     join_certificate: str = ""
+    issued_keys: str = ""
     reloads: bool = False
 
 

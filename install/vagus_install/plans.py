@@ -225,6 +225,7 @@ def controller_plan(controller: ControllerSpec, shipped: ShippedFiles, facts: Ho
     files = [
         *_base_files(CONTROLLER, controller.authority),
         _secret_file(CONTROLLER, "fleet.key", controller.fleet_key)._replace(restart=CONTROLLER),
+        _secret_file(CONTROLLER, "issued-keys.json", controller.issued_keys)._replace(restart=CONTROLLER),
         _secret_file(CONTROLLER, "operator-password", controller.operator_password)._replace(restart=CONTROLLER),
         _secret_file(CONTROLLER, "mqtt-password", controller.password),
         _settings_file(CONTROLLER_TOML, controller.settings, CONTROLLER, reloads=controller.reloads),

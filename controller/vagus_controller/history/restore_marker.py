@@ -18,6 +18,11 @@ def write(folder: Path) -> None:
     durable.write(folder / _NAME, b"")
 
 
+def exists(folder: Path) -> bool:
+    """Return whether the data `folder` has ever been restored."""
+    return (folder / _NAME).exists()
+
+
 def is_recent(folder: Path) -> bool:
     """Return whether the data `folder` was restored in the last few minutes. This call blocks."""
     try:

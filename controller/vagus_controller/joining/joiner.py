@@ -20,6 +20,7 @@ from msgspec.structs import replace
 
 from vagus_controller.config import Config, JoinConfig
 from vagus_controller.core.fleet.facts import JoinRecord
+from vagus_controller.history import restore_marker
 from vagus_controller.history.database import START_TIMEOUT_S
 from vagus_controller.joining import endpoints, issued_keys, key_salts, kinds, registry, registry_file, replica
 from vagus_controller.joining.kinds import BackupUse, NodeKind
@@ -434,7 +435,7 @@ class Joiner:
         """Return whether it is certain that no machine has had the keys of this name."""
         join = self.settings
         # A backup lacks the nodes that joined after it, and a standby may not have heard of the latest ones.
-        if (self._directory / "restored").exists() or join.brokers[:1] not in ((), (join.address,)):
+        if restore_marker.exists(self._directory) or join.brokers[:1] not in ((), (join.address,)):
             return False
         try:
             return key_salts.is_unused(self._registry, name) and name not in issued_keys.read(

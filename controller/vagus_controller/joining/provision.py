@@ -179,6 +179,12 @@ def _add_users(broker: Path, names: Sequence[str], known: Registry, key: bytes, 
         return mosquitto.password_line(user, broker_password(key, user, salt))
 
     salts = key_salts.salts_of(known, key, {})
+    # A node that has joined again gets a new password, even if the inventory lists it.
+    existing |= {
+        each.name: derive(each.name, salts[each.name])
+        for each in known.nodes
+        if salts[each.name] and each.joined_at is not None
+    }
     lines = {user: derive(user, salts.get(user, "")) for user in names} | {
         user: line
         for user, line in existing.items()

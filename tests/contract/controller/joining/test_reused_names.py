@@ -25,6 +25,8 @@ from vagus_controller.joining import issued_keys, provision, registry_file, repl
 from vagus_controller.joining.joiner import Claim, Joiner
 from vagus_controller.joining.membership import FleetMembership, fleet_hooks, known_names
 from vagus_controller.joining.registry import LINE_LIFETIME_S
+from vagus_controller.maintenance import keys, rollback_check
+from vagus_controller.maintenance.remote import RootShell
 from vagus_controller.models.records import Refused
 from vagus_controller.upgrade.orders import Upgrades
 from vagus_controller.views.snapshot import EngineSnapshot
@@ -300,6 +302,66 @@ def test_listed_name_gets_other_keys_each_time_it_returns(tmp_path: Path) -> Non
     assert has_keys_of_release_0_9(machines[0])
     assert has_keys_of_release_0_9(unpack("berlin", 4, (tmp_path / "nodes/berlin.tar").read_bytes()))
     assert Controller(tmp_path).join("tokyo", 5).key not in {each.key for each in machines}
+
+
+def test_rollback_names_the_nodes_with_salts_until_the_fleet_key_changes(
+    controller: Controller, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(rollback_check, "load", lambda _: controller.config)
+    settings = controller.folder / "controller.toml"
+    for number, name in enumerate(("berlin", "lima", "tokyo"), 1):
+        controller.join(name, number)
+    assert rollback_check.obstacle(settings) == ""
+    controller.join("tokyo", 4, again=True)
+    controller.remove("lima")
+    controller.line("lima")
+    assert "lock out lima, tokyo," in rollback_check.obstacle(settings)
+    controller.remove("lima")
+    (controller.folder / "fleet.key").write_text("ab" * 32)
+    controller.provision()
+    controller.start(controller.engine.dump_state(controller.now))
+    assert rollback_check.obstacle(settings) == ""
+    renewed = unpack("tokyo", 4, (controller.folder / "nodes/tokyo.tar").read_bytes())
+    assert renewed.key == controller.engine.keys.key("tokyo") == node_key(b"\xab" * 32, "tokyo")
+
+
+def test_key_change_gives_nothing_to_a_replaced_machine_that_answers_to_the_name(
+    controller: Controller, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    old, new = controller.join("tokyo", 1), controller.join("tokyo", 2, again=True)
+    settings, files = controller.folder / "agent.toml", [str(controller.folder / name) for name in ("keys", "b", "c")]
+    settings.write_text(
+        'fleet = "test"\nnode = "tokyo"\nkeys_file = "{}"\nmqtt.password_file = "{}"\nmqtt.ca_file = "{}"'.format(
+            *files
+        )
+    )
+    monkeypatch.setattr(keys, "_AGENT_SETTINGS", str(settings))
+    monkeypatch.setattr(keys, "_AGENT_FILES", tuple(files))
+
+    def connect(machine: Machine) -> bytes:
+        Path(files[0]).write_text(f'node = "{machine.key.hex()}"')
+        shells = {"tokyo": RootShell([], "root", controller.folder)}
+        return keys._connect(controller.config, shells, {}, print, KEY, controller.joiner.key_salts)["tokyo"].old_key
+
+    assert connect(new) == new.key
+    with pytest.raises(Refused, match="earlier node tokyo"):
+        connect(old)
+
+
+def test_broker_of_ansible_replaces_the_password_of_a_listed_node_that_joins_again(controller: Controller) -> None:
+    controller.join("tokyo", 1)
+    (controller.folder / "broker/acl").chmod(0o600)
+    (controller.folder / "broker/acl").write_text("# Written by Ansible")
+    passwords = controller.folder / "broker/passwords"
+    passwords.unlink()
+    passwords.write_text(
+        "".join(mosquitto.password_line(user, "from a playbook") + "\n" for user in ("controller", "tokyo"))
+    )
+    for number in (2, 3):
+        new = controller.join("tokyo", number, again=True)
+        assert passwords.read_text().split()[1:] == [mosquitto.password_line("tokyo", new.password)]
+    controller.remove("tokyo")
+    assert "tokyo" not in passwords.read_text()
 
 
 def test_damaged_list_of_issued_keys_does_not_keep_a_removed_node_in(controller: Controller) -> None:
