@@ -200,7 +200,10 @@ FAULTS: list[tuple[str, *tuple[Callable[[ScriptedFleet], object], ...]]] = [
     ("node", _drop_out_repeatedly),
     ("etcd", _lose_quorum),
     ("etcd", lambda fleet: fleet.set_etcd(alarms=("NOSPACE on tokyo",))),
-    ("etcd", lambda fleet: fleet.set_etcd(["tokyo"], answering=False, read_s=None, read_error="timed out")),
+    (
+        "etcd",
+        lambda fleet: fleet.set_etcd(["tokyo"], answering=False, absence="gone", read_s=None, read_error="timed out"),
+    ),
     ("load", lambda fleet: fleet.set_system("berlin", runnable=40)),
     ("machine", lambda fleet: fleet.set_system("berlin", throttling=Throttling(undervoltage=True))),
     (

@@ -341,7 +341,7 @@ class Controller:
         self._upgrades.backlog.restore(load_state("upgrade-backlog"))
         self._rollout.resume(load_state("upgrade-rollout"))
         self.state.restore()
-        self._deliveries.restore(self._settings.url_set_at(), self.operator.incidents())
+        self._deliveries.restore(self._settings.url_set_at())
         if restored.done() and restored.result():
             self._engine.on_restored_from_backup()
         self.notifications.start()

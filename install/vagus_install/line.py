@@ -35,7 +35,6 @@ from vagus_install import (
     monitoring,
     node,
     outside,
-    plans,
     record,
     repair,
     settings,
@@ -255,14 +254,9 @@ def download(folder: str) -> str:
         if not any(name.startswith(f"locks/{node.platform}-") for name in sums):
             raise InstallError(line_text.missing_platform(node.platform))
         release.check_node(node)
-        if hasattr(release, "missing"):
-            parts = module.Tree(pathlib.Path(module.DEFAULT_ROOT)).parts(release.version, PARTS)
-            while missing := release.missing(node, parts):
-                for name in missing:
-                    fetch(name)
-        else:
-            # The installer of release 0.2 cannot list the files that it needs, so download all of them.
-            for name in sums:
+        parts = module.Tree(pathlib.Path(module.DEFAULT_ROOT)).parts(release.version, PARTS)
+        while missing := release.missing(node, parts):
+            for name in missing:
                 fetch(name)
     except module.Refused as refused:
         raise InstallError(f"nothing was changed: {refused}") from None
@@ -336,7 +330,7 @@ def merge_edits(run: InstallRun, offered: NodeSpec) -> tuple[NodeSpec, list[str]
     # On an existing node, the access rules could close a port that is in use, so only the user may turn them on.
     is_off = existing is not None and not gains_failover and not settings.enforces_access(current)
     # The controller may offer a release that is older than itself, and that rejects the setting.
-    if is_off or not system.shipped().keys() >= set(plans.TAILSCALE_UNITS):
+    if is_off:
         offered = offered._replace(settings=settings.with_enforce_access(offered.settings, enforce=False))
     if existing in (None, offered.settings) or not run.is_edited(AGENT_TOML, record.read(system.path(ETC))):
         return offered, []

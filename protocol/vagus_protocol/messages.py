@@ -1285,15 +1285,12 @@ class ControllerPresence(Payload, frozen=True, kw_only=True):
     epoch: Count = 0
     version: Text = ""
     mode: Text = ""
-    # True if the controller understands `Link.every_s`, a link's current probe interval. Agents may then probe idle
-    # links less often. An older controller would see the longer time between replies and consider the link unusable.
+    # Always true. Without `paced`, `expands` and `has_dictionary`, agents of release 0.9 probe and report wastefully.
     paced: bool = False
-    # True if the controller accepts `Compressed` reports.
     expands: bool = False
     # Up to this load in tasks per core, nodes may hold their reports back (`Report.hold_s`). None if the controller
-    # needs every report, as in releases before 0.5.
+    # needs every report.
     calm_load: Number | None = None
-    # True if the controller has the dictionary in `report_dictionary.py`.
     has_dictionary: bool = False
 
 

@@ -17,7 +17,6 @@ DOCKER, PODMAN, SYSTEMD = "docker", "podman", "systemd"
 # The runtime of a service of Docker Swarm, which is named like a container.
 SWARM: Final = "swarm"
 SNAP_DOCKER_UNIT: Final = "snap.docker.dockerd"
-FIRST_RELEASE: Final = "0.8"
 WATCH_COMMAND: Final = "sudo vagus-agent setup --watch-containers"
 # The files that show that a container runtime is installed.
 RUNTIME_PROGRAMS: Final = {

@@ -125,12 +125,10 @@ def test_a_fault_is_notified_and_causes_no_further_reports(fleet, method, fields
     assert state.report.seq - before == 11
 
 
-def test_a_node_that_fails_over_or_has_an_old_agent_keeps_its_peers(fleet):
-    fleet.kiosk.version = "0.7.0"
-    fleet.resume("kiosk")
-    fleet.choose(pi=True, kiosk=True)
+def test_a_node_that_fails_over_keeps_its_peers(fleet):
+    fleet.choose(pi=True)
     fleet.run(10)
     nodes, entries = fleet.engine.fleet.nodes, fleet.engine.rosters.peers.mesh.entries
-    obstacles = [find_obstacle(nodes[name], entries[name]) for name in ("pi", "kiosk", "meter")]
-    assert obstacles == [FrugalObstacle.FAILS_OVER, FrugalObstacle.OLD_AGENT, None]
-    assert fleet.kiosk.peers == {"hub", "pi"}
+    obstacles = [find_obstacle(nodes[name], entries[name]) for name in ("pi", "meter")]
+    assert obstacles == [FrugalObstacle.FAILS_OVER, None]
+    assert not fleet.agents["pi"].is_frugal

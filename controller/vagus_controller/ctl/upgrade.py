@@ -11,15 +11,13 @@ from typing import Annotated, Any, Final
 
 import typer
 
-from vagus_controller.ctl.client import EXIT_UNREACHABLE, ApiClient, CtlError, decode
+from vagus_controller.ctl.client import EXIT_UNREACHABLE, ApiClient, CtlError
 from vagus_controller.ctl.output import new_console, parse_duration
 from vagus_controller.ctl.prose import print_wrapped
-from vagus_controller.ctl.site_summary import SMALL_FLEET_NODES
 from vagus_controller.ctl.upgrade_api import UpgradeApi, listed_nodes, new_order
 from vagus_controller.ctl.upgrade_batches import BatchRunner
 from vagus_controller.ctl.upgrade_steps import fetch_steps, print_outcome, print_steps
-from vagus_controller.models.views import JoiningView
-from vagus_controller.upgrade import advice, batches, health_gate, scope
+from vagus_controller.upgrade import batches, health_gate, scope
 from vagus_controller.upgrade.trial import ORDER_TIMEOUT_S, STALL_TIMEOUT_S, TrialLimits
 from vagus_protocol.upgrades import TRIAL_S, Order, State, is_older
 
@@ -169,7 +167,7 @@ class RolloutRunner:
             if nodes
         ]
         if refusing := [name for name in skipped if name in present]:
-            problems.append(self._explain_skipped(refusing, snapshot, rollback=rollback))
+            problems.append(self._explain_skipped(refusing, rollback=rollback))
         if problems:
             raise NodesLeftOut(" Also, ".join(problems))
         self._echo("Dry run: nothing was changed." if dry_run else "Done." if queue or skipped else "Nothing to do.")
@@ -214,20 +212,16 @@ class RolloutRunner:
         )
         return [name for name in off if name not in waiting]
 
-    def _explain_skipped(self, names: list[str], snapshot: health_gate.ApiSnapshot, *, rollback: bool) -> str:
-        versions = {node["name"]: node["version"] for node in snapshot["fleet"]["nodes"]}
+    def _explain_skipped(self, names: list[str], *, rollback: bool) -> str:
         if rollback:
             reason = "they run a controller or do not allow remote upgrades"
-            remedies = [advice.how_to_roll_back(name, versions[name]) for name in names]
+            self._echo(f"On {listed_nodes(names)}, run `sudo vagus-agent rollback`.")
         else:
             reason = "they do not allow remote upgrades"
-            joined = {node.name for node in decode(self._client.request("GET", "/joining"), JoiningView).nodes}
-            remedies = [advice.how_to_upgrade(name, versions[name], joined_by_line=name in joined) for name in names]
-        is_long = len(remedies) > SMALL_FLEET_NODES
-        for remedy in remedies[:1] if is_long else remedies:
-            self._echo(remedy)
-        if is_long:
-            self._echo("For another node's steps, repeat this command with its name and --dry-run.")
+            self._echo(
+                f"On {listed_nodes(names)}, run `sudo vagus-agent upgrade`. To let the controller upgrade a node from "
+                "now on, run `sudo vagus-agent upgrade --allow-remote` there."
+            )
         return f"these nodes were left out, because {reason}: {listed_nodes(names)}."
 
     def _plan_upgrade(

@@ -146,8 +146,7 @@ def _join_progress(
         return JoinProgress()
     snapshot = take_snapshot()
     pairs = [snapshot.pair(pair) for pair in engine.fleet.pairs_of(node)]
-    versions = {name: other.presence.version for name, other in engine.fleet.nodes.items() if other.presence}
-    progress = measure(node, pairs, members, versions, joined_by_line)
+    progress = measure(node, pairs, members)
     if engine.rosters.peers.is_left_out(node):
         return progress._replace(problems=(LEFT_OUT, *progress.problems))
     return progress

@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from typing import Final, NamedTuple
 
 from vagus_controller.core.detect.link.status import Condition
 from vagus_controller.core.fleet.mesh import MAX_FAILOVER_NODES
 from vagus_controller.models.phrases import path_name
 from vagus_controller.models.views import PairView
-from vagus_controller.upgrade import advice
 from vagus_protocol.messages import Member
 
 LEFT_OUT: Final = (
@@ -35,28 +34,15 @@ class JoinProgress(NamedTuple):
     problems: tuple[str, ...] = ()
 
 
-def measure(
-    node: str,
-    pairs: Sequence[PairView],
-    members: Mapping[str, Member],
-    versions: Mapping[str, str],
-    joined_by_line: Collection[str],
-) -> JoinProgress:
+def measure(node: str, pairs: Sequence[PairView], members: Mapping[str, Member]) -> JoinProgress:
     """Return the progress of `node`, which is reporting and is one of `members`, the nodes in its roster."""
     impossible, problems = 0, []
     for pair in pairs:
         peer = next(name for name in pair.nodes if name != node)
-        version = versions.get(peer, "")
         for path in (path for path in pair.paths if not path.proven):
             subject = f"{path_name(path.path).capitalize()} to {peer}"
-            ends = [members[name].tunnels.get(path.path) for name in pair.nodes if name in members]
-            if advice.lacks_upgrade_command(version) and all(end is not None and not end.endpoint for end in ends):
-                impossible += 1
-                remedy = advice.how_to_upgrade(peer, version, joined_by_line=peer in joined_by_line)
-                problems.append(f"{subject} needs release 0.3 or newer, because both nodes are behind NAT. {remedy}")
-            else:
-                impossible += path.verdict.state == Condition.HIDDEN
-                problems.append(f"{subject} is not proven: {path.unproven}.")
+            impossible += path.verdict.state == Condition.HIDDEN
+            problems.append(f"{subject} is not proven: {path.unproven}.")
     paths = sum(len(pair.paths) for pair in pairs)
     # Count only pairs that have paths. A pair has none until both nodes list each other as peers.
     peers = sum(bool(pair.paths) for pair in pairs)

@@ -37,11 +37,9 @@ def change(settings: Path, values: Mapping[str, object], echo: Printer) -> None:
     if not fleet.leads or load(settings).report == before.report:
         return
     reporting = [node for node in fleet.nodes if live.is_reporting(node)]
-    terms = {node.name: _term(node) for node in reporting if not node.version.startswith(("0.1.", "0.2."))}
+    terms = {node.name: _term(node) for node in reporting}
     echo("Waiting for the nodes")
     late = live.wait_for_nodes(before, terms, echo, lambda node: _term(node) > terms[node.name])
-    if outdated := [node.name for node in reporting if node.name not in terms]:
-        echo(f"Upgrade {', '.join(outdated)}: agents before 0.3 ignore these settings.")
     if absent := sorted((*late, *(node.name for node in fleet.nodes if node not in reporting))):
         echo(f"Not reporting now: {', '.join(absent)}. They get the settings when they connect.")
     echo("A key in a node's own [report] overrides these.")

@@ -16,8 +16,7 @@ from vagus_protocol.phrases import count as count
 from vagus_protocol.phrases import join_and as join_and
 from vagus_protocol.phrases import join_names as join_names
 
-# Agents of releases 0.1 and 0.2 report only the kind of relay, not its name. These labels are shown in place of the
-# name.
+# These labels are shown for a relay whose name is unknown.
 UNNAMED_RELAY: Final = {Relay.DERP: "DERP", Relay.PEER_RELAY: "peer relay"}
 # An ordinary word at the start of a text. Settings, addresses and pairs such as "a--b" do not match.
 _FIRST_WORD: Final = re.compile(r"([a-z]+(?:-[a-z]+)*)(?:'s)?(?:[ ,:;]|$)")

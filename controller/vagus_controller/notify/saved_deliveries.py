@@ -3,15 +3,12 @@
 from __future__ import annotations
 
 import logging
-import re
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Mapping
 from typing import Final
 
 import msgspec
 
 from vagus_controller.history.store import HistoryStore
-from vagus_controller.models.records import IncidentView
-from vagus_controller.models.views import HistoryQuery
 from vagus_controller.notify.delivery_record import DeliveryRecord
 from vagus_controller.notify.dispatcher import Dispatcher
 from vagus_controller.notify.heartbeat import HeartbeatSender
@@ -20,12 +17,6 @@ from vagus_protocol.json_text import from_json
 log = logging.getLogger("vagus.notify")
 
 _STATE_KEY: Final = "deliveries"
-# Release 0.6 saves no status. Its only traces of a delivery are this line in an incident's timeline, and the outcome
-# of a test in the ledger.
-_SENT_BY_0_6: Final = re.compile(r'sent the notification ".*" to the channel "([^"]+)"', re.DOTALL)
-_FAILED_TEST: Final = "failed: "
-# The number of recent entries that are searched for such traces. More would delay the controller's start.
-_SEARCHED_ENTRIES: Final = 200
 _UNDELIVERED: Final = "it has not accepted the notifications from before the restart yet"
 
 
@@ -45,21 +36,17 @@ class SavedDeliveries:
         self._clock = clock
         self._saved_outline: object = None
 
-    def restore(self, url_set_at: Mapping[str, float], open_incidents: Iterable[IncidentView]) -> None:
+    def restore(self, url_set_at: Mapping[str, float]) -> None:
         """Restore the status. Call this after the unsent notifications are queued again, and before delivery starts.
 
-        `url_set_at` maps each channel to the Unix time at which it got its URL, or to 0 if that is unknown. The
-        history may lack the newest steps of `open_incidents`.
+        `url_set_at` maps each channel to the Unix time at which it got its URL, or to 0 if that is unknown.
         """
         saved = _DeliveryStatus()
         records: dict[str, DeliveryRecord] = {}
         try:
             saved = from_json(self._store.load_state(_STATE_KEY) or b"{}", _DeliveryStatus)
             records = dict(saved.channels)
-            since = {name: max(saved.at, at) for name, at in url_set_at.items()}
             records |= {name: DeliveryRecord() for name, at in url_set_at.items() if at > saved.at}
-            for at, name, failure in sorted(set(self._attempts_in_history(since, open_incidents))):
-                records[name] = records.get(name, DeliveryRecord()).after(failure, at)
         except msgspec.MsgspecError as error:
             log.error("the saved delivery status is corrupt (%s): the next notification will show it", error)
         for notification in self._dispatcher.unsent():
@@ -68,20 +55,6 @@ class SavedDeliveries:
                 records[notification.channel] = record.after(_UNDELIVERED, self._clock())
         self._dispatcher.restore(records)
         self._heartbeat.restore(saved.heartbeat)
-
-    def _attempts_in_history(
-        self, since: Mapping[str, float], open_incidents: Iterable[IncidentView]
-    ) -> Iterator[tuple[float, str, str]]:
-        """Yield the time, channel and failure of each attempt that is later than the channel's time in `since`."""
-        for incident in (*open_incidents, *self._store.incidents(HistoryQuery(_SEARCHED_ENTRIES))) if since else ():
-            for step in incident.timeline:
-                match = _SENT_BY_0_6.fullmatch(step.text) if step.kind == "incident" else None
-                if match is not None and step.at > since.get(match[1], step.at):
-                    yield step.at, match[1], ""
-        for name, at in since.items():
-            for entry in self._store.ledger(HistoryQuery(_SEARCHED_ENTRIES, subject=name, since=at)):
-                if entry.action == "test":
-                    yield entry.at, name, entry.outcome.partition(_FAILED_TEST)[2]
 
     def save_if_changed(self) -> None:
         """Save a delivery or a change of state. To spare an SD card, do not save every heartbeat or failed retry."""

@@ -15,14 +15,6 @@ from typing import Any
 
 ApiSnapshot = dict[str, Any]
 
-# These warnings about a machine can stay open for days, and an upgraded agent may be the first to report them. They
-# neither block an upgrade nor count as its failure. The list is for controllers of release 0.6. Later ones mark each
-# incident themselves.
-UNRELATED_WARNINGS = (
-    *("read-only-disk", "missing-mount", "disk-errors", "degraded-raid", "low-disk-space", "full-conntrack-table"),
-    *("failed-service", "failing-check", "unknown-service-state", "kubernetes-pressure", "busy-cpu", "wrong-clock"),
-    *("no-coordination-server", "dns-failure"),
-)
 # In a fleet of more nodes than this, the controller changes the peers of monitored nodes by itself. This repeats
 # `mesh.SMALL_FLEET_NODES`, which this file cannot import.
 _SMALL_FLEET_NODES = 20
@@ -71,17 +63,14 @@ def observer_problem(snapshot: ApiSnapshot) -> str:
     return ""
 
 
-def _is_unrelated(incident: ApiSnapshot) -> bool:
-    if incident.get("blocks_upgrade") is not None:
-        return not incident["blocks_upgrade"]
-    state = incident.get("cause", {}).get("state")
-    return state in UNRELATED_WARNINGS and incident["severity"] == "warning" and incident["troubles"] <= 1
-
-
 def _disturbances(fleet: ApiSnapshot) -> list[ApiSnapshot]:
     """Return the open incidents, except those about settings, which may last for months or need the upgrade."""
     standing = [("fleet", "access"), ("fleet", "kubernetes")]
-    causes = ((incident, incident.get("cause", {})) for incident in fleet["incidents"] if not _is_unrelated(incident))
+    causes = (
+        (incident, incident.get("cause", {}))
+        for incident in fleet["incidents"]
+        if incident.get("blocks_upgrade") is not False
+    )
     return [incident for incident, cause in causes if (cause.get("scope"), cause.get("target")) not in standing]
 
 

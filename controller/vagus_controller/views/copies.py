@@ -16,7 +16,6 @@ from vagus_protocol.messages import CopyState, CopySupport
 STATES: Final = (
     "stopped",
     "silent",
-    "old-agent",
     CopySupport.OFF.value,
     CopySupport.UNAVAILABLE.value,
     CopyState.NOT_ALLOWED.value,
@@ -57,7 +56,7 @@ def _end(fleet: Fleet, name: str, peer: str, now: float) -> CopyEnd:
     elif node.report_at is None or now - node.report_at > fleet.silent_after(node):
         state = "silent"
     elif copies is None:
-        state = "old-agent"
+        state = "unknown"
     elif copies.support in (CopySupport.OFF, CopySupport.UNAVAILABLE):
         state = copies.support
     elif copies.support == CopySupport.ON and copies.peers and entry is not None and entry.state in _PEER_STATES:

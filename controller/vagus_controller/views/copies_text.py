@@ -17,7 +17,6 @@ NOT_ALLOWED: Final = "the leading controller has not allowed it"
 
 _REASONS: Final[dict[str, str]] = {
     "stopped": "the agent on {node} is stopped",
-    "old-agent": "the agent on {node} is older than release 0.4",
     CopySupport.OFF: "copies.enabled or steering.enabled is false on {node}",
     CopySupport.UNAVAILABLE: "the kernel of {node} refused the rules{error}. Run `sudo vagus-agent doctor` there",
     CopyState.NO_STANDBY: "{node} has no other working path to {peer}",

@@ -15,7 +15,6 @@ const REFRESH_MS = 2000;
 /** @type {Record<string, [string, string]>} */
 const STATES = { running: ['unknown', 'The rollout is running'], done: ['ok', 'The last rollout is done'], failed: ['warning', 'The last rollout is incomplete'] };
 const NAMES_SHOWN = 12;
-const BEFORE_UPGRADE_COMMAND = /^0\.[0-2]\b/;
 
 /** @type {Api.UpgradesView | null} */
 let shown = null;
@@ -43,9 +42,7 @@ export function drawUpgrades(fleet) {
   const online = new Set(fleet.nodes.filter((node) => node.online).map((node) => node.name));
   const done = fleet.nodes.length - behind.length;
   const closedOff = behind.filter((name) => online.has(name) && !nodes.some((node) => node.name === name));
-  const tooOld = fleet.nodes.some((node) => closedOff.includes(node.name) && BEFORE_UPGRADE_COMMAND.test(node.version));
-  const hint = tooOld ? ' For releases before 0.3, see `sudo vagusctl upgrade --dry-run`.' : '';
-  const remedy = `Run \`sudo vagus-agent upgrade --allow-remote\` there, which gives this controller root access.${hint}`;
+  const remedy = 'Run `sudo vagus-agent upgrade --allow-remote` there, which gives this controller root access.';
   replaceChildren(
     place('upgrades'),
     behind.length ? status('unknown', `Not on release ${version}: ${listed(behind)}`) : status('ok', `All nodes run release ${version}`),

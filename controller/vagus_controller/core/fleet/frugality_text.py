@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from vagus_controller.core.fleet.frugality import FIRST_RELEASE, FrugalObstacle
+from vagus_controller.core.fleet.frugality import FrugalObstacle
 
 _REASONS: Final = {
     FrugalObstacle.NO_ROSTER: (
@@ -16,7 +16,6 @@ _REASONS: Final = {
         "`vagus_frugal: true` with Ansible"
     ),
     FrugalObstacle.RUNS_ETCD: "it runs etcd, and vagus must probe the links between etcd's members",
-    FrugalObstacle.OLD_AGENT: f"its agent is older than {FIRST_RELEASE}. First run `sudo vagusctl upgrade {{node}}`",
 }
 
 

@@ -11,7 +11,6 @@ from typing import Final, NamedTuple
 from msgspec.structs import replace
 
 from vagus_controller.core.fleet.fleet import Fleet, Pair
-from vagus_controller.core.fleet.frugality import has_old_agent
 from vagus_controller.core.fleet.mesh import Mesh, NodeRole, form_mesh
 from vagus_controller.core.fleet.node import NodeState
 from vagus_controller.core.fleet.witness_pairs import WitnessInput, WitnessPairs
@@ -153,7 +152,7 @@ class PeerPlan:
                 runs_etcd=state.runs_etcd or name in etcd_members,
                 own_links=sum(len(each.paths) for each in in_file),
                 listed_by=len(fleet.watchers(name)),
-                frugal=False if has_old_agent(state) else fleet.profile_of(name).frugal,
+                frugal=fleet.profile_of(name).frugal,
             )
             if role._replace(listed_by=before.listed_by) != before:
                 self._members = None

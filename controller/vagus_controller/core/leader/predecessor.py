@@ -15,7 +15,7 @@ from msgspec.structs import replace
 from vagus_controller.core.failover.policy import FailoverPolicy, Intent, Pair
 from vagus_controller.core.fleet.fleet import Fleet
 from vagus_controller.core.moves.assignments import Term
-from vagus_protocol.messages import Assignment, Desired, Origin
+from vagus_protocol.messages import Assignment, Desired
 
 
 class Predecessor:
@@ -71,14 +71,11 @@ def _intent_from(assignment: Assignment, previous: Intent | None, paths: list[st
     Return None if the pair uses its primary path by default. Such a pair needs no record.
     """
     is_primary = assignment.path == paths[0]
-    # The origin records who chose the path. Older controllers do not send the origin, so it arrives as "default". If
-    # such a pair is not on its primary path, assume that the move was automatic.
-    origin: Origin = "auto" if assignment.origin == "default" and not is_primary else assignment.origin
+    origin = assignment.origin
     same = previous is not None and previous.path == assignment.path
     if not assignment.trial:
         if previous is not None and same:
-            merged_origin = previous.origin if assignment.origin == "default" and not is_primary else assignment.origin
-            return replace(previous, origin=merged_origin, trial_from="", trial_from_origin="default", drill=False)
+            return replace(previous, origin=origin, trial_from="", trial_from_origin="default", drill=False)
         return (
             None
             if is_primary and origin == "default"

@@ -24,10 +24,7 @@ _DOCTOR: Final = "run `sudo vagus-agent doctor` on {node}"
 _HINDRANCES: Final[dict[Hindrance, tuple[str, str]]] = {
     Objection.NO_CONTACT: ("the controller has no contact with the fleet", ""),
     Objection.NOT_REPORTING: ("{node} is not reporting", f"if you can log in, {_BY_HAND}"),
-    Objection.OLD_AGENT: (
-        "{node} has no Tailscale, or its agent is older than 0.7",
-        f"upgrade the agent, or {_BY_HAND}",
-    ),
+    Objection.OLD_AGENT: ("{node} reports nothing about Tailscale", f"if it has Tailscale, {_BY_HAND}"),
     Objection.NO_WITNESS: ("no peer with a working Tailscale confirms the fault", ""),
     Objection.NO_COORDINATION: ("Tailscale's coordination server is unreachable", ""),
     Objection.PEERS_FAIL_TOO: ("the peers of {node} do not reach each other either", ""),
@@ -43,7 +40,7 @@ _HINDRANCES: Final[dict[Hindrance, tuple[str, str]]] = {
         "if the fault remains, check whether a firewall or the provider of {node} blocks WireGuard",
     ),
     Objection.LEAVES_FAILED_UNIT: (
-        "the unit is disabled or failed during a stop, or the agent on {node} is older than 0.9",
+        "the unit is disabled or failed during a stop",
         "",
     ),
     RestartOutcome.FAILED: ("systemd cannot restart the unit", _READ_LOG),

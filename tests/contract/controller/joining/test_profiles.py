@@ -246,18 +246,14 @@ def test_unreadable_file_is_not_overwritten(tmp_path: Path) -> None:
     assert (tmp_path / FILE_NAME).read_text() == '{"nodes": {"pi"'
 
 
-def test_frugal_is_stored_carried_over_and_refused_for_an_old_agent(fleet: OwnedFleet) -> None:
+def test_frugal_is_stored_and_carried_over(fleet: OwnedFleet) -> None:
     def choose(node: str, *, frugal: bool) -> list[str]:
         asyncio.run(fleet.parts.editor.change(node, UNSET, UNSET, frugal=frugal, who="ann"))
         fleet.load_profiles()
         fleet.run(3)
         return [name for name, agent in fleet.agents.items() if agent.is_frugal]
 
-    fleet.agents["disk"].version = "0.7.0"
-    fleet.resume("disk")
     assert choose("pi", frugal=True) == ["pi"]
-    with pytest.raises(Refused, match="vagusctl upgrade disk"):
-        choose("disk", frugal=True)
     fleet.agents["pi"].stop()
     fleet.run(100)
     fleet.replace("pi", "path")

@@ -73,12 +73,12 @@ def test_status_survives_the_upgrade_and_a_restart(
     assert not any(SECRET.encode() in file.read_bytes() for file in controller.folder.glob("vagus.db*"))
 
 
-def test_channel_with_a_backlog_from_release_0_6_counts_as_failing(tmp_path: Path) -> None:
+def test_channel_with_a_backlog_from_before_the_restart_counts_as_failing(tmp_path: Path) -> None:
     store = HistoryStore(f"sqlite:///{tmp_path}/vagus.db", 90.0, 100)
     dispatcher = Dispatcher([Channel(name="ops")], lambda: None, lambda _notification: None)
     facts: dict[str, Any] = {"what": "began", "severity": Severity.CRITICAL, "title": "a is down", "text": ""}
     dispatcher.send([Notification(channel="ops", incident=1, at=time.time(), **facts)])
-    SavedDeliveries(store, dispatcher, HeartbeatSender(time.time), time.time).restore({"ops": 0.0}, ())
+    SavedDeliveries(store, dispatcher, HeartbeatSender(time.time), time.time).restore({"ops": 0.0})
     assert [view.state for view in dispatcher.views(lambda _name: "")] == ["fails"]
 
 

@@ -344,27 +344,3 @@ def test_slow_restart_loop_has_not_recovered_after_a_reboot(machine: Machine, pe
     machine.start_agent()
     assert "over: " not in crash(5)
     assert "over: " in machine.live(5400)
-
-
-# --- older agents ----------------------------------------------------------------------------------------------------
-
-
-def test_older_agent_ends_no_fault_that_it_cannot_see(machine: Machine) -> None:
-    add_btrfs(machine, missing="1\n", error_stats="write_errs 1\n")
-    machine.mount("/tmp", "tmpfs tmpfs rw")
-    machine.mount(POD_VOLUME, "ext4 /dev/longhorn/pvc-1 ro", flags="rw")
-    machine.usage["/tmp"] = 1.0
-    machine.bus.fail("nginx.service")
-    machine.live()
-    assert len(machine.fleet.engine.machines.verdicts("a")) == 5
-    cut_list = Units(failed=tuple(f"check@{number}.service" for number in range(32)))
-    sent = machine.fleet.live(400, on_a(omitted_mounts=None, units=cut_list))
-    assert "over" not in [each.what for each in sent]
-
-
-def test_restart_of_an_older_agent_ends_no_restart_loop() -> None:
-    fleet = HealthHarness(step_s=60)
-    fleet.live(600, on_a(omitted_mounts=None, units=Units(restarting=("zigbee.service",))))
-    new_run = on_a(omitted_mounts=None, units=Units(), session="second")
-    assert "over" not in [each.what for each in fleet.live(5400, new_run)]
-    assert "over" in [each.what for each in fleet.live(900, new_run)]

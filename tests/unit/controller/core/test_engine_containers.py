@@ -15,7 +15,6 @@ from unit.controller.core.health_harness import HEALTHY_UNITS, NOON, HealthHarne
 from vagus_agent.workloads import helper
 from vagus_controller.config import HealthRule, Window
 from vagus_controller.settings.loader import validation_errors
-from vagus_lab.offline import messages as build
 from vagus_protocol.messages import Disk
 
 RUNNING, STOPPED = details("running"), details("exited")
@@ -95,13 +94,6 @@ def test_docker_without_the_helper_is_a_blind_spot_once_it_has_containers(kiosk)
     assert "cannot watch the container runtime Docker" in title
     kiosk.machine.has_helper = True
     assert "can watch" in kiosk.live(5)
-
-
-def test_required_container_is_unknown_with_an_older_agent(kiosk):
-    kiosk.fleet.receive("a", "presence", build.presence("a", "b", "c", version="0.7.0"))
-    kiosk.require("container:viewer")
-    [sent] = kiosk.fleet.live(1200)
-    assert sent.cause.state == "unknown-service-state"
 
 
 def test_user_service_that_starts_often_is_suspected_without_the_helper_and_judged_with_it(kiosk):

@@ -180,7 +180,7 @@ def test_stopped_service_is_a_fault_only_while_it_is_required() -> None:
     assert kinds(harness.live(300, fault)) == ["over"]
 
 
-def test_required_service_on_an_old_agent_is_reported_as_unknown() -> None:
+def test_required_service_on_a_node_without_systemd_is_reported_as_unknown() -> None:
     [sent] = HealthHarness(REQUIRE_K3S).live(960, on_a(units=None))
     assert "the state of k3s.service on a is unknown" in sent.title
 
@@ -246,4 +246,3 @@ def test_fault_reaches_prometheus_and_home_assistant_but_blocks_no_upgrade() -> 
     assert blockers() == []
     harness.live(30, on_a(disks=disk(1.0)))
     assert len(blockers()) == 1
-    assert set(health_gate.UNRELATED_WARNINGS) < set(BY_CODE)

@@ -441,7 +441,7 @@ def test_operator_restarts_at_once_and_during_a_pause():
 @pytest.mark.parametrize(
     ("change", "words"),
     [
-        (lambda fleet: fleet.repair.update(a=None), "older than 0.7"),
+        (lambda fleet: fleet.repair.update(a=None), "nothing about Tailscale"),
         (lambda fleet: fleet.silent.add("a"), "a is not reporting"),
         (lambda fleet: fleet.set_repair("a", allowed=False), TURN_ON),
         (lambda fleet: fleet.set_repair("a", attempts_left=0), "2 attempts in 6 h"),

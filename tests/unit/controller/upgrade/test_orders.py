@@ -168,19 +168,15 @@ def test_rollout_skips_a_node_that_disallows_remote_upgrades_and_names_it_in_the
         harness.controller.order("b", Order(id="1", action="upgrade"), "ann", harness.fleet.now)
 
 
-def test_nodes_from_before_the_upgrade_command_get_commands_that_their_release_has(harness):
-    harness.fleet.upgrade("a", version="0.3.0")
+def test_nodes_that_are_left_out_get_the_command_to_run_there(harness):
     harness.followers.clear()
     harness.restart_controller()
     with pytest.raises(CtlError, match="left out"):
         harness.run()
-    recent, joined, by_hand = harness.output[-3:]
-    assert "On a, run `sudo vagus-agent upgrade`" in recent
-    assert "`sudo vagusctl nodes add b --again`" in joined
-    assert "./install-release --release . --upgrade" in by_hand
+    assert "run `sudo vagus-agent upgrade`" in harness.output[-1]
     with pytest.raises(CtlError, match="left out"):
         harness.run(rollback=True)
-    assert ["vagus-agent rollback" in line for line in harness.output[-3:]] == [True, False, False]
+    assert "vagus-agent rollback" in harness.output[-1]
 
 
 def test_upgrade_during_open_incident_needs_a_recorded_reason(harness):

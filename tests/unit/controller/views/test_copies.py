@@ -52,7 +52,6 @@ def test_protected_pair_sums_the_rescued_packets_of_both_ends() -> None:
 @pytest.mark.parametrize(
     ("copies", "state", "words"),
     [
-        (None, "old-agent", f"{NOT_COPIED}, because the agent on b is older than release 0.4."),
         (Copies(support="off"), "off", "because copies.enabled or steering.enabled is false on b."),
         (Copies(support="unavailable", error="No such file"), "unavailable", "b refused the rules (No such file). Run"),
         (Copies(support="unavailable"), "unavailable", "the kernel of b refused the rules. Run"),
@@ -149,7 +148,7 @@ def test_stream_sends_new_counts_with_the_pair_and_not_with_the_node() -> None:
 
 def test_vagusctl_groups_pairs_by_the_reason_why_they_are_not_protected() -> None:
     harness = CopiesHarness()
-    harness.set_copies("c", None)
+    harness.set_copies("c", Copies(support="off"))
     harness.set_peer("a", "b", rescued=1)
     harness.run(1)
     pairs, output = snapshot(harness).full_view().pairs, StringIO()
@@ -157,9 +156,9 @@ def test_vagusctl_groups_pairs_by_the_reason_why_they_are_not_protected() -> Non
     print_copies(Console(file=output, width=200), pairs[1:2])
     assert output.getvalue().splitlines() == [
         "Packet copies, which reduce loss during a failover, are on for 1 of 3 pairs.",
-        f"- {NOT_COPIED}, because the agent on c is older than release 0.4. This affects a--c, b--c.",
+        f"- {NOT_COPIED}, because copies.enabled or steering.enabled is false on c. This affects a--c, b--c.",
         "Since the agents started, copies carried 1 packet that would have been lost.",
-        f"{NOT_COPIED}, because the agent on c is older than release 0.4.",
+        f"{NOT_COPIED}, because copies.enabled or steering.enabled is false on c.",
     ]
 
 

@@ -21,8 +21,6 @@ _MAX_WITNESSES: Final = 3
 OFFLINE_S: Final = 120.0
 # An agent needs this many seconds after its probes have failed to get a first reply to its pings.
 _FIRST_PING_S: Final = 4.0
-# Agents of these releases do not ping a peer whose agent is silent.
-_RELEASES_WITHOUT_PINGS: Final = ("0.1.", "0.2.", "0.3.", "0.4.")
 # Link states in which probes get no replies. Only replies matter for liveness. A reply proves that a machine is alive,
 # even if the path cannot carry real traffic.
 UNANSWERED: Final = (LinkState.DOWN, LinkState.SUSPECT)
@@ -56,9 +54,7 @@ def check_peers(fleet: Fleet, node: str, now: float) -> tuple[bool | None, tuple
 
 def expects_ping_replies(fleet: Fleet, witness: str, node: str) -> bool:
     """Return whether `witness` pings `node` while the node's agent is silent, and the access rules let it."""
-    presence, state = fleet.nodes[witness].presence, fleet.nodes.get(node)
-    if presence is not None and presence.version.startswith(_RELEASES_WITHOUT_PINGS):
-        return False
+    state = fleet.nodes.get(node)
     if state is None:
         return True
     if is_new_witness(state, witness) and state.report is not None:

@@ -148,10 +148,6 @@ class QuorumDetector:
         self._certificates = members.MemberCertificates()
         self._quota = QuotaMonitor()
         self._secession = SecessionWatch()
-        # Maps each node to the session ID that its agent had when the node's etcd member last answered. An agent gets a
-        # new session ID whenever it restarts. The controller tracks this itself, because agents of release 0.1 do not
-        # report whether their member has ever answered.
-        self._answered: dict[str, str] = {}
         self._member_nodes: frozenset[str] = frozenset()
         self._leadership: tuple[str, int] | None = None
         self._leadership_at = self._out_of_sight_at = 0.0
@@ -204,7 +200,6 @@ class QuorumDetector:
             return self._verdict, math.inf
         was_well = self._verdict is not None and (self._verdict.state, self._verdict.severity) == _WELL
         reports = {state.name: etcd for state in hosts if (etcd := _fresh_etcd_report(fleet, state, now)) is not None}
-        self._answered |= {name: fleet.nodes[name].session for name, etcd in reports.items() if etcd.answering}
         # Pass all nodes, not only the nodes known to run etcd. A node that died before this controller started has
         # never reported that it runs etcd.
         self._update_membership(list(fleet.nodes.values()), reports, now)
@@ -362,13 +357,13 @@ class QuorumDetector:
             for state in hosts:
                 etcd = _last_etcd_report(state)
                 if etcd is None or not etcd.learner:
-                    voters.append(_classify_voter(fleet, state.name, state, self._answered, now))
+                    voters.append(_classify_voter(fleet, state.name, state, now))
             return voters
         for member in self._membership:
             if not member.learner:
                 node = self._node_of.get(member.id)
                 state_or_none = fleet.nodes.get(node) if node is not None else None
-                voter = _classify_voter(fleet, node or member.name or member.id, state_or_none, self._answered, now)
+                voter = _classify_voter(fleet, node or member.name or member.id, state_or_none, now)
                 etcd = voter.etcd
                 if etcd is not None and (self._is_other_cluster(etcd) or etcd.member_id not in ("", member.id)):
                     # The etcd member that now runs on this node is not the voter from the member list. Its reads
@@ -390,9 +385,8 @@ class QuorumDetector:
             if voter.etcd is not None and voter.condition == "failing":
                 since = self._reads_failing_since[voter.name] = previous.get(voter.name, now)
                 reported_s = voter.etcd.reads_failing_s
-                # Failed reads are tolerated for as long as an election may take. Older agents do not report how long
-                # reads have been failing. But if etcd's timers are short, an election finishes before a single read
-                # times out. An election then cannot explain even one failed read, so do not wait.
+                # Failed reads are tolerated for as long as an election may take. If etcd's timers are short, an
+                # election finishes before a single read times out. A failed read of unknown age then cannot be waiting.
                 too_long = reported_s is None and timers.read_outlasts_election
                 waits = not too_long and max(now - since, reported_s or 0.0) < timers.election_limit_s
             adjusted.append(voter._replace(status=VoterStatus.READS_WAIT) if waits else voter)
@@ -471,13 +465,7 @@ class QuorumDetector:
         near_quota = self._quota.check(reports)
         if not any(isinstance(finding, Alarm) and finding.kind == NOSPACE for finding in findings):
             findings += near_quota
-        return [
-            finding
-            for finding in findings
-            if not isinstance(finding, Unnamed)
-            or unmoved
-            or members.needs_service_address(fleet, self._membership, finding)
-        ]
+        return findings
 
     # --- Leader changes ----------------------------------------------------------------------------------------------
 
@@ -618,11 +606,8 @@ def _fresh_etcd_report(fleet: Fleet, state: NodeState, now: float) -> Etcd | Non
     return _last_etcd_report(state) if fleet.is_fresh(state, now) else None
 
 
-def _classify_voter(fleet: Fleet, name: str, state: NodeState | None, answered: dict[str, str], now: float) -> Voter:
-    """Determine the status of one voting member.
-
-    `answered` maps each node to the session ID that its agent had when the node's etcd member last answered.
-    """
+def _classify_voter(fleet: Fleet, name: str, state: NodeState | None, now: float) -> Voter:
+    """Determine the status of one voting member."""
     if state is None:
         return Voter(name, None, VoterStatus.NO_AGENT)
     node, etcd = state.name, _fresh_etcd_report(fleet, state, now)
@@ -632,8 +617,7 @@ def _classify_voter(fleet: Fleet, name: str, state: NodeState | None, answered: 
         return Voter(name, node, _answering_status(etcd), etcd)
     if etcd.absence == "unasked":
         return Voter(name, node, VoterStatus.UNASKED, etcd)
-    gone = etcd.absence == "gone" or (not etcd.absence and answered.get(node) == state.session)
-    status = VoterStatus.GONE if gone else VoterStatus.VACANT
+    status = VoterStatus.GONE if etcd.absence == "gone" else VoterStatus.VACANT
     return Voter(name, node, status, etcd, members.absence_reason(etcd), state.oom.is_still_down(ETCD))
 
 

@@ -43,10 +43,6 @@ class EtcdError(StrEnum):
     UNTRIED = "not tried yet"
     # etcd's error for reads that were pending during a leader election. The next read succeeds.
     ELECTED = "leader changed"
-    # Release 0.1 agents use these phrases for an etcd member that does not answer.
-    NO_ANSWER = "no answer"
-    REFUSED = "refused the connection"
-    CONNECTION_REFUSED = "connection refused"
 
 
 class EtcdTimers(NamedTuple):

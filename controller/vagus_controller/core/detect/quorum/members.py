@@ -28,7 +28,6 @@ from vagus_controller.core.detect.quorum.facts import (
     Absence,
     Alarm,
     BlamedLink,
-    EtcdError,
     EtcdFinding,
     EtcdTimers,
     ImpairedLink,
@@ -225,16 +224,7 @@ def _system(fleet: Fleet, node: str, now: float) -> System | None:
 
 def absence_reason(etcd: Etcd) -> Absence:
     """Return why an etcd member does not answer, according to its agent: "stuck", "stopped", or "" if unknown."""
-    if etcd.fault:
-        return "stuck" if etcd.fault == "late" else "stopped" if etcd.fault == "refused" else ""
-    return _absence_from_text(etcd.reason)
-
-
-def _absence_from_text(reason: str) -> Absence:
-    """Return why a member does not answer, based on the error text. Release 0.1 agents send no error code."""
-    if EtcdError.NO_ANSWER in reason or "frozen" in reason:
-        return "stuck"
-    return "stopped" if EtcdError.REFUSED in reason or EtcdError.CONNECTION_REFUSED in reason else ""
+    return "stuck" if etcd.fault == "late" else "stopped" if etcd.fault == "refused" else ""
 
 
 # --- Problems that are independent of the quorum state ---------------------------------------------------------------
@@ -268,7 +258,7 @@ def find_pinned_addresses(
     movable = {
         address for state in fleet.nodes.values() if state.presence is not None for address in state.presence.addresses
     }
-    # Also recognise Tailscale addresses directly, because release 0.1 agents do not report a member's path.
+    # Also recognise Tailscale addresses directly, because a member's path is known only if its agent has a link to it.
     tailscale_addresses = {
         address for member in listed for address in peer_hosts(member) if is_tailscale_address(address)
     } - movable
@@ -280,29 +270,6 @@ def find_pinned_addresses(
         return []
     names = sorted({paths[member.id] for member in listed if member.id in paths})
     return [Unmoved(tuple(sorted(used)), () if used == tailscale_addresses else tuple(names))]
-
-
-def needs_service_address(fleet: Fleet, listed: Sequence[EtcdMember], finding: Unnamed) -> bool:
-    """Return whether a member's certificate must include the node's service address (the address that vagus moves).
-
-    Agents before release 0.4 always complain if the certificate lacks the service address. The complaint is wrong if
-    the members communicate only over a LAN, and never use the service addresses. This function detects that case.
-
-    Call this only if the addresses of all members can fail over.
-    """
-    used = {address for member in listed for address in peer_hosts(member)}
-    if not used or not _is_address(finding.where.rpartition(":")[0].strip("[]")):
-        return True
-    service = {address for state in fleet.nodes.values() if state.presence for address in state.presence.addresses}
-    return not used.isdisjoint({finding.address, *(address.partition("/")[0] for address in service)})
-
-
-def _is_address(host: str) -> bool:
-    try:
-        ip_address(host)
-    except ValueError:
-        return False
-    return True
 
 
 def peer_hosts(member: EtcdMember) -> list[str]:

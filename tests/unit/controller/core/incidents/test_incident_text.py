@@ -242,7 +242,8 @@ def test_quorum_incident_states_what_is_unknown_about_a_missing_member(reason: s
     quorum = QuorumDetector(harness.config)
     for name in harness.names:
         status = build.member(name, *harness.peers(name))
-        harness.report(name, etcd=status if reason is None or name != "db-3" else Etcd(answering=False, reason=reason))
+        silent = Etcd(answering=False, reason=reason or "", fault="late" if "no answer" in str(reason) else "refused")
+        harness.report(name, etcd=status if reason is None or name != "db-3" else silent)
     if reason is None:
         harness.deliver(build.goodbye("db-3"))
     quorum_trouble = Trouble(quorum.evaluate(harness.fleet, harness.now), harness.now)

@@ -13,12 +13,8 @@ from vagus_controller.core.detect.machine.check import Check, Timing, always
 from vagus_controller.core.detect.machine.observation import Observation
 from vagus_controller.models.phrases import count
 from vagus_protocol.health import SYSTEMD_REMEDY, explain_blind_spot, is_blind_spot
-from vagus_protocol.messages import MAX_BROKEN_UNITS, Unread
+from vagus_protocol.messages import Unread
 from vagus_protocol.upgrades import OLDEST_RELEASE, is_older
-
-# An agent of release 0.6 lists this many file systems, and none of these.
-_MAX_DISKS_0_6: Final = 24
-_TMPFS_SINCE_0_7: Final = ("/tmp", "/run", "/dev/shm")
 
 _CODE: Final = "blind-spot"
 SEES_AGAIN: Final = "vagus can watch {subject} on {node} again"
@@ -44,14 +40,6 @@ class OldAgent(NamedTuple):
     version: str
 
 
-def is_before_0_6(seen: Observation) -> bool:
-    return seen.report.clock is None and seen.report.units is None and is_before_0_7(seen)
-
-
-def is_before_0_7(seen: Observation) -> bool:
-    return seen.system is None or seen.system.omitted_mounts is None
-
-
 def cannot_read(seen: Observation, file_name: str) -> bool:
     """Return whether the agent cannot read one of its sources, such as "fstab"."""
     return any(entry.what.endswith(f"/{file_name}") for entry in seen.unread)
@@ -63,8 +51,6 @@ def may_be_unlisted(seen: Observation, mount: str) -> bool:
         return True
     if any(disk.mount == mount for disk in seen.disks):
         return False
-    if is_before_0_7(seen):
-        return is_before_0_6(seen) or mount in _TMPFS_SINCE_0_7 or len(seen.disks) >= _MAX_DISKS_0_6
     return bool(seen.system.omitted_mounts) or cannot_read(seen, "mountinfo")
 
 
@@ -77,10 +63,7 @@ def may_be_omitted(seen: Observation, unit: str) -> bool:
 
 
 def _omitted_patterns(seen: Observation) -> tuple[str, ...]:
-    if (units := seen.report.units) is None:
-        return ()
-    is_cut = is_before_0_7(seen) and MAX_BROKEN_UNITS in (len(units.failed), len(units.restarting))
-    return ("*",) if is_cut and not (units.more_failed or units.more_restarting) else units.omitted
+    return seen.report.units.omitted if seen.report.units is not None else ()
 
 
 def _omitted_mounts(seen: Observation) -> Iterator[tuple[str, OmittedMounts]]:
@@ -132,7 +115,7 @@ CHECKS: Final[tuple[Check[Any], ...]] = (
         find=_omitted_mounts,
         facts=OmittedMounts,
         fixed_subject="mounts",
-        is_hidden=lambda seen, _: is_before_0_7(seen),
+        is_hidden=lambda seen, _: seen.system is None,
         title="vagus cannot watch all file systems on {node}",
         recovery=SEES_AGAIN,
         can_be_harmless=True,

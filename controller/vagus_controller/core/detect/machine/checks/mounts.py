@@ -97,8 +97,8 @@ def is_unread(seen: Observation, mount: str) -> bool:
 
 
 def _has_unknown_health(seen: Observation, mount: str) -> bool:
-    if blind_spots.is_before_0_7(seen):
-        return is_unread(seen, mount) or blind_spots.is_before_0_6(seen)
+    if seen.system is None:
+        return True
     causes = [entry.cause for entry in seen.unread if entry.what == mount]
     return any(cause not in _SPACE_ONLY for cause in causes) if causes else is_unread(seen, mount)
 
@@ -108,8 +108,7 @@ def _has_unknown_errors(seen: Observation, mount: str) -> bool:
     facts = seen.faults.get(("disk-errors", mount))
     had_counter = isinstance(facts, DiskErrors | BtrfsErrors) and facts.errors is not None
     lacks_counter = any(disk.mount == mount and disk.errors is None and disk.type for disk in seen.disks)
-    is_skipped = _is_pod_volume(mount) and blind_spots.is_before_0_7(seen)
-    return _has_unknown_health(seen, mount) or (had_counter and lacks_counter) or is_skipped
+    return _has_unknown_health(seen, mount) or (had_counter and lacks_counter)
 
 
 def _file_systems(seen: Observation) -> tuple[Disk | DamagedMount, ...]:
@@ -190,7 +189,7 @@ CHECKS: Final[tuple[Check[Any], ...]] = (
         code="read-only-disk",
         find=lambda seen: ((mount, ReadOnlyVolume(mount)) for mount in _read_only(seen, of_pods=True)),
         facts=ReadOnlyVolume,
-        is_hidden=lambda seen, mount: blind_spots.is_before_0_7(seen) or is_unread(seen, mount),
+        is_hidden=is_unread,
         title="a pod's volume turned read-only on {node}",
         recovery="disk {subject} on {node} is writable again",
         detail=lambda volume: f"the pod cannot save data in {volume.mount}",
@@ -230,7 +229,7 @@ CHECKS: Final[tuple[Check[Any], ...]] = (
         code="disk-errors",
         find=_btrfs_errors,
         facts=BtrfsErrors,
-        is_hidden=lambda seen, mount: blind_spots.is_before_0_7(seen) or _has_unknown_errors(seen, mount),
+        is_hidden=_has_unknown_errors,
         title="disk {subject} has errors on {node}",
         recovery="disk {subject} on {node} reports no errors",
         detail=lambda disk: f"btrfs recorded {count(disk.errors, 'error')}",
@@ -245,10 +244,7 @@ CHECKS: Final[tuple[Check[Any], ...]] = (
         code="disk-errors",
         find=lambda seen: ((entry.what, CrashedMount(entry.what)) for entry in seen.unread if entry.cause == CRASHED),
         facts=CrashedMount,
-        is_hidden=lambda seen, mount: (
-            _has_unknown_health(seen, mount)
-            or (blind_spots.is_before_0_7(seen) and all(disk.mount != mount for disk in seen.disks))
-        ),
+        is_hidden=_has_unknown_health,
         title="the program behind {subject} crashed on {node}",
         recovery="disk {subject} on {node} reports no errors",
         impact="its files cannot be read",
@@ -262,8 +258,7 @@ CHECKS: Final[tuple[Check[Any], ...]] = (
         find=lambda seen: ((disk.device, disk) for disk in (seen.system.worn_disks if seen.system else ())),
         facts=WornDisk,
         is_hidden=lambda seen, _: (
-            blind_spots.is_before_0_7(seen)
-            or any(blind_spots.cannot_read(seen, file) for file in ("life_time", "pre_eol_info"))
+            seen.system is None or any(blind_spots.cannot_read(seen, file) for file in ("life_time", "pre_eol_info"))
         ),
         title="the eMMC storage {subject} is wearing out on {node}",
         recovery="{subject} on {node} no longer reports wear",

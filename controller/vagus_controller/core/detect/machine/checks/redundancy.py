@@ -7,7 +7,7 @@ from shlex import quote
 from typing import Any, Final, NamedTuple
 
 from vagus_controller.core.detect.machine.check import Check
-from vagus_controller.core.detect.machine.checks.blind_spots import cannot_read, is_before_0_6, is_before_0_7
+from vagus_controller.core.detect.machine.checks.blind_spots import cannot_read
 from vagus_controller.core.detect.machine.observation import Observation
 from vagus_protocol.health import raid_remedy
 from vagus_protocol.messages import DegradedPool, DegradedRaid
@@ -46,7 +46,7 @@ CHECKS: Final[tuple[Check[Any], ...]] = (
         code="degraded-raid",
         find=lambda seen: ((raid.device, raid) for raid in _raids(seen) if not raid.inactive),
         facts=DegradedRaid,
-        is_hidden=lambda seen, _: seen.system is None or is_before_0_6(seen) or cannot_read(seen, "mdstat"),
+        is_hidden=lambda seen, _: seen.system is None or cannot_read(seen, "mdstat"),
         title="RAID {subject} is degraded on {node}",
         recovery=_RECOVERY,
         detail=lambda raid: (
@@ -59,7 +59,7 @@ CHECKS: Final[tuple[Check[Any], ...]] = (
         code="degraded-raid",
         find=lambda seen: ((raid.device, InactiveRaid(raid.device)) for raid in _raids(seen) if raid.inactive),
         facts=InactiveRaid,
-        is_hidden=lambda seen, _: is_before_0_7(seen) or cannot_read(seen, "mdstat"),
+        is_hidden=lambda seen, _: seen.system is None or cannot_read(seen, "mdstat"),
         title="RAID {subject} is not running on {node}",
         recovery=_RECOVERY,
         impact="its data is unavailable",
@@ -71,7 +71,7 @@ CHECKS: Final[tuple[Check[Any], ...]] = (
         find=_pools,
         facts=DegradedPool,
         is_hidden=lambda seen, _: (
-            is_before_0_7(seen) or any(cannot_read(seen, file) for file in ("mountinfo", "btrfs", "state", "missing"))
+            seen.system is None or any(cannot_read(seen, file) for file in ("mountinfo", "btrfs", "state", "missing"))
         ),
         title="RAID {subject} is degraded on {node}",
         recovery=_RECOVERY,

@@ -17,7 +17,7 @@ from vagus_controller.core.detect.machine.check import (
     never,
 )
 from vagus_controller.core.detect.machine.checks import workloads
-from vagus_controller.core.detect.machine.checks.blind_spots import is_before_0_7, may_be_omitted
+from vagus_controller.core.detect.machine.checks.blind_spots import may_be_omitted
 from vagus_controller.core.detect.machine.checks.service_checks import CHECK_PREFIX
 from vagus_controller.core.detect.machine.observation import Observation
 from vagus_protocol.messages import Units
@@ -28,8 +28,6 @@ _KUBERNETES_UNITS: Final = re.compile(
     r"(k3s(-agent|-node)?|rke2-(server|agent)|k0s(controller|worker)|snap\.microk8s\.daemon-.*"
     r"|kubelet|kube-apiserver|containerd|crio|etcd)\.service"
 )
-# An agent before 0.7 lists no undecided services, and needs this many seconds to find the slowest loop again.
-_LOOP_WITH_OLD_AGENT_S: Final = 5700.0
 _DOCKER_UNITS: Final = ("docker.service", f"{SNAP_DOCKER_UNIT}.service", "containerd.service")
 _NO_UNITS: Final = Units()
 
@@ -76,8 +74,7 @@ def _restarting(seen: Observation) -> list[str]:
 
 def _may_still_loop(seen: Observation, name: str) -> bool:
     has_just_booted = seen.system is not None and 0 < seen.system.uptime_s < LOOP_AFTER_BOOT_S
-    warm_up_s = _LOOP_WITH_OLD_AGENT_S if is_before_0_7(seen) else WARM_UP_S
-    return may_be_omitted(seen, name) or seen.trends.watched_s < warm_up_s or has_just_booted
+    return may_be_omitted(seen, name) or seen.trends.watched_s < WARM_UP_S or has_just_booted
 
 
 def _is_not_required(seen: Observation, name: str) -> bool:
@@ -112,9 +109,9 @@ def _unknown(seen: Observation) -> Iterator[tuple[str, UnknownUnit]]:
 
 def _explain_unknown(unit: UnknownUnit) -> str:
     if is_workload(unit.name):
-        return "upgrade the agent if it is older than 0.8, and run `sudo vagus-agent doctor`"
+        return "run `sudo vagus-agent doctor`"
     if is_watched(unit.name):
-        return "upgrade the agent if it is older than 0.6, and check `sudo systemctl status dbus --no-pager`"
+        return "check `sudo systemctl status dbus --no-pager`"
     return (
         "this unit belongs to one login, command or container, and cannot be watched. Remove the rule that requires it"
     )

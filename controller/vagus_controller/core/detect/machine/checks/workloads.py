@@ -14,7 +14,6 @@ from vagus_controller.core.detect.machine.checks.service_checks import CHECK_PRE
 from vagus_controller.core.detect.machine.observation import Observation
 from vagus_protocol import workloads
 from vagus_protocol.messages import RuntimeProblem, Workload
-from vagus_protocol.upgrades import is_older
 from vagus_protocol.workloads import RuntimeCause, WorkloadState
 
 F = TypeVar("F")
@@ -85,10 +84,7 @@ def _listed(seen: Observation, name: str) -> Workload | None:
 
 
 def _has_not_looked(seen: Observation) -> bool:
-    if seen.report.workloads is not None:
-        return False
-    version = seen.around.agent_version
-    return seen.trends.watched_s < _FIRST_POLL_S or (bool(version) and is_older(version, workloads.FIRST_RELEASE))
+    return seen.report.workloads is None and seen.trends.watched_s < _FIRST_POLL_S
 
 
 def _causes(seen: Observation, name: str) -> set[str]:

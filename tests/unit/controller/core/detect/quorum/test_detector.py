@@ -13,6 +13,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 import wording
+from unit.controller.core.detect.quorum.etcd_harness import STOPPED
 from vagus_agent.collectors import etcd_timers
 from vagus_controller.config import FailoverConfig, QualityConfig
 from vagus_controller.core.detect.quorum import members
@@ -44,7 +45,8 @@ class QuorumHarness(FleetHarness):
         self.report(node, etcd=member(node, *self.peers(node), **changes), links=link_reports)
 
     def report_silent_etcd(self, node: str, reason: str = "connection refused") -> None:
-        self.report(node, etcd=Etcd(answering=False, reason=reason))
+        fault = "refused" if "refused" in reason else "late"
+        self.report(node, etcd=Etcd(answering=False, reason=reason, absence="gone", fault=fault))
 
     def verdict(self) -> Verdict:
         return self.quorum.evaluate(self.fleet, self.now)
@@ -349,7 +351,9 @@ def test_member_that_never_answered_is_matched_to_its_node_by_address() -> None:
         name = f"pi-{number}"
         harness.deliver(presence(name, *harness.peers(name), addresses=(f"10.9.0.{number}/32",), etcd_member=True))
         etcd = Etcd(answering=True, member_id=f"id-{number}", leader_id="id-1", term=2, read_s=0.01, members=members)
-        harness.report(name, etcd=etcd if number < 3 else Etcd(answering=False, reason="frozen"))
+        harness.report(
+            name, etcd=etcd if number < 3 else Etcd(answering=False, reason="frozen", absence="never", fault="late")
+        )
     view = harness.view()
     assert [row.node for row in view.members] == ["pi-1", "pi-2", "pi-3"]
     assert view.verdict.state == "at-risk"
@@ -394,16 +398,14 @@ def test_quorum_evidence_names_relayed_link_between_members() -> None:
 # --- Agents that cannot query their etcd member ----------------------------------------------------------------------
 
 NOT_QUERIED = Etcd(answering=False, absence="unasked", reason="etcd3 cannot be imported; install it: …")
-# Agents of release 0.1 do not send the `absence` field when they cannot query etcd.
-NOT_QUERIED_0_1 = Etcd(answering=False, reason="etcd3 cannot be imported, install vagus[etcd]: No module named 'etcd3'")
 NEVER = Etcd(answering=False, absence="never", reason="127.0.0.1:2379 refused the connection")
 GONE = Etcd(answering=False, absence="gone", reason="127.0.0.1:2379 refused the connection")
 
 
 @pytest.mark.parametrize(
     ("etcd", "severity"),
-    [(NOT_QUERIED, Severity.UNKNOWN), (NOT_QUERIED_0_1, Severity.WARNING), (NEVER, Severity.WARNING)],
-    ids=["agent cannot query", "agent of release 0.1 cannot query", "endpoint never answered"],
+    [(NOT_QUERIED, Severity.UNKNOWN), (NEVER, Severity.WARNING)],
+    ids=["agent cannot query", "endpoint never answered"],
 )
 @pytest.mark.parametrize("size", [1, 3])
 def test_quorum_is_unknown_when_no_agent_ever_reached_its_member(etcd: Etcd, severity: Severity, size: int) -> None:
@@ -446,16 +448,6 @@ def test_new_controller_counts_members_that_died_before_it_started(suffix: str) 
     _spread(harness)
     harness.fleet.online_at = harness.now
     assert harness.verdict().state == "lost"
-
-
-def test_quorum_is_unknown_when_agents_of_release_0_1_lack_the_etcd_library() -> None:
-    harness = cluster(3)
-    harness.verdict()
-    harness.advance(2.0)
-    for name in DB:
-        harness.deliver(presence(name, *harness.peers(name), session=f"{name}-s2", etcd_member=True))
-        harness.report(name, etcd=NOT_QUERIED_0_1, session=f"{name}-s2")
-    assert harness.verdict().state == "unknown"
 
 
 def test_member_that_cannot_be_queried_does_not_count_as_failed() -> None:
@@ -706,7 +698,7 @@ def test_lost_quorum_names_each_missing_member_and_the_paths_that_still_reach_it
                 for path in ("overlay", "backup")
             )
             harness.report_etcd(name, links=link_reports, **TIMED_OUT)
-        frozen = Etcd(answering=False, reason="no answer from 127.0.0.1:2379 in 2 s")
+        frozen = Etcd(answering=False, absence="gone", fault="late", reason="no answer from 127.0.0.1:2379 in 2 s")
         harness.report(gone[-1], etcd=frozen, links=links(*gone[:-1], state="down"))
         harness.verdict()
     verdict = harness.verdict()
@@ -931,7 +923,7 @@ def test_member_that_reports_no_cluster_id_is_assumed_to_be_in_the_cluster() -> 
 def test_full_file_system_is_named_as_the_reason_why_a_member_stopped() -> None:
     harness = cluster(3)
     full = system(disks=(Disk(mount="/var", used=1.0, free_bytes=0),))
-    harness.report("db-3", etcd=Etcd(answering=False, reason="127.0.0.1:2379 refused the connection"), system=full)
+    harness.report("db-3", etcd=STOPPED, system=full)
     assert "etcd is not running on db-3. On db-3, /var is full" in harness.verdict().reason
 
 
@@ -1084,20 +1076,8 @@ def test_etcd_alarm_or_certificate_expiry_appears_in_the_title_of_the_incident(
     assert chain.startswith(f"{title}. "), chain
 
 
-@pytest.mark.parametrize(
-    ("hosts", "warned"),
-    [
-        (("192.168.1.1", "192.168.1.2", "192.168.1.3"), False),
-        (("[fd00::1]", "[fd00::2]", "[fd00::3]"), False),
-        (("100.64.0.1",), False),
-        (("10.99.0.1", "10.99.0.2", "10.99.0.3"), True),
-        (("192.168.1.1", "10.99.0.2", "192.168.1.3"), True),
-        (("100.64.0.1", "100.64.0.2", "100.64.0.3"), True),
-    ],
-)
-def test_certificate_must_list_the_service_address_only_if_etcd_uses_that_address(
-    hosts: tuple[str, ...], warned: bool
-) -> None:
+def test_certificate_that_lacks_the_service_address_is_a_warning() -> None:
+    hosts = ("10.99.0.1", "10.99.0.2", "10.99.0.3")
     harness = QuorumHarness(*DB[: len(hosts)])
     member_list = tuple(
         EtcdMember(id=f"id-{name}", name=name, peer_urls=(f"https://{host}:2380",))
@@ -1109,5 +1089,5 @@ def test_certificate_must_list_the_service_address_only_if_etcd_uses_that_addres
     certificate = Certificate(where=f"{hosts[0]}:2380", expires_s=90 * DAY, missing="10.99.0.1")
     harness.report_etcd("db-1", members=member_list, certificates=(certificate,))
     verdict = harness.verdict()
-    assert ("unnamed" in verdict.facts.problems) is warned
-    assert (verdict.state, verdict.severity) == ("healthy", Severity.WARNING if warned else Severity.OK)
+    assert "unnamed" in verdict.facts.problems
+    assert (verdict.state, verdict.severity) == ("healthy", Severity.WARNING)
