@@ -159,11 +159,6 @@ def decode(data: bytes, errors: str = "strict") -> str:
     return text
 
 
-def has_encoding_mark(data: bytes) -> bool:
-    """Return whether `data` has a byte-order mark or looks like UTF-16."""
-    return json.detect_encoding(data) != "utf-8"
-
-
 def trimmed(text: str) -> str:
     """Strip all kinds of whitespace and invisible characters from both ends of `text`."""
     while (stripped := text.strip().strip(INVISIBLE)) != text:

@@ -118,13 +118,8 @@ def _prompt_password(name: str) -> str:
 
 def _read_stdin_line() -> str:
     """Return the first line of standard input. The input may be a file from a text editor, for example in UTF-16."""
-    data = sys.stdin.buffer.readline(text.MAX_BYTES)
-    if text.has_encoding_mark(data):
-        # The input may be UTF-16, where a newline takes two bytes. `readline` stops between the two bytes, so read the
-        # rest of the input before decoding.
-        data += sys.stdin.buffer.read(text.MAX_BYTES)
     try:
-        return text.first_line(text.decode(data))
+        return text.first_line(text.decode(sys.stdin.buffer.read(text.MAX_BYTES)))
     except text.UnusableFile as error:
         raise Refused(f"standard input: {error}; nothing was changed") from None
 
