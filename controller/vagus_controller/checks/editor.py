@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import re
 import unicodedata
 from asyncio import Lock, sleep
 from collections import Counter, defaultdict
 from collections.abc import Callable
+from contextlib import suppress
 from typing import Final
 
 from msgspec.structs import replace
@@ -24,6 +26,7 @@ from vagus_controller.models.service_checks import CheckTrialView, StoredCheck
 from vagus_protocol.checks import MAX_CHECKS, MAX_CHECKS_PER_NODE, CheckTarget, parse_target, validate
 
 # Seconds between two looks for the result of a trial.
+_INTERNATIONAL_HOST: Final = re.compile(r"^(\w+://|)([^/:?#]*[^\0-\x7f][^/:?#]*)")
 _POLL_S: Final = 0.1
 
 
@@ -122,7 +125,8 @@ class CheckEditor:
                 await self._store.commit(lambda: moved)
 
     def _validated(self, name: str, check: StoredCheck) -> tuple[str, StoredCheck]:
-        name, check = " ".join(unicodedata.normalize("NFC", name).split()), replace(check, target=check.target.strip())
+        name = " ".join(unicodedata.normalize("NFC", name).split())
+        check = replace(check, target=_ascii_host(check.target.strip()))
         if problem := validate(check.order(name)):
             raise InvalidCheckError(problem.message[0].lower() + problem.message[1:])
         return name, check if check.node else replace(check, node=self._suggest(check.target))
@@ -179,6 +183,16 @@ class CheckEditor:
 
     def _audit(self, who: str, node: str, text: str) -> None:
         self._engine.outbox.decision(who, "settings", node, text)
+
+
+def _ascii_host(target: str) -> str:
+    """Return `target` with an international host name in the form xn--…, which agents expect."""
+    import idna
+
+    # Python's own codec follows an older standard, and would turn faß.example into another host, fass.example.
+    with suppress(UnicodeError):
+        return _INTERNATIONAL_HOST.sub(lambda found: found[1] + idna.encode(found[2], uts46=True).decode(), target)
+    return target
 
 
 def _host(target: str) -> str:

@@ -60,6 +60,16 @@ def test_unusable_file_is_kept_and_stops_no_check(tmp_path: Path, content: str) 
     assert (orders, file.read_text()) == ([], content)
 
 
+@pytest.mark.parametrize(
+    ("typed", "stored"),
+    [("https://Bücher.example/A?b", "https://xn--bcher-kva.example/A?b"), ("faß.example:80", "xn--fa-hia.example:80")],
+)
+def test_international_host_name_is_stored_as_agents_expect_it(tmp_path: Path, typed: str, stored: str) -> None:
+    editor = SimulatedFleet(ONE_HOME).open_checks(tmp_path).editor
+    asyncio.run(editor.add("Shop", StoredCheck(target=typed, node="pi-1"), who="ann"))
+    assert editor.checks["Shop"].target == stored
+
+
 def test_checks_follow_a_replacement_and_outlast_a_removal(tmp_path: Path) -> None:
     fleet = SimulatedFleet(ONE_HOME)
     checks, engine = fleet.open_checks(tmp_path), fleet.controller.engine
