@@ -13,10 +13,12 @@ def listing(title: str, items: Iterable[str]) -> str:
 def node_changes(node: str, *, monitor_only: bool, keep: bool) -> list[str]:
     """List what becoming a node changes on a machine. `keep` is whether it keeps its Tailscale addresses."""
     agent = f"start vagus-agent as {f'node {node}' if node else 'a new node'}, with its settings in /etc/vagus"
+    credentials = "give the agent a copy of any etcd or k3s client certificate found here"
     if monitor_only:
-        return [agent, "change no route, firewall rule or interface until you turn failover on"]
+        return [agent, credentials, "change no route, firewall rule or interface until you turn failover on"]
     return [
         agent,
+        credentials,
         "add the interface wg-vagus, routing table 5180 and vagus' nftables tables",
         "copy the Tailscale addresses to lo, and adapt Tailscale's firewall and flannel"
         if keep

@@ -30,6 +30,7 @@ from vagus_controller.api.encoding import encoding_error
 from vagus_controller.api.idle_connections import IdleConnections
 from vagus_controller.api.serving import listen, serve_until_cancelled
 from vagus_controller.config import JoinConfig
+from vagus_controller.joining import tailnet_only
 from vagus_controller.joining.joiner import Claim, Joiner
 from vagus_controller.joining.shared_joiner import SharedClaim, SharedJoiner
 from vagus_controller.models.records import Refused
@@ -230,9 +231,10 @@ async def serve_joining(
             break
         await asyncio.sleep(_CERTIFICATE_POLL_S)
     site = JoinSite(joiner, upgrades, shared)
+    listener = listen("new nodes", "join", join.host, join.port)
     await serve_until_cancelled(
         site,
-        listen("new nodes", "join", join.host, join.port),
+        listener._replace(clients=tailnet_only.CLIENTS) if tailnet_only.applies(join) else listener,
         max_connections=_MAX_CONNECTIONS,
         before_shutdown=site.idle.close_all,
         lifespan="off",

@@ -9,10 +9,9 @@ from ipaddress import IPv4Address, ip_address, ip_network
 from typing import Final
 
 from vagus_controller.config import PRIVATE_NETWORKS, is_private_address
-from vagus_install import consent, names, survey
+from vagus_install import consent, survey
 from vagus_install.machine import InstallError
 from vagus_install.system import LocalSystem
-from vagus_protocol.tailscale import TAILSCALE_RANGES
 
 _HOME_NETWORK: Final = ip_network("192.168.0.0/16")
 # The last network is the shared range of Tailscale and carrier-grade NAT.
@@ -43,12 +42,6 @@ def choose(system: LocalSystem, ask: consent.Ask) -> str:
         "nothing was changed: this machine has no public IPv4 address. Pass the name or address at which all nodes "
         "can reach it without Tailscale: --address vps.example.org"
     )
-
-
-def needs_tailscale(host: str) -> bool:
-    if names.is_address(host):
-        return any(ip_address(host) in network for network in TAILSCALE_RANGES)
-    return host.rstrip(".").endswith(".ts.net")
 
 
 def home_address(system: LocalSystem) -> str:

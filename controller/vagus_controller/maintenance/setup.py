@@ -10,8 +10,9 @@ from pathlib import Path
 from typing import Final
 
 from vagus_controller.config import Config
+from vagus_controller.joining import tailnet_only
 from vagus_controller.joining.provision import Printer, is_managed_by_ansible, provision
-from vagus_controller.maintenance import own_address, page_access
+from vagus_controller.maintenance import page_access
 from vagus_controller.settings.loader import load
 from vagus_install import apparmor, consent, mosquitto, outside, plans, survey
 from vagus_install.apply import InstallRun
@@ -67,7 +68,7 @@ def set_up(
     provision(config, settings.parent, brokers, echo if join is None or config.nodes else lambda _: None)
     for note in apparmor.allow_broker(run):
         echo(f"To do: {note}")
-    run.apply(broker, reload=[BROKER])
+    run.apply(tailnet_only.with_broker_filter(broker, config), reload=[BROKER])
     for note in _open_firewall(run, config, port, confirm):
         echo(f"To do: {note}")
     plan = plans.controller_plan(
@@ -86,7 +87,7 @@ def _open_firewall(run: InstallRun, config: Config, broker_port: int, confirm: c
     if not firewall:
         return ()
     ports = {"the broker": broker_port} | ({"the join line": join.port} if join is not None else {})
-    if join is not None and join.monitor_only and own_address.needs_tailscale(join.address):
+    if join is not None and tailnet_only.applies(join):
         steps = [outside.open_to_tailnet(firewall, number, service) for service, number in ports.items()]
     else:
         steps = [outside.open_port(firewall, f"{number}/tcp", service) for service, number in ports.items()]

@@ -21,3 +21,8 @@ def test_advice_undoes_only_what_the_line_did(was_monitored: bool | None, is_mon
     state = {"others": 0, "peers": 0, "problems": []}
     *_, last = line_text.summary(parameters, ["100.64.0.2"], state, was_monitored=was_monitored)
     assert last.startswith(advice)
+
+
+@pytest.mark.parametrize("monitor_only", [False, True])
+def test_changes_include_the_copy_of_etcds_certificate(monitor_only: bool) -> None:
+    assert "copy of any etcd" in " ".join(line_text.node_changes("pi", monitor_only=monitor_only, keep=True))
