@@ -132,8 +132,12 @@ def test_fields_of_the_account_files_change_only_together_with_their_format_vers
         rewritten = json.loads(msgspec.json.encode(msgspec.convert(stored, kind)))
         # Without these fields, a session merely gets the usual limits. A new version would sign everyone out.
         for session in (*stored.get("sessions", {}).values(), *rewritten.get("sessions", {}).values()):
-            for field in ("stays", "browser", "address"):
+            for field in ("stays", "browser", "address", "subject"):
                 session.pop(field, None)
+        # Without these, an OpenID user's token works as in release 0.9, and gets a week again after the next upgrade.
+        for token in (*stored.get("tokens", ()), *rewritten.get("tokens", ())):
+            for field in ("subject", "owner_role", "lapses_at"):
+                token.pop(field, None)
         assert rewritten == stored or stored["v"] < files.VERSION, (
             f"raise VERSION in accounts/files.py: {name} has other fields"
         )

@@ -83,7 +83,8 @@ def test_sign_out_that_cannot_be_saved_says_so_and_is_saved_later(tmp_path: Path
         assert response.status_code == 503
         assert "a restart of the controller would undo that" in response.text
         assert not link_opens(server, cookie)
-        until(lambda: key not in next(tmp_path.rglob("sessions.json")).read_text(), "the sign-out is saved")
+        until(lambda: not server.access.problems, "the sign-out is saved")
+        assert key not in (tmp_path / "sessions.json").read_text()
 
 
 @pytest.mark.parametrize(("method", "body"), [("PUT", {"password": PASSWORD}), ("DELETE", None)])
