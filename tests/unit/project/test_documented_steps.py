@@ -34,11 +34,6 @@ SECTIONS_NOT_RUN = {
     ("maintenance.md", "Upgrade"): "it needs a clone: test_footprint.py and test_readme.py run these commands",
     ("recipes/ansible-upgrade.md", "Upgrade with Ansible"): "it needs Ansible: test_rollout.py runs these playbooks",
     ("recipes/move-controller.md", "Change the controller's address"): "tests/rollout/test_joining.py runs it",
-    ("reference/upgrade-notes.md", "From 0.7 to 0.8"): "it has a placeholder for the channel's name",
-    ("reference/upgrade-notes.md", "From 0.6 to 0.7"): "test_previous_release.py runs its command",
-    ("reference/upgrade-notes.md", "From 0.5 to 0.6"): "test_previous_release.py runs the step that all nodes need",
-    ("reference/upgrade-notes.md", "From 0.4 to 0.5"): "tests/rollout/test_joining.py runs its command",
-    ("reference/upgrade-notes.md", "From 0.2 to 0.3"): "it needs a fleet of release 0.2",
 }
 
 
