@@ -1,4 +1,4 @@
-"""Stores the choice that a node is frugal. It is not in agent.toml, where release 0.7 would reject it."""
+"""Stores the choice that a node is frugal."""
 
 from __future__ import annotations
 

@@ -44,7 +44,7 @@ NETMAP: Final = "vagus-netmap"
 FALLBACK: Final = "vagus-fallback"
 NAMES: Final = "vagus-names"
 NFTABLES: Final = "vagus-nftables"
-# The units that only nodes with Tailscale have. Releases before 0.5 do not ship them.
+# The units that only nodes with Tailscale have.
 TAILSCALE_UNITS: Final = (f"{FALLBACK}.service", f"{NETMAP}@.service", f"{NETMAP}.socket", f"{ACCESS}.service")
 
 _WIREGUARD_GO_DROP_IN: Final = """\

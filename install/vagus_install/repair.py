@@ -1,7 +1,6 @@
 """Stores whether vagus may restart a stuck tailscaled on this node, and installs the root units that do so.
 
-The choice is the existence of `REPAIR_FILE` and not a key in agent.toml, because release 0.6 rejects unknown keys and
-must still start after a rollback. A node that does not allow restarts has no root units for them.
+The choice is the existence of `REPAIR_FILE`. A node that does not allow restarts has no root units for them.
 """
 
 from __future__ import annotations

@@ -16,7 +16,7 @@ the receiver, such as 192.168.1.10. That node finds the tag invalid and does not
 
 All entries are optional. `Ping.observed` comes first. It is followed by either `Ping.candidates` or the counter. The
 counter is the sender's current nonce, and lets the peer distinguish new pings from replayed pings. The counter is
-encoded as an IPv6 address with port 0. Release 0.3 ignores the counter and its flag.
+encoded as an IPv6 address with port 0.
 """
 
 from __future__ import annotations

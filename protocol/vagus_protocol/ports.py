@@ -1,7 +1,7 @@
 """Defines the messages that an agent uses to ask a peer about the peer's listening ports and firewall.
 
 Each message is JSON, and travels inside a full-size probe packet in place of the padding. The packet's authentication
-tag also covers the message; see `probe.py`. Agents of release 0.2 ignore these messages.
+tag also covers the message; see `probe.py`.
 """
 
 from __future__ import annotations
@@ -52,7 +52,7 @@ class Query(Struct, frozen=True, kw_only=True, tag="query"):
     # All of the receiver's ports that the sender has found blocked on this path. If this is None, the receiver keeps
     # the list from the previous query.
     blocked: Annotated[tuple[Port, ...], Meta(max_length=64)] | None = None
-    # The address from which the sender connects. Releases before 0.5 leave it empty.
+    # The address from which the sender connects.
     source: str = ""
 
 
@@ -73,7 +73,7 @@ class TrafficQuery(Struct, frozen=True, kw_only=True, tag="traffic-query"):
     """Asks the receiver to check whether it forwards traffic for `prefixes`.
 
     The sender routes these networks through the receiver, or would like to. `drops` is True if the sender has found
-    that a backup drops part of the pair's traffic (`drops.py`). Releases before 0.7 never set it.
+    that a backup drops part of the pair's traffic (`drops.py`).
     """
 
     prefixes: Annotated[tuple[str, ...], Meta(max_length=MAX_PREFIXES)] = ()
@@ -85,7 +85,7 @@ class TrafficAnswer(Struct, frozen=True, kw_only=True, tag="traffic-answer"):
 
     `tailscale_ports` are the answering node's TCP ports on which tailscaled itself handles the connections.
     `unforwarded` are the query's prefixes that the node would forward on no backup. The node repeats its answer when
-    these change. Releases before 0.7 list none.
+    these change.
     """
 
     tailscale_ports: Annotated[tuple[Port, ...], Meta(max_length=MAX_PORTS)] = ()

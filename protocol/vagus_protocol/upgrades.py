@@ -74,7 +74,7 @@ class Status(Struct, frozen=True, kw_only=True):
 
     nonce: Token
     state: State | None = None
-    # Whether the node can wait on the open connection. Since 0.8.
+    # Whether the node can wait on the open connection.
     can_wait: bool = False
 
 
@@ -89,7 +89,7 @@ class UpgradeAnswer(Struct, frozen=True, kw_only=True):
     version: Token = ""
     digest: Token = ""
     order: Order | None = None
-    # Whether the controller keeps the connection open until it has an order. Since 0.8.
+    # Whether the controller keeps the connection open until it has an order.
     may_wait: bool = False
 
 

@@ -15,7 +15,7 @@ def fit(names: Collection[str], before: Sequence[str]) -> tuple[tuple[str, ...],
     """Return the names that fit, and patterns for the others. `before` is the previous result.
 
     The instances of a template take turns with all other units, so that thousands of them cannot displace one service.
-    Names keep their order, because a controller of release 0.6 reads only the beginning of the list.
+    Names keep their order.
     """
     places = {name: place for place, name in enumerate(before)}
     ordered = sorted(names, key=lambda name: (places.get(name, len(places)), "@" in name, name))

@@ -86,9 +86,8 @@ def _reasons(config: Config) -> dict[CopyState, tuple[str, str]]:
     return {
         CopyState.NOT_ALLOWED: not_allowed if config.automatic else ("this node has automatic = false", ""),
         CopyState.PEER_UNSUPPORTED: (
-            "the other end runs a release before 0.4, or its copies are off or unavailable",
-            "upgrade the other end. If it is up to date, check copies.enabled there, and look for the kernel's error "
-            "in its agent's log",
+            "the other end's copies are off or unavailable",
+            "check copies.enabled on the other end, and look for the kernel's error in its agent's log",
         ),
         CopyState.NO_STANDBY: ("no other path is known to work", "restore the paths that are down"),
         CopyState.METERED: ("every other path that works is metered", ""),

@@ -113,7 +113,7 @@ class AgentStatus:
     # This node's etcd member, and the peers that run the other members.
     etcd: messages.Etcd | None = None
     etcd_peers: frozenset[str] = frozenset()
-    # None if the running agent is older than release 0.7.
+    # None if the running agent has not sent it.
     machine: MachineState | None = None
     is_frugal: bool = False
 

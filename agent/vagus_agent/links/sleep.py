@@ -23,7 +23,7 @@ CHECK_S: Final = 600.0
 OVERDUE_S: Final = 30.0
 # If the controller wakes both ends, the other end waits this long for the same reason.
 STAGGER_S: Final = 0.6
-# The other end joins a check if its own last probe is this old. With an older agent, which never sleeps, that is also
+# The other end joins a check if its own last probe is this old. If only one end sleeps, that is also
 # the time between checks.
 JOIN_AFTER_S: Final = 60.0
 # A link may sleep once its state has lasted this long.

@@ -130,10 +130,7 @@ class _KeysTable(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 def _fill_repair(raw: dict[str, Any], folder: Path) -> None:
-    """Default `tailscale.repair` to true if setup has created its file in `folder`.
-
-    Setup does not write the key itself, because release 0.6 would reject the key after a rollback.
-    """
+    """Default `tailscale.repair` to true if setup has created its file in `folder`."""
     if isinstance(tailscale := raw.get("tailscale"), dict) and (folder / "repair-tailscale").exists():
         tailscale.setdefault("repair", True)
 

@@ -78,7 +78,7 @@ def describe(config: Config, finding: Unprotected) -> Obstacle:
             remedy = "add that route, then run `sudo tailscale set --snat-subnet-routes=false` so that both paths agree"
         case Code.FORWARDING_UNCHECKED if finding.peer:
             text = f"{finding.peer} has not checked whether it forwards {networks} on the backup"
-            remedy = f"start the agent on {finding.peer}, or upgrade it if it is older than release 0.4"
+            remedy = f"start the agent on {finding.peer}"
         case Code.FORWARDING_UNCHECKED:
             text = f"cannot check forwarded traffic of {networks}, because this node uses iptables-legacy"
             remedy = "make sure that the FORWARD chain admits the backup's interface in both directions"

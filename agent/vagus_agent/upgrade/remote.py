@@ -21,7 +21,7 @@ from vagus_protocol import __version__
 from vagus_protocol.upgrades import EXPIRED_ID, MAX_TEXT, TRIAL_S, WAIT_S, Order, State, UpgradeAnswer
 from vagus_runtime.settings import ConfigError
 
-# The minimum seconds between two requests of an idle node. Controllers before 0.8 need a request this often.
+# The minimum seconds between two requests of an idle node.
 _IDLE_S: Final = 10.0
 # After this many failed requests, the controller is not merely restarting, and the pause grows to `_RETRY_S` seconds.
 _QUICK_RETRIES, _RETRY_S = 10, 30.0

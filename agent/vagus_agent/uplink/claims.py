@@ -50,8 +50,8 @@ class Claim(NamedTuple):
     """The addresses and networks of one peer.
 
     `login` is the Tailscale device that the peer says it is. It is None for a peer from the settings file, and for a
-    node of release 0.4. `assigned` is True if an operator gave the peer its addresses. `pod_subnets` are those of the
-    peer's prefixes that the agent has learned by itself.
+    node without Tailscale. `assigned` is True if an operator gave the peer its addresses. `pod_subnets` are those of
+    the peer's prefixes that the agent has learned by itself.
     """
 
     peer: Peer

@@ -175,7 +175,7 @@ def _to_peer(config: Config, member: Member, others: Sequence[Peer]) -> Peer | s
 def _parse_address(text: str) -> Address:
     """Parse an address, and accept only the canonical spelling.
 
-    Controllers of release 0.2 compare addresses as text. They would not notice that two nodes use one address with
+    A comparison of addresses as text would not notice that two nodes use one address with
     different spellings.
     """
     address = ip_address(text)

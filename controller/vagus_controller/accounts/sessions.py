@@ -39,7 +39,7 @@ class BrowserSession(Struct, kw_only=True):
     role: Role
     made_at: float
     used_at: float
-    # Whether the user chose "Stay signed in". Release 0.7 ignores this, and applies the usual limits.
+    # Whether the user chose "Stay signed in".
     stays: bool = False
     # The browser's name and address at sign-in, by which the user recognises the device.
     browser: str = ""

@@ -46,7 +46,7 @@ class EventLog:
         self._warning_limiter = RateLimiter("; suppressing further messages about this sender for a minute")
 
     def event(self, source: str, kind: str, subject: str, text: str, severity: Severity = Severity.INFO) -> None:
-        # The text of an older agent may contain codes, so its facts are unknown rather than empty.
+        # The text of an agent may contain codes, so its facts are unknown rather than empty.
         self.event_with_facts(source, kind, subject, text, severity, EventFacts() if source == "controller" else None)
 
     def event_with_facts(

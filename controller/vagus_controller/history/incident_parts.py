@@ -3,8 +3,6 @@
 The state is one JSON document. Each entry of its long lists becomes a part, named after a hash of its content. The rest
 of the document is the *head*, which lists those names. The document stores times as ages, which grow from one save to
 the next. A part stores monotonic times instead, which stay the same.
-
-A head is itself a valid state with empty lists, so releases before 0.6 can read it.
 """
 
 from __future__ import annotations

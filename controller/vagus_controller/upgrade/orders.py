@@ -156,10 +156,7 @@ class Upgrades:
     def order(self, node: str, order: Order, who: str, now: float) -> None:
         """Give or renew an upgrade order for a node. Raises `Refused` if the node does not accept remote upgrades."""
         if node not in self._states:
-            raise Refused(
-                f"{node} does not allow remote upgrades. With release 0.3 or newer, run "
-                "`sudo vagus-agent upgrade --allow-remote` there"
-            )
+            raise Refused(f"{node} does not allow remote upgrades. Run `sudo vagus-agent upgrade --allow-remote` there")
         if order != self._pending_order(node, now):
             self._record(who, "upgrade", node, f"ordered: {order.action}; it has {self._states[node][0].active}")
         self._orders[node] = order, now

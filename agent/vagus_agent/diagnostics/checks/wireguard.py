@@ -176,8 +176,8 @@ def _check_relaying(config: Config, peer: Peer, path: PathConfig, facts: HostFac
     relays = [other for other in reachable if other.tunnels[path.name].relay]
     working = [other for other in relays if facts.agent.link(other, path).state is not LinkState.DOWN]
     if not peer.tunnels[path.name].port:
-        text = f"{peer.name} cannot be relayed, because it runs release 0.2 or manages no WireGuard peers"
-        remedy = f"upgrade {peer.name} as docs/maintenance.md describes, or give either node an endpoint"
+        text = f"{peer.name} cannot be relayed, because it manages no WireGuard peers"
+        remedy = f"add [paths.tunnel] on {peer.name}, or give either node an endpoint"
         yield Obstacle("peer-not-relayable", subject, text, remedy)
     elif not reachable:
         remedy = (
@@ -186,9 +186,7 @@ def _check_relaying(config: Config, peer: Peer, path: PathConfig, facts: HostFac
         )
         yield Obstacle("no-reachable-node", subject, "no node has an endpoint, so none can relay", remedy)
     elif not relays:
-        remedy = (
-            f"{reachable[0].name} needs release 0.3 or later, [paths.tunnel] with relay = true, and an unmetered path"
-        )
+        remedy = f"{reachable[0].name} needs [paths.tunnel] with relay = true, and an unmetered path"
         yield Obstacle("no-relay", subject, "no reachable node offers to relay", remedy)
     elif not any(address.version == 4 for address in peer.via.get(path.name, ())):
         text = f"{peer.name} cannot be relayed, because it has no IPv4 address on {path.interface}"

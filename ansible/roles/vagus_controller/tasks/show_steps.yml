@@ -1,5 +1,5 @@
 ---
-# Releases before 0.7 do not have this command, so a failure shows nothing.
+# The steps are only advice, so a failure shows nothing.
 - name: Ask the controller what an upgrade has left to do
   ansible.builtin.command:
     argv:

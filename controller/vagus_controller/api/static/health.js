@@ -70,7 +70,7 @@ export function healthBody(node, agent) {
  * @param {Api.NodeView} node @param {Api.Units | null | undefined} units
  */
 function describeUnits({ health, ignored_faults: ignored }, units) {
-  if (!units) return 'The state of systemd units is unknown: the machine has no systemd, or its agent is older than 0.6.';
+  if (!units) return 'The state of systemd units is unknown: the machine has no systemd.';
   if (units.error) return `The state of systemd units is unknown: ${units.error}.`;
   const broken = [units.failed, units.more_failed, units.restarting, units.more_restarting].flatMap((names) => names ?? []);
   if (!broken.length) return 'No systemd unit has failed.';

@@ -12,7 +12,7 @@ const HOW = { __proto__: null, lan: 'over a LAN', direct: 'over a direct connect
 // A longer list of pairs is folded.
 const MOST_PAIRS = 12;
 
-// Of a pair's path, or of one end's link: "LAN", "direct", "via vps". Older agents report only `relay`.
+// Of a pair's path, or of one end's link: "LAN", "direct", "via vps". Some links have only `relay`.
 export function transport(of) {
   if (of.transport === 'relayed' && of.relayed_by) return `via ${labelOf(of.relayed_by)}`;
   return WORDS[of.transport] ?? relay(of.relay);

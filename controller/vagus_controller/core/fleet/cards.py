@@ -3,8 +3,8 @@
 An address or a key can be written in several ways. Normalising gives each value one spelling, so that values can be
 compared as strings.
 
-The controller combines the cards of all nodes into rosters, the lists of peers that the agents receive. Agents of
-release 0.2 do not validate a roster, so it must never contain malformed data.
+The controller combines the cards of all nodes into rosters, the lists of peers that the agents receive. A roster
+must never contain malformed data.
 """
 
 from __future__ import annotations

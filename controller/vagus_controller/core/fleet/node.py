@@ -286,7 +286,7 @@ class NodeState:
     def probe_interval_s(self, path: str, link: Link | None) -> float | None:
         """Return the seconds between probes on an idle link.
 
-        Agents of release 0.1 report one interval for the whole path, and none for each link.
+        A link that reports no interval of its own has that of its path.
         """
         if link is not None and link.every_s is not None:
             return link.every_s

@@ -183,6 +183,5 @@ def sessions(findings: Sequence[UnprotectedAt]) -> str:
 
 def not_checked(nodes: Sequence[str]) -> str:
     return (
-        f"Containers, forwarded traffic and Tailscale SSH are not checked on {join_limited(node_labels(nodes), 8)}. "
-        "This needs an agent of release 0.4 or later."
+        f"Containers, forwarded traffic and Tailscale SSH are not checked on {join_limited(node_labels(nodes), 8)} yet."
     )

@@ -202,8 +202,8 @@ class Handover:
         self._restarts.adopt(from_orders(orders.restarts, now))
         for node in self._keys.adopt(orders.key_salts):
             self._on_new_key(node)
-        # Release 0.1 does not publish the member list. A fleet whose peers are all in settings files has no members
-        # either, but its choice of peers applies to the nodes that use the roster later.
+        # A fleet whose peers are all in settings files has no members, but its choice of peers applies to the nodes
+        # that use the roster later.
         if orders.members or not self._rosters.members:
             # A member that was admitted with another key is a machine that has been replaced since.
             members = (

@@ -69,7 +69,7 @@ def _answer(answer: TrialAnswer, path: str, lasted_s: float) -> str:
     name, detail = path_name(path), f": {reason}" if reason else ""
     return {
         "": f"{node} did not answer within {lasted_s:.0f} s",
-        "applied": f"{node} changed the route without verifying it, as old agents do",
+        "applied": f"{node} changed the route without verifying it",
         "verified": f"{join_and(checks)} passed on {node} before the move, but failed over {name}",
         "reverted": f"{node} rolled the move back{detail}",
         "refused": f"{node} refused the move{detail}",

@@ -70,7 +70,7 @@ def remedies_by_code(settings: Config, host_facts: HostFacts) -> dict[str, str]:
         (node(VPS), "vps", "", "relay-silent", "UDP port 4500"),
         (node(peer("pi", 2, endpoint="pi.example:7")), "pi", "", "endpoint-silent", "UDP port 7"),
         (node(PI, VPS), "pi", "", "relayed-peer-silent", "On pi and vps"),
-        (node(peer("pi", 2, port=0), VPS), "pi", "", "peer-not-relayable", "upgrade pi"),
+        (node(peer("pi", 2, port=0), VPS), "pi", "", "peer-not-relayable", "[paths.tunnel] on pi"),
         (node(replace(PI, via={"backup": (ip_address("fd88::2"),)}), VPS), "pi", "", "peer-not-relayable", "IPv4"),
         (node(PI, backup=REACHABLE), "pi", "", "own-endpoint-unreached", "UDP port 51820"),
         (node(PI, VPS), "pi", "discovery", "discovery-refused", "AmbientCapabilities=CAP_NET_RAW"),

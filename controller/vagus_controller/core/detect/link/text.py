@@ -274,7 +274,7 @@ def _defect(link: LinkStatus, defect: Defect) -> tuple[str, str]:
     return (
         f"full-size packets from {node} to {peer} have been lost for {lasted} while small ones pass, "
         "which is an MTU black hole. Check that the lines of both nodes carry packets of 1360 bytes. "
-        "Without Tailscale, or with release 0.3, "
+        "Without Tailscale, "
         f"lower the MTU of {node}'s interface for {path_label(link.path)} "
         "(`mtu` in [paths.tunnel] for vagus's own tunnel)",
         "full-size packets are lost",

@@ -1,7 +1,7 @@
 """Names each fault exactly enough that the owner can ignore it without hiding a worse or a different one.
 
 A fault's *variant* is its code, unless that code stands for several faults. A rule with the name "VARIANT:SUBJECT"
-ignores that variant and its milder stages. Releases before 0.8 keep such a rule, but its name matches no subject there.
+ignores that variant and its milder stages.
 The variants are part of stored rules, so never rename one.
 """
 

@@ -15,7 +15,7 @@ from vagus_protocol import health
 from vagus_protocol.messages import CheckFailure
 
 CHECK_PREFIX: Final = "check:"
-# No check can have this name. A plain word would not do, because release 0.8 rejects a rule with an unknown one.
+# No check can have this name.
 ALL_CHECKS: Final = f"{CHECK_PREFIX}(all)"
 FAILING_CHECK: Final = "failing-check"
 _EXPIRING: Final = "expiring-https-certificate"
