@@ -7,6 +7,9 @@ import hashlib
 import io
 import json
 import os
+import signal
+import subprocess
+import sys
 import tarfile
 import tomllib
 from collections.abc import Callable
@@ -16,7 +19,10 @@ from typing import Any, NamedTuple
 
 import pytest
 from msgspec.structs import replace
+from paho.mqtt.client import Client
+from paho.mqtt.enums import CallbackAPIVersion
 
+import previous_release
 from unit.controller.core.engine_harness import KEY, MemoryOutbox
 from vagus_controller.config import HttpConfig, JoinConfig
 from vagus_controller.core.engine import Engine
@@ -32,6 +38,8 @@ from vagus_controller.upgrade.orders import Upgrades
 from vagus_controller.views.snapshot import EngineSnapshot
 from vagus_install import mosquitto
 from vagus_lab.offline import messages as build
+from vagus_lab.polling import until
+from vagus_lab.ports import free_port, is_listening
 from vagus_protocol import topics, upgrades
 from vagus_protocol.codec import encode
 from vagus_protocol.messages import Card, Desired, Member, Roster, Tunnel
@@ -283,6 +291,47 @@ def test_node_keeps_its_keys_only_if_its_own_machine_changes_its_settings(contro
     assert controller.run("tokyo", controller.line("tokyo", again=True), 2, key=other.key).key != other.key
     own = controller.run("vps", controller.line("vps"), 3, is_local=True)
     assert controller.run("vps", controller.line("vps", again=True), 3, is_local=True, key=own.key) == own
+
+
+_REWRITE = """
+import sys
+from pathlib import Path
+from vagus_controller.joining import registry, registry_file, replica
+folder = Path(sys.argv[1])
+before = replica.merge(registry.Registry(), registry_file.read(folder))
+after = registry.with_monitored(before, before.nodes[0], monitored=True)
+registry_file.save(folder, replica.with_timestamps(before, after, 5000.0))
+"""
+
+
+def test_salt_survives_a_standby_and_a_rollback_of_the_previous_release(controller: Controller, tmp_path: Path) -> None:
+    old, new = controller.join("tokyo", 1), controller.join("tokyo", 2, again=True)
+    (tmp_path / "old").mkdir()
+    environ = os.environ | previous_release.environment(previous_release.extract(tmp_path / "old"))
+    subprocess.run([sys.executable, "-P", "-c", _REWRITE, controller.folder], env=environ, check=True)
+    controller.start()
+    assert controller.joiner.node_list.nodes[0].monitored
+    assert (controller.access(old), controller.access(new)) == (set(), ALL)
+
+
+def test_broker_ends_the_open_session_of_a_replaced_machine(controller: Controller) -> None:
+    old, port, folder = controller.join("tokyo", 1), free_port(), controller.folder
+    settings = folder / "test.conf"
+    settings.write_text(f"user root\nlistener {port} 127.0.0.1\npassword_file {folder}/broker/passwords\n")
+    with subprocess.Popen(["mosquitto", "-c", settings], stderr=subprocess.DEVNULL) as broker:
+        client = Client(CallbackAPIVersion.VERSION2, reconnect_on_failure=False)
+        try:
+            until(lambda: is_listening(port), "the broker listens")
+            client.username_pw_set("tokyo", old.password)
+            client.connect("127.0.0.1", port)
+            client.loop_start()
+            until(client.is_connected, "the old machine is connected")
+            controller.join("tokyo", 2, again=True)
+            broker.send_signal(signal.SIGHUP)
+            until(lambda: not client.is_connected(), "the old machine is disconnected")
+        finally:
+            client.loop_stop()
+            broker.terminate()
 
 
 def test_salt_ends_when_release_0_9_lets_the_node_join_again(controller: Controller) -> None:
