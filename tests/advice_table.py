@@ -405,6 +405,8 @@ NOT_CAUSED: Final = {
     "refused-address/FalseClaim": "it needs a second node in a fleet with failover",
     "blind-spot/UnreadableContainer": "it needs a damaged overlay, and a booted host's Docker cannot use overlays",
     "blind-spot/RepeatingService": "it needs a host without the helper; the tests of the installer run its command",
+    "blind-spot/UnwatchedEtcd": "it needs a host without discovery; the tests of the installer run its command",
+    "blind-spot/UnwatchedK3s": _NEEDS_CLUSTER,
     "stopped-tailscale/StoppedTailscale": "it needs a frugal node that reaches its broker without Tailscale",
     "left-out/LeftOut": "it needs a fleet of more than 80 nodes",
     "blind-spot/OldAgent": "it needs a second node that has run an unsupported release for 30 minutes",

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+import zlib
 from fnmatch import fnmatchcase
 from shlex import quote
 from typing import Final
@@ -53,6 +54,16 @@ _NOT_BLIND: Final = (*NOT_MOUNTED, *BROKEN, CRASHED, UnreadCause.HANGS, UnreadCa
 _ESCAPE: Final = re.compile(rb"\\x([0-9a-f]{2})")
 
 ETCD_DISK_REMEDY: Final = "move etcd's data to an SSD, or stop other heavy writes to that disk"
+ETCD: Final = "etcd"
+K3S: Final = "k3s"
+UNWATCHED_IMPACTS: Final = {
+    ETCD: "a lost quorum would go unnoticed",
+    K3S: "a NotReady Node or a failed Service would go unnoticed",
+}
+UNWATCHED_REMEDY: Final = (
+    "run `sudo vagus-agent setup`, or `site.yml` if you use Ansible. If that does not help, see "
+    "docs/reference/cluster.md#unwatched-clusters"
+)
 SYSTEMD_REMEDY: Final = "run `sudo apt-get install -y dbus && sudo systemctl start dbus`"
 # With systemd-resolved, /etc/resolv.conf lists only a local address, and the second file has the real servers.
 LIST_NAME_SERVERS: Final = "grep -s ^nameserver /etc/resolv.conf /run/systemd/resolve/resolv.conf"
@@ -66,6 +77,11 @@ CONNTRACK_REMEDY: Final = (
 
 def is_harmless_unit(name: str) -> bool:
     return any(fnmatchcase(name, pattern) for pattern in _HARMLESS_UNITS)
+
+
+def service_digest(name: str) -> int:
+    """Return a short stand-in for a Kubernetes Service's "NAMESPACE/NAME", so that a report can list all of them."""
+    return zlib.crc32(name.encode())
 
 
 def is_blind_spot(entry: Unread) -> bool:

@@ -493,6 +493,8 @@ class System(Message, frozen=True, kw_only=True):
     # The number of file systems that did not fit into the report. Those with the fewest signs of a fault are left out.
     # Agents always send it, so None identifies an agent that finds fewer kinds of file systems.
     omitted_mounts: Count | None = None
+    # "etcd" and "k3s", if they run here and the agent has no settings to watch them.
+    unwatched: Annotated[tuple[Text, ...], Meta(max_length=8)] = ()
 
 
 class EtcdMember(Message, frozen=True, kw_only=True):
@@ -821,6 +823,7 @@ class UnreadyService(Message, frozen=True, kw_only=True):
     """A Kubernetes Service that has pods, but no ready one. `name` is "NAMESPACE/NAME"."""
 
     name: Text
+    # 0 if the Service has lost its running pods, and the agent cannot see whether others are Pending.
     pods: Count
     # The Nodes of those pods, if none of these Nodes is Ready.
     lost_nodes: Annotated[tuple[Text, ...], Meta(max_length=MAX_SERVICE_NODES)] = ()
@@ -835,6 +838,11 @@ class Kubernetes(Message, frozen=True, kw_only=True):
     unready: Annotated[tuple[UnreadyService, ...], Meta(max_length=MAX_UNREADY_SERVICES)] | None = None
     # Why `unready` is missing or incomplete.
     services_error: Text = ""
+    # The `service_digest` of each Service that has a ready pod. None in releases before 0.10.
+    serving: tuple[Count, ...] | None = None
+    # The same for Services without a ready pod that may be waiting for one. A Service that is in none of the three
+    # lists was deleted or scaled to zero.
+    undecided: tuple[Count, ...] = ()
 
 
 class UnprotectedCode(StrEnum):

@@ -37,6 +37,9 @@ def test_only_services_without_a_ready_pod_are_reported() -> None:
         lab.start_broker()
         lab.start_controller()
         kubeconfig = cluster.server.kubeconfig("agent", "/CN=system:kube-proxy")
+        # Under k3s, a second identity lists the pods.
+        kubectl("create clusterrole pods --verb=list --resource=pods")
+        kubectl("create clusterrolebinding pods --clusterrole=pods --user=system:kube-proxy")
         lab.start_agents("vps", "b1", settings={"kubernetes": {"kubeconfig": str(kubeconfig)}})
         lab.start_agents("a1")
         until_settled(lab, "overlay")

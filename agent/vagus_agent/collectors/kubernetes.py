@@ -7,6 +7,7 @@ list when it changes, and repeats it every `KUBERNETES_REPEAT_S` seconds.
 from __future__ import annotations
 
 import asyncio
+import logging
 import os
 import ssl
 from dataclasses import dataclass
@@ -24,18 +25,27 @@ from msgspec.structs import replace
 from vagus_agent import config
 from vagus_agent.collectors import http, kubeconfig
 from vagus_agent.collectors.cluster_certificates import ClusterCertificates
-from vagus_agent.collectors.endpoint_slices import EndpointSlice, find_unready
+from vagus_agent.collectors.endpoint_slices import (
+    ApiPod,
+    ApiService,
+    EndpointSlice,
+    PendingPods,
+    ServiceWatch,
+    all_have_addresses,
+    match_pending,
+)
 from vagus_agent.schedule import periods, ticks
 from vagus_protocol.messages import (
     KUBERNETES_REPEAT_S,
     MAX_KUBERNETES_NODES,
-    MAX_UNREADY_SERVICES,
     Kubernetes,
     KubernetesNode,
 )
 from vagus_protocol.schemas import prepared
 from vagus_runtime import threads, tls
 from vagus_runtime.text import UnusableFile
+
+log = logging.getLogger(__name__)
 
 T = TypeVar("T")
 
@@ -88,6 +98,7 @@ class _ApiResource(Generic[T]):
     per_page: int
     limit: int
     forbidden_hint: str = ""
+    query: str = ""
 
 
 # One Node with its image list takes 10 to 50 kB. A slice takes 2 kB, and up to 35 kB with its 100 endpoints.
@@ -102,6 +113,10 @@ _NODES: Final = _ApiResource(
 _SLICES: Final = _ApiResource(
     "EndpointSlices", "/apis/discovery.k8s.io/v1/endpointslices", EndpointSlice, per_page=50, limit=2000
 )
+_SERVICES: Final = _ApiResource("Services", "/api/v1/services", ApiService, per_page=50, limit=2000)
+_PENDING_PODS: Final = _ApiResource(
+    "Pending pods", "/api/v1/pods", ApiPod, per_page=20, limit=500, query="&fieldSelector=status.phase%3DPending"
+)
 
 
 class KubernetesProbe:
@@ -109,7 +124,11 @@ class KubernetesProbe:
 
     def __init__(self, settings: config.KubernetesConfig) -> None:
         self._interval_s = settings.interval_s
-        self._file = Path(settings.kubeconfig) if settings.kubeconfig else _credential_path()
+        self._file = Path(settings.kubeconfig) if settings.kubeconfig else _credential_path("kubeconfig")
+        # kube-proxy may not list pods, so k3s.conf passes a second identity for them.
+        self._pods_file = None if settings.kubeconfig else _credential_path("pods-kubeconfig")
+        self._pods_access: kubeconfig.ApiAccess | None = None
+        self._watch = ServiceWatch()
         self.certificates = ClusterCertificates(self._file)
         self._access: kubeconfig.ApiAccess | None = None
         self._latest: Kubernetes | None = None
@@ -123,6 +142,10 @@ class KubernetesProbe:
             self._latest = await self.read(self._file)
             await ticks.sleep(self._interval_s)
         await asyncio.Event().wait()
+
+    @property
+    def is_configured(self) -> bool:
+        return self._file is not None
 
     @property
     def latest(self) -> Kubernetes | None:
@@ -146,24 +169,31 @@ class KubernetesProbe:
         if monotonic() >= self._services_due_at:
             # The second of slack keeps a poll that is slightly early from being skipped.
             self._services_due_at = monotonic() + periods.KUBERNETES_SERVICES_S - 1
-            self._services = await _read_services(self._access, {node.name for node in nodes if not node.ready})
+            self._services = await self._read_services(self._access, {node.name for node in nodes if not node.ready})
         return replace(self._services, nodes=nodes)
 
+    async def _read_services(self, access: kubeconfig.ApiAccess, lost_nodes: set[str]) -> Kubernetes:
+        try:
+            slices = await _list(access, _SLICES)
+        except UnusableFile as error:
+            return Kubernetes(services_error=str(error)[:1000])
+        pending = {} if all_have_addresses(slices) else await self._read_pending(access)
+        return self._watch.update(slices, lost_nodes, pending)
 
-async def _read_services(access: kubeconfig.ApiAccess, lost_nodes: set[str]) -> Kubernetes:
-    try:
-        unready = find_unready(await _list(access, _SLICES), lost_nodes)
-    except UnusableFile as error:
-        return Kubernetes(services_error=str(error)[:1000])
-    if len(unready) <= MAX_UNREADY_SERVICES:
-        return Kubernetes(unready=tuple(unready))
-    overflow = f"{len(unready)} Services have no ready pod, and a report has room for {MAX_UNREADY_SERVICES}"
-    return Kubernetes(unready=tuple(unready[:MAX_UNREADY_SERVICES]), services_error=overflow)
+    async def _read_pending(self, access: kubeconfig.ApiAccess) -> PendingPods | None:
+        try:
+            if self._pods_file is not None and self._pods_access is None:
+                self._pods_access = await threads.run("kubeconfig", partial(kubeconfig.load, self._pods_file))
+            pods = await _list(self._pods_access or access, _PENDING_PODS)
+            return match_pending(await _list(access, _SERVICES), pods) if pods else {}
+        except UnusableFile as error:
+            log.debug("cannot list the Pending pods: %s", error)
+            return None
 
 
-def _credential_path() -> Path | None:
+def _credential_path(name: str) -> Path | None:
     folder = os.environ.get("CREDENTIALS_DIRECTORY")
-    return Path(folder, "kubeconfig") if folder and os.path.exists(f"{folder}/kubeconfig") else None
+    return Path(folder, name) if folder and os.path.exists(f"{folder}/{name}") else None
 
 
 async def _list(access: kubeconfig.ApiAccess, resource: _ApiResource[T]) -> list[T]:
@@ -199,7 +229,7 @@ def _authority(access: kubeconfig.ApiAccess) -> str:
 
 
 async def _fetch_page(access: kubeconfig.ApiAccess, resource: _ApiResource[T], continue_token: str) -> _ApiPage:
-    target = f"{resource.path}?limit={resource.per_page}&continue={quote(continue_token, safe='')}"
+    target = f"{resource.path}?limit={resource.per_page}&continue={quote(continue_token, safe='')}{resource.query}"
     reader, writer = await asyncio.open_connection(
         access.host, access.port, ssl=access.context, server_hostname=access.name
     )

@@ -121,10 +121,12 @@ class SystemProbe:
         interfaces: Iterable[str] = (),
         fstab: str = "/etc/fstab",
         container_of: Callable[[str], str] = lambda _: "",
+        unwatched: Callable[[float], tuple[str, ...]] = lambda _: (),
     ) -> None:
         """`interfaces` lists the interfaces whose traffic is reported in addition to the physical ones.
 
-        `container_of(pid)` returns the name of the container in which a process runs, or "".
+        `container_of(pid)` returns the name of the container in which a process runs, or "". `unwatched(now)` searches
+        for the value of `System.unwatched`.
         """
         # The result of the last call of `collect`.
         self.latest: System | None = None
@@ -132,6 +134,8 @@ class SystemProbe:
         self._paths = frozenset(interfaces)
         self._proc = proc
         self._container_of = container_of
+        self._search_unwatched = unwatched
+        self._unwatched: tuple[str, ...] = ()
         self._sys = sys
         self._hang_guard = HangGuard()
         self._sensors = Sensors(sys, self._read_text)
@@ -256,6 +260,7 @@ class SystemProbe:
         """Return the machine's metrics at `now` (monotonic seconds). Never raises; unreadable values are omitted."""
         if self._scanned_at is None or now - self._scanned_at >= RESCAN_S:
             self._find_devices()
+            self._unwatched = self._search_unwatched(now)
             self._scanned_at = now
         elapsed = now - self._read_at if self._read_at is not None else 0.0
         self._read_at = now
@@ -325,6 +330,7 @@ class SystemProbe:
             degraded_pools=storage.pools,
             worn_disks=self._worn_disks,
             omitted_mounts=storage.omitted,
+            unwatched=self._unwatched,
         )
 
     def _read_text(self, path: str) -> str | None:

@@ -497,6 +497,8 @@ class Engine:
             is_frugal=self.fleet.is_frugal(node),
             unready_services=cluster.unready_services,
             services_error=cluster.services_error,
+            serving_services=cluster.serving_services,
+            undecided_services=cluster.undecided_services,
             reads_kubernetes=cluster.is_reader(node),
             repair=self.restarts.note_for(node, now),
             lost_upgrade=self.lost_upgrades.get(node, ""),

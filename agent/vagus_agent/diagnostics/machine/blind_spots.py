@@ -42,6 +42,8 @@ def _unreadable(state: MachineState) -> Iterator[tuple[str, str, str]]:
     if (system := state.system) is not None:
         for entry in filter(health.is_blind_spot, system.unread):
             yield entry.what, *health.explain_blind_spot(entry)
+        for program in system.unwatched:
+            yield program, "the agent has no settings for it", health.UNWATCHED_REMEDY
         if system.omitted_mounts:
             yield (
                 count(system.omitted_mounts, "file system"),

@@ -85,9 +85,11 @@ def test_certificates_are_found_with_the_files_that_setup_writes(
             machine.put(f"{K3S_DATA}/server/{name}", "-----END X-----\n")
     monkeypatch.setattr(cluster, "has_plain_etcd", lambda: False)
     with tls_server(tmp_path, 12, "IP:127.0.0.1") as port:
-        machine.put(f"{folder}/kubeproxy.kubeconfig", KUBECONFIG.format(port=port, folder=folder))
+        for name in ("kubeproxy", "k3scontroller"):
+            machine.put(f"{folder}/{name}.kubeconfig", KUBECONFIG.format(port=port, folder=folder))
         issue_certificate(machine.path(folder), "server-ca", 3650, ca=True)
-        issue_certificate(machine.path(folder), "client-kube-proxy", 10, "server-ca")
+        for name in ("client-kube-proxy", "client-k3s-controller"):
+            issue_certificate(machine.path(folder), name, 10, "server-ca")
         settings = 'addresses = ["10.99.0.2"]\npaths = [{ name = "overlay", interface = "tailscale0" }]\n'
         node.set_up(InstallRun(machine), NodeSpec(settings), lambda _: True)
         # Pass the credentials as systemd does.

@@ -52,18 +52,29 @@ def credentials(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 @pytest.fixture
 def probe(credentials: Path, monkeypatch: pytest.MonkeyPatch) -> kubernetes.KubernetesProbe:
-    (credentials / "kubeconfig").touch()
+    for name in ("kubeconfig", "pods-kubeconfig"):
+        (credentials / name).touch()
     monkeypatch.setenv("CREDENTIALS_DIRECTORY", str(credentials))
     return kubernetes.KubernetesProbe(config.KubernetesConfig())
 
 
 def first_report(
-    probe: kubernetes.KubernetesProbe, folder: Path, kubeconfig: str, response: bytes, slices: bytes = NO_ITEMS
+    probe: kubernetes.KubernetesProbe,
+    folder: Path,
+    kubeconfig: str,
+    response: bytes,
+    slices: bytes = NO_ITEMS,
+    pods: bytes = NO_ITEMS,
+    services: bytes = NO_ITEMS,
 ) -> Kubernetes:
     async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         try:
             request = await reader.readuntil(b"\r\n\r\n")
-            writer.write(slices if b"/endpointslices?" in request else response)
+            lists = {b"/endpointslices?": slices, b"/pods?": pods, b"/services?": services}
+            # As in k3s, only the second identity may list pods.
+            if b"/pods?" in request and not (b"Bearer pods" in request and b"status.phase%3DPending" in request):
+                lists[b"/pods?"] = b"HTTP/1.1 403 No\r\n\r\n"
+            writer.write(next((answer for path, answer in lists.items() if path in request), response))
             await (writer.drain() if response else reader.read())
         finally:
             writer.close()
@@ -72,7 +83,9 @@ def first_report(
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
         context.load_cert_chain(folder / "server.crt", folder / "server.key")
         async with await asyncio.start_server(serve, "127.0.0.1", 0, ssl=context) as server, asyncio.timeout(60):
-            (folder / "kubeconfig").write_text(kubeconfig.replace("PORT", str(server.sockets[0].getsockname()[1])))
+            text = kubeconfig.replace("PORT", str(server.sockets[0].getsockname()[1]))
+            (folder / "kubeconfig").write_text(text)
+            (folder / "pods-kubeconfig").write_text(f"{text}    token: pods")
             task = asyncio.ensure_future(probe.run())
             while (result := probe.pop_update(0.0)) is None:
                 assert not task.done(), task.exception()
@@ -87,7 +100,7 @@ def first_report(
 def test_probe_reads_the_kubernetes_nodes_with_credentials_from_systemd(probe, credentials) -> None:
     result = first_report(probe, credentials, K3S, ONE_NODE)
     assert result == Kubernetes(
-        nodes=(KubernetesNode(name="pi", ready=False, pressures=("DiskPressure",)),), unready=()
+        nodes=(KubernetesNode(name="pi", ready=False, pressures=("DiskPressure",)),), unready=(), serving=()
     )
     assert [probe.pop_update(KUBERNETES_REPEAT_S - 1), probe.pop_update(KUBERNETES_REPEAT_S)] == [None, result]
 
@@ -169,6 +182,21 @@ def test_only_services_with_pods_but_no_ready_one_are_reported(probe, credential
         for each in first_report(probe, credentials, K3S, ONE_NODE, slices).unready
     ]
     assert found == [("a/dual-stack", 2, ()), ("a/evicted", 1, ("pi",)), ("a/published-anyway", 1, ())]
+
+
+def test_pending_pods_are_read_with_the_identity_that_may_list_them(probe, credentials) -> None:
+    def item_list(*items: object) -> bytes:
+        return OK + json.dumps({"metadata": {}, "items": items}).encode()
+
+    names = ("stuck", "scaled-to-zero")
+    pods = item_list({"metadata": {"namespace": "a", "name": "one", "labels": {"app": "stuck"}}, "spec": {}})
+    services = item_list(
+        *({"metadata": {"namespace": "a", "name": name}, "spec": {"selector": {"app": name}}} for name in names)
+    )
+    result = first_report(
+        probe, credentials, K3S, ONE_NODE, slice_list(*((name, None) for name in names)), pods, services
+    )
+    assert [(each.name, each.pods) for each in result.unready] == [("a/stuck", 1)]
 
 
 @pytest.mark.parametrize(

@@ -54,6 +54,8 @@ class KubernetesDetector:
         self.errors: dict[str, str] = {}
         self.unready_services: tuple[UnreadyService, ...] | None = None
         self.services_error = ""
+        self.serving_services: tuple[int, ...] | None = None
+        self.undecided_services: tuple[int, ...] = ()
         self.differences: list[Difference] = []
         self._reports: dict[str, _ClusterReport] = {}
         self._pods: dict[str, tuple[PodNetwork, ...]] = {}
@@ -110,9 +112,10 @@ class KubernetesDetector:
     def _update_services(self, reports: Iterable[Kubernetes]) -> None:
         """Take the Services from an agent that can read them, or else the error of one that has tried."""
         tried = (each for each in reports if each.unready is not None or each.services_error)
-        best = min(tried, key=lambda each: each.unready is None, default=Kubernetes())
+        best = min(tried, key=lambda each: (each.unready is None, each.serving is None), default=Kubernetes())
         agents = {node.name: agent for agent, node in self.nodes.items()}
         self.services_error = best.services_error
+        self.serving_services, self.undecided_services = best.serving, best.undecided
         self.unready_services = best.unready and tuple(
             replace(each, lost_nodes=tuple(agents.get(name, name) for name in each.lost_nodes)) for each in best.unready
         )

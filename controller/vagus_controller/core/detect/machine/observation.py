@@ -39,6 +39,9 @@ class Surroundings(NamedTuple):
     # The cluster's Services without a ready pod, or None if they are unknown. Their `lost_nodes` are agents' names.
     unready_services: tuple[UnreadyService, ...] | None = None
     services_error: str = ""
+    # The fields `serving` and `undecided` of the message `Kubernetes`.
+    serving_services: tuple[int, ...] | None = None
+    undecided_services: tuple[int, ...] = ()
     reads_kubernetes: bool = False
     # What vagus does about the node's tailscaled, if that is at fault.
     repair: RepairNote | None = None

@@ -10,6 +10,7 @@ from vagus_controller.core.detect.machine.check import Check
 from vagus_controller.core.detect.machine.checks import BY_CODE
 from vagus_controller.core.detect.machine.checks.kubernetes_services import SERVICE_PREFIX
 from vagus_controller.core.detect.machine.checks.service_checks import ALL_CHECKS, CHECK_PREFIX
+from vagus_controller.core.detect.machine.checks.unwatched_cluster import UNWATCHED_PROGRAMS
 from vagus_controller.core.detect.machine.fault import MachineFault
 from vagus_controller.core.detect.machine.label_text import SUBJECT_LABELS
 from vagus_controller.core.detect.machine.variants import MILDER_STAGES, parse_rule, rule_name
@@ -61,7 +62,11 @@ def recovery(code: str, node: str, subject: str) -> str:
 
 
 def removed(node: str, subject: str) -> str:
-    """Return the ending of a fault whose check does not exist any more, or "" if the subject is no check."""
+    """Return the ending of a fault whose check, Service or program is gone, or "" for any other subject."""
+    if program := UNWATCHED_PROGRAMS.get(subject):
+        return f"{program} on {node_label(node)} has stopped, or you have chosen not to watch it"
+    if subject.startswith(SERVICE_PREFIX):
+        return _fill("{subject} was deleted or scaled to zero", node, subject)
     template = (
         "{node} has no checks any more" if subject == ALL_CHECKS else "{subject} on {node} was removed or changed"
     )

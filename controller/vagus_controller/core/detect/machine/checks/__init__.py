@@ -25,6 +25,7 @@ from vagus_controller.core.detect.machine.checks import (
     space,
     system,
     tailscale,
+    unwatched_cluster,
     workloads,
 )
 
@@ -43,6 +44,7 @@ CHECKS: Final[tuple[Check[Any], ...]] = (
     *release.CHECKS,
     *workloads.CHECKS,
     *blind_spots.CHECKS,
+    *unwatched_cluster.CHECKS,
     *kubernetes_services.CHECKS,
     *service_checks.CHECKS,
 )

@@ -10,6 +10,7 @@ from vagus_controller.core.detect.machine.check import Check, F, Timing
 from vagus_controller.core.detect.machine.observation import Observation
 from vagus_controller.models.labels import node_labels
 from vagus_controller.models.phrases import count, join_limited
+from vagus_protocol.health import service_digest
 from vagus_protocol.messages import UnreadyService
 
 UNREADY_SERVICE: Final = "unready-service"
@@ -49,7 +50,21 @@ def _is_incomplete(seen: Observation, _subject: str) -> bool:
     return seen.around.unready_services is None or bool(seen.around.services_error)
 
 
+def _is_undecided(seen: Observation, subject: str) -> bool:
+    digest = service_digest(subject.removeprefix(SERVICE_PREFIX))
+    return _is_incomplete(seen, subject) or digest in seen.around.undecided_services
+
+
+def _has_no_pods(seen: Observation, subject: str) -> bool:
+    name, serving = subject.removeprefix(SERVICE_PREFIX), seen.around.serving_services
+    if serving is None or service_digest(name) in serving or _is_undecided(seen, subject):
+        return False
+    return all(service.name != name for service in seen.around.unready_services or ())
+
+
 def _detail(service: UnreadyService) -> str:
+    if not service.pods:
+        return "its pods are Pending or were scaled to zero. The agent cannot list the pods to tell which"
     where = (
         f", only on Nodes that are not Ready: {join_limited(node_labels(service.lost_nodes))}"
         if service.lost_nodes
@@ -63,7 +78,8 @@ CHECKS: Final[tuple[Check[Any], ...]] = (
         code=UNREADY_SERVICE,
         find=_unready,
         facts=UnreadyService,
-        is_hidden=_is_incomplete,
+        is_hidden=_is_undecided,
+        is_removed=_has_no_pods,
         timing=_TIMING,
         title="{subject} has no ready pod",
         recovery="{subject} has a ready pod again, or has no pods left",

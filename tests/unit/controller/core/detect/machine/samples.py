@@ -252,6 +252,12 @@ SAMPLES = (
     Sample("expired-certificate", "ClusterCertificate", "certificates", _certificate(-60.0)),
     Sample("expiring-certificate", "ClusterCertificate", "certificates", _certificate(500_000.0)),
     Sample("blind-spot", "UnreadCertificates", "certificates", {"cluster_certificates": None}),
+    Sample(
+        "blind-spot", "UnwatchedEtcd", "etcd.service", {"unwatched": ("etcd",)}, healthy={"etcd": build.member("a")}
+    ),
+    Sample(
+        "blind-spot", "UnwatchedK3s", "k3s.service", {"unwatched": ("k3s",), "kubernetes": None}, {"kubernetes": None}
+    ),
     Sample("busy-cpu", "BusyCpu", "cpu", {"cpu_user": 0.97}),
     Sample("stolen-cpu", "StolenCpu", "cpu", {"cpu_steal": 0.9}),
     Sample("wrong-clock", "WrongClock", "clock", {"clock_ahead_s": -90}),

@@ -41,6 +41,13 @@ EXCLUSIVE = (
     {"blind-spot-UnreadCertificates", "blind-spot-NoSystemd"},
     {"blind-spot-UnreadCertificates", "unknown-service-state-UnknownUnit"},
     {"expired-certificate-ClusterCertificate", "expiring-certificate-ClusterCertificate"},
+    # These faults need an agent that watches the cluster.
+    {"blind-spot-UnwatchedEtcd", "slow-etcd-disk-SlowEtcdDisk"},
+    *(
+        {"blind-spot-UnwatchedK3s", str(sample)}
+        for sample in SAMPLES
+        if "kubernetes" in (sample.fields(0.0) if callable(sample.fields) else sample.fields)
+    ),
     {"dns-failure-DnsFailure", "magicdns-failure-NoMagicDns"},
     {"failed-workload-StoppedWorkload", "blind-spot-OldAgent"},
     {"io-stall-Thrashing", "io-stall-SlowDisk"},

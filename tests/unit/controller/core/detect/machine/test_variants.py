@@ -86,6 +86,8 @@ def test_every_row_can_be_ignored_on_its_own_and_stays_visible() -> None:
             "RuntimeProblem",
             "RepeatingService",
             "UnreadableContainer",
+            "UnwatchedEtcd",
+            "UnwatchedK3s",
             "UnwatchedServices",
             "UnreadCertificates",
             "UnrunChecks",
