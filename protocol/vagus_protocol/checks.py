@@ -32,6 +32,8 @@ _METADATA: Final = frozenset(map(ip_address, ("fd00:ec2::254", "fd20:ce::254", "
 _EMBEDDING: Final = tuple(
     map(ip_network, ("::ffff:0:0/96", "::ffff:0:0:0/96", "::/96", "64:ff9b::/96", "64:ff9b:1::/48"))
 )
+_URL: Final = re.compile(r"(?P<scheme>[^:/]+://)(?:[^/?#]*@)?(?P<host>[^/?#]*)(?P<path>[^?#]*).*", re.DOTALL)
+_NO_SECRET: Final = re.compile(r"/?|/hidden-[0-9a-f]{4}")
 _EXAMPLES: Final = "such as https://nas.example.org/ or 192.168.1.1:53"
 
 
@@ -119,6 +121,19 @@ def is_link_local(address: IPv4Address | IPv6Address) -> bool:
         else:
             address = address.sixtofour or address
     return address.is_link_local or address in _METADATA
+
+
+def without_secrets(target: str) -> str:
+    """Return a target without the parts of a URL that may hold a token: the user, the path and the query.
+
+    The path becomes a tag, which is long enough to notice a changed check and too short to reveal the path.
+    """
+    if (url := _URL.fullmatch(target)) is None:
+        return target
+    path = url["path"]
+    if not _NO_SECRET.fullmatch(path):
+        path = f"/hidden-{hashlib.sha256(path.encode(errors='replace')).hexdigest()[:4]}"
+    return url["scheme"] + url["host"] + path
 
 
 def revision(order: CheckOrder) -> str:

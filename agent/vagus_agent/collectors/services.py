@@ -19,6 +19,7 @@ from vagus_agent import config
 from vagus_agent.collectors import http
 from vagus_agent.collectors.service_request import CheckFailed, CheckRun, tls_context
 from vagus_agent.config import Address
+from vagus_protocol.checks import without_secrets
 from vagus_protocol.messages import CheckFailure, Service
 from vagus_runtime import names
 
@@ -136,8 +137,7 @@ class _FileTarget:
         self.port = url.port or (443 if self.tls else 80)
         self.netloc = url.netloc.rpartition("@")[2]
         self.path = f"{url.path or '/'}{'?' if url.query else ''}{url.query}"
-        # A query may hold a token, which must not leave the node.
-        self.shown = (f"{url.scheme}://{self.netloc}{url.path}" if check.http else check.tcp)[:_MAX_SHOWN_LENGTH]
+        self.shown = without_secrets(check.http or check.tcp)[:_MAX_SHOWN_LENGTH]
 
     def __str__(self) -> str:
         return f"[{self.host}]:{self.port}" if ":" in self.host else f"{self.host}:{self.port}"

@@ -41,6 +41,7 @@ from vagus_controller.core.assessment.conditions import Conditions
 from vagus_controller.core.assessment.problem import Assessment
 from vagus_controller.core.assessment.rating import Assessor
 from vagus_controller.core.checks.orders import FleetChecks
+from vagus_controller.core.checks.targets import hide_targets
 from vagus_controller.core.detect.certificates.detector import CertificateDetector
 from vagus_controller.core.detect.kubernetes import text as kubernetes
 from vagus_controller.core.detect.kubernetes.detector import KubernetesDetector
@@ -471,6 +472,7 @@ class Engine:
             self._unchanged_since = None
         if self.rosters.restriction(node):
             report = restricted.limit_report(report)
+        report = hide_targets(report)
         if notices := self.fleet.on_report(report, now):
             self.outbox.notices(notices)
         if node in self.fleet.nodes:

@@ -14,9 +14,11 @@ from vagus_controller.core.detect.certificates.detector import CertificateDetect
 from vagus_controller.core.detect.machine.check import Check
 from vagus_controller.core.detect.machine.check_results import FailingCheck
 from vagus_controller.core.detect.machine.checks import CHECKS
+from vagus_controller.core.detect.machine.checks.service_checks import ExpiringHttpsCertificate
 from vagus_controller.core.detect.machine.detector import MachineDetector
 from vagus_controller.core.detect.machine.tracker import FaultRecord
 from vagus_controller.models.records import Severity
+from vagus_protocol.checks import without_secrets
 from vagus_protocol.json_text import from_json
 from vagus_protocol.messages import Certificate
 from vagus_protocol.schemas import prepared
@@ -72,6 +74,9 @@ class _SavedFault(msgspec.Struct, frozen=True):
         check: Check[Any] = _CHECKS[self.code, self.kind]
         problem = [*self.problem, *self.more_facts] if isinstance(self.problem, list) else self.problem
         facts = msgspec.convert(problem, prepared(check.facts))
+        if isinstance(facts, FailingCheck | ExpiringHttpsCertificate):
+            # Release 0.9 saves a URL's path, so the check would seem to have changed.
+            facts = facts._replace(target=without_secrets(facts.target))
         return FaultRecord(
             check,
             self.subject,

@@ -48,7 +48,7 @@ def test_http_check_compares_response_status_with_expected_status() -> None:
         async with serving(http_response("200 OK")) as server:
             address = f"127.0.0.1:{server.port}"
             passed = await check_service(http=f"http://{address}/healthz?deep=1")
-            assert (passed.ok, passed.target) == (True, f"http://{address}/healthz")
+            assert (passed.ok, passed.target) == (True, f"http://{address}/hidden-15a9")
             assert server.requests[0] == f"GET /healthz?deep=1 HTTP/1.1\r\nHost: {address}\r\n".encode()
             assert server.client_addresses == ["127.0.0.9"]
             wrong = await check_service(http=f"http://{address}", status=204)
