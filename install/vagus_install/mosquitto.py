@@ -6,6 +6,7 @@ import base64
 import hashlib
 import hmac
 import re
+from collections.abc import Sequence
 from importlib.resources import files
 from typing import Final
 
@@ -16,8 +17,13 @@ _ROUNDS: Final = 101
 _SPARE_FILES: Final = 256
 
 
-def settings(*, port: int = 8883, connections: int = 2000) -> str:
-    text = _patched_example("mosquitto.conf", "listener 8883", f"listener {port}")
+def settings(*, port: int = 8883, connections: int = 2000, hosts: Sequence[str] = ()) -> str:
+    """Return mosquitto.conf. The broker listens on `hosts`, or else on all addresses."""
+
+    def listeners(block: re.Match[str]) -> str:
+        return "\n".join(f"listener {port} {host}".rstrip() + block[1] for host in hosts or ("",))
+
+    text = re.sub(r"listener 8883(\n(?:.+\n)+)", listeners, _example("mosquitto.conf"))
     return text.replace("max_connections 2000", f"max_connections {connections}")
 
 
@@ -47,4 +53,8 @@ def password_line(user: str, password: str) -> str:
 
 
 def _patched_example(example: str, old: str, new: str) -> str:
-    return (files("vagus_controller") / "examples" / example).read_text().replace(old, new)
+    return _example(example).replace(old, new)
+
+
+def _example(name: str) -> str:
+    return (files("vagus_controller") / "examples" / name).read_text()

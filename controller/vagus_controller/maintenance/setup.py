@@ -63,12 +63,15 @@ def set_up(
     for user in (BROKER, CONTROLLER):
         run.add_user(user)
     port = join.broker_port if join is not None else config.mqtt.brokers[0].port
-    broker = plans.broker_plan(BrokerSpec(settings=mosquitto.settings(port=port), unit=shipped[f"{BROKER}.service"]))
+    hosts = tailnet_only.broker_hosts(config, survey.addresses(system).get(survey.TAILSCALE_INTERFACE, ()))
+    broker = plans.broker_plan(
+        BrokerSpec(settings=mosquitto.settings(port=port, hosts=hosts), unit=shipped[f"{BROKER}.service"])
+    )
     run.apply(broker._replace(units=()), wait=BROKER)
     provision(config, settings.parent, brokers, echo if join is None or config.nodes else lambda _: None)
     for note in apparmor.allow_broker(run):
         echo(f"To do: {note}")
-    run.apply(tailnet_only.with_broker_filter(broker, config), reload=[BROKER])
+    run.apply(broker, reload=[BROKER])
     for note in _open_firewall(run, config, port, confirm):
         echo(f"To do: {note}")
     plan = plans.controller_plan(

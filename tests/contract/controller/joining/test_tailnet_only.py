@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import socket
 import ssl
+import subprocess
 from ipaddress import ip_network
 from pathlib import Path
 from typing import Any, cast
@@ -17,8 +18,7 @@ from vagus_controller.config import Config
 from vagus_controller.joining import tailnet_only
 from vagus_controller.maintenance import machine
 from vagus_controller.maintenance.fleet_settings import FleetOptions, new_settings
-from vagus_install import plans
-from vagus_install.machine import BrokerSpec
+from vagus_install import mosquitto
 from vagus_lab.mosquitto import create_certificates
 from vagus_lab.polling import DEFAULT_TIMEOUT_S, until
 from vagus_lab.ports import free_port, is_listening
@@ -30,22 +30,39 @@ def settings(address: str, *, monitor_only: bool = True, more: str = "") -> Conf
 
 
 @pytest.mark.parametrize(
-    ("address", "monitor_only", "more", "is_filtered"),
+    ("address", "monitor_only", "more", "is_bound"),
     [
         ("100.64.0.1", True, "", True),
         ("pi.tail1234.ts.net", True, "", True),
+        ("100.64.0.2", True, "", False),
         ("100.64.0.1", True, "[home_assistant]\nenabled = true\n", False),
         ("192.168.1.10", True, "", False),
         ("192.168.1.10", False, "", False),
     ],
 )
-def test_setup_adds_or_removes_the_brokers_filter(
-    address: str, monitor_only: bool, more: str, is_filtered: bool
+def test_broker_is_bound_to_the_tailnet_only_if_every_client_is_there(
+    address: str, monitor_only: bool, more: str, is_bound: bool
 ) -> None:
     config = settings(address, monitor_only=monitor_only, more=more)
-    plan = tailnet_only.with_broker_filter(plans.broker_plan(BrokerSpec()), config)
-    assert any("IPAddressDeny=any" in (file.content or "") for file in plan.files) == is_filtered
-    assert bool(plan.obsolete) != is_filtered
+    hosts = tailnet_only.broker_hosts(config, ["fd7a:115c:a1e0::1", "100.64.0.1"])
+    assert hosts == (("127.0.0.1", "100.64.0.1") if is_bound else ())
+
+
+def test_broker_serves_tls_on_each_of_its_addresses_and_on_no_other(tmp_path: Path) -> None:
+    certificates, port = create_certificates(tmp_path), free_port()
+    text = mosquitto.settings(port=port, hosts=("127.0.0.1", "127.0.0.2"))
+    text = text.replace("/etc/vagus/broker/certificate.pem", str(certificates.cert))
+    text = text.replace("/etc/vagus/broker/key.pem", str(certificates.key))
+    lines = [line for line in text.splitlines() if not line.startswith(("password_file", "acl_file", "persistence"))]
+    (tmp_path / "mosquitto.conf").write_text("\n".join(("user root", *lines, "")))
+    with subprocess.Popen(["mosquitto", "-c", tmp_path / "mosquitto.conf"]) as broker:
+        try:
+            until(lambda: is_listening(port))
+            assert all(ssl.get_server_certificate((host, port)) for host in ("127.0.0.1", "127.0.0.2"))
+            with pytest.raises(ConnectionRefusedError):
+                socket.create_connection(("127.0.0.3", port))
+        finally:
+            broker.terminate()
 
 
 def handshakes(source: str, port: int, context: ssl.SSLContext) -> bool:
