@@ -389,6 +389,8 @@ class Agent:
             on_failure_change=lambda: self._configure_tunnels(self._settings.config),
             warn=partial(self._events.warn_rate_limited, "access", EventKind.STEERING),
             logins=self._membership.logins,
+            answers=self._prober.tailnet_answers,
+            on_lockout_change=lambda: self._reporter.report_soon(),
         )
         self._lender = AddressLender(config)
         self._configure_tunnels(config)
@@ -399,6 +401,7 @@ class Agent:
             on_peers=self._on_tailscale_peers,
             on_listings=self._sockets.set_listings,
             on_devices=self._claims.set_devices,
+            on_witness=self._access.lockouts.set_devices,
             warn=lambda text, state: self._events.publish(EventKind.TAILSCALE, text, logging.WARNING, details=state),
             on_change=partial(self._wake, wakeups.TAILSCALE_CHANGED),
         )

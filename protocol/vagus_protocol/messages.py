@@ -1010,6 +1010,10 @@ class Access(Message, frozen=True, kw_only=True):
     # The backups that vagus does not manage or filter. Empty in the states "unrestricted" and "unknown".
     unmanaged_paths: tuple[Name, ...] = ()
     shields_up: bool = False
+    # The peers from which the backup admits only vagus' own ports: those that a connected tailscaled does not list, and
+    # those whose key was expired ahead of its date.
+    unlisted_peers: tuple[Name, ...] = ()
+    expired_peers: tuple[Name, ...] = ()
 
 
 class LoadSample(Struct, frozen=True, array_like=True, gc=False):

@@ -21,6 +21,10 @@ big-endian byte order. Names are sent as hashes, so that each field has a fixed 
 The views list the state of each link between the two nodes, as the sender sees it. When one node detects a failed link,
 the other node learns of the failure from the views that arrive over a working path.
 
+While its Tailscale link to the receiver is down, the sender adds a view of the pseudo-path `TAILNET_VIEW`. It is "up"
+if the sender's tailscaled is connected and lists the receiver, "down" if it is not connected, and otherwise "unknown".
+Release 0.9 ignores this view, like that of any path which it does not have.
+
 An echo repeats the probe's `seq` and `sent_us`. In an echo, `hold_us` is the time that the peer took to reply. The
 agent subtracts this time from the round trip, so that a busy peer is not mistaken for a slow path. An echo never has
 more views than its probe, so a reply is never larger than the request.
@@ -101,6 +105,10 @@ def name_hash(name: str) -> int:
 def path_hash(name: str) -> int:
     """Return the 32-bit hash that represents a path's name in packets."""
     return int.from_bytes(hashlib.blake2b(name.encode(), digest_size=4).digest())
+
+
+# No path can have this name, because it contains a space.
+TAILNET_VIEW: Final = path_hash("in tailnet")
 
 
 def make_boot(random: int, *, accepts_copies: bool = False) -> int:

@@ -149,8 +149,7 @@ def key_expires(lab, _connections):
     # Until `hide` takes effect, the lab's server sends maps that are dated 2020. A peer that gets the expiry in such a
     # map can keep the expired node. Real servers send the right date.
     time.sleep(3)
-    for host in lab.twins:
-        (lab.dir / f"{host.name}.expiry").write_text("2019-01-01T00:00:00Z")
+    lab.let_keys_expire(*lab.twins)
     yield
     lab.until_notified("the Tailscale key of vps has expired")
 

@@ -129,6 +129,19 @@ def assert_fails_over_and_is_named(lab: JoinedLab, cause: str) -> None:
         assert "not urgent" not in text
 
 
+def assert_is_locked_out_and_named(lab: JoinedLab, cause: str) -> None:
+    vps, pi1, pi2 = lab["vps"], lab["pi1"], lab["pi2"]
+    text = until(
+        lambda: next((text for text in notifications(lab) if cause in text and "] summary:" not in text), None),
+        lambda: str(notifications(lab)),
+    )
+    assert all(part in text for part in ("only vagus' own ports", "tailscale up", "vagusctl nodes remove pi1"))
+    until(lambda: all(pair(lab, *nodes)["summary"]["state"] == "cut-off" for nodes in PAIRS_OF_PI1), "the page says so")
+    assert not any(connects(pi1, address) for host in (vps, pi2) for address in (host.service, host.backup))
+    assert not connects(vps, pi1.backup)
+    assert connects(pi2, vps.backup)
+
+
 def test_nodes_that_are_hidden_from_each_other_neither_move_nor_open_an_incident(lab: JoinedLab) -> None:
     pi1, pi2 = lab["pi1"], lab["pi2"]
     until(
@@ -177,10 +190,10 @@ def test_raised_shields_move_nothing_and_hold_in_a_real_outage(lab: JoinedLab) -
         lab.tailscale(pi1, "set", "--shields-up=false")
 
 
-def test_node_with_an_expired_key_fails_over_and_is_named(lab: JoinedLab) -> None:
+def test_node_whose_key_expires_on_its_date_fails_over_and_is_named(lab: JoinedLab) -> None:
     expiry = lab.dir / "pi1.expiry"
-    expiry.write_text("2019-01-01T00:00:00Z")
     try:
+        lab.let_keys_expire(lab["pi1"])
         assert_fails_over_and_is_named(lab, "the Tailscale key of pi1 has expired")
         peers = json.loads(lab.tailscale(lab["vps"], "status", "--json").stdout)["Peer"].values()
         assert [peer["HostName"] for peer in peers if peer.get("Expired")] == ["pi1"]
@@ -191,22 +204,53 @@ def test_node_with_an_expired_key_fails_over_and_is_named(lab: JoinedLab) -> Non
         expiry.unlink()
 
 
-def test_node_that_was_deleted_from_the_tailnet_fails_over_and_is_named(lab: JoinedLab) -> None:
-    lab.delete_node(lab["pi1"])
+def test_node_whose_key_was_expired_early_is_locked_out(lab: JoinedLab) -> None:
+    expiry = lab.dir / "pi1.expiry"
+    expiry.write_text("2019-01-01T00:00:00Z")
     try:
-        assert_fails_over_and_is_named(lab, "pi1 was removed from the tailnet")
+        assert_is_locked_out_and_named(lab, "the Tailscale key of pi1 has expired ahead of its date")
     finally:
-        lab.undelete_node(lab["pi1"])
+        expiry.unlink()
+    until(lambda: connects(lab["pi1"], lab["vps"].backup), "the lockout ends")
 
 
-def test_logged_out_node_keeps_its_access_until_it_is_removed_from_the_fleet(lab: JoinedLab) -> None:
+def test_deleted_node_stays_locked_out_until_it_is_let_in_again(lab: JoinedLab) -> None:
+    vps, pi1, pi2 = lab["vps"], lab["pi1"], lab["pi2"]
+    pi2.processes["agent"].stop()
+    lab.delete_node(pi1)
+    try:
+        lab.start_agents("pi2")
+        assert_is_locked_out_and_named(lab, "pi1 was removed from the tailnet")
+        for program in ("tailscaled", "agent"):
+            pi2.processes[program].stop()
+        pi2.run(["nft", "delete table inet vagus-access"])
+        lab.start_agents("pi2")
+        until(lambda: connects(vps, pi2.backup) and both_ends_use(lab, "backup", [("pi2", "vps")]), "pi2 fails over")
+        assert not connects(pi1, pi2.backup)
+        lab.start_tailscaled(pi2)
+    finally:
+        lab.undelete_node(pi1)
+    until(lambda: all(connects(pi1, host.backup) for host in (vps, pi2)), "the lockout ends")
+
+
+def test_tailscaled_that_has_forgotten_all_peers_fails_over(lab: JoinedLab) -> None:
+    vps, pi1, pi2 = lab["vps"], lab["pi1"], lab["pi2"]
+    lab.hide(pi1, vps, pi2)
+    try:
+        until_settled(lab, "backup", PAIRS_OF_PI1)
+        assert_holds(lambda: connects(vps, pi1.service) and connects(pi2, pi1.service), 15, "pi1 admits its peers")
+    finally:
+        lab.hide(pi1)
+
+
+def test_node_with_an_expired_key_keeps_its_access_until_it_is_removed_from_the_fleet(lab: JoinedLab) -> None:
     vps, pi1, pi2 = lab["vps"], lab["pi1"], lab["pi2"]
 
     def has_peer_pi1(host: LabHost) -> bool:
         return pi1.key["backup"].public in host.run(["wg", "show", lab.interfaces["backup"], "peers"]).stdout
 
-    lab.tailscale(pi1, "logout")
-    assert_fails_over_and_is_named(lab, "pi1 is logged out of Tailscale")
+    lab.let_keys_expire(pi1)
+    until_settled(lab, "backup", PAIRS_OF_PI1)
     assert lab.transports()["pi1", "pi2"] == "relayed"
     assert connects(pi1, pi2.backup)
 

@@ -63,7 +63,7 @@ def test_deleted_node_is_reported_as_refused_and_works_after_a_new_login():
         until_settled(lab, "backup", [("a1", "vps")])
         notification = lab.until_notified("a1 was removed from the tailnet")
         assert not answered(lab, [attempt])
-        assert "new connections from a1 to vps fail" in notification.lower()
+        assert "only vagus' own ports from a1" in notification
         assert "still has access" not in notification
         assert f"a1.{DOMAIN}" not in vps.run(["cat", "/etc/hosts"]).stdout
 

@@ -4,6 +4,7 @@ The kernel filters the packets, so the rules also hold while the agent is stoppe
 
 - `plan` decides which packets the tunnels admit. It does no I/O.
 - `former_addresses` keeps the rights of a peer whose address Tailscale no longer lists. It does no I/O.
+- `lockout` decides which peers the tailnet has locked out. It does no I/O; `lockout_watch` feeds it and saves it.
 - `table` installs a plan as an nftables table.
 - `saved` keeps the last rules on disk, for a reboot during an outage.
 - `service` runs these modules inside the agent, and gets the rules from `overlay/netmap.py`.

@@ -9,10 +9,12 @@ The source address identifies the sender, because WireGuard accepts only a peer'
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Iterable, Iterator
+from collections.abc import Collection, Iterable, Iterator
 from contextlib import suppress
 from ipaddress import ip_address, ip_network
 from typing import Final, NamedTuple
+
+from msgspec.structs import replace
 
 from vagus_agent.config import Address, Config, Network, PathConfig, Peer
 from vagus_agent.overlay.policy import (
@@ -54,6 +56,12 @@ class AccessPlan(NamedTuple):
     # What each source may reach. Sources can overlap, and then have the grants of all their entries.
     sources: tuple[tuple[Network, tuple[Grant, ...]], ...]
     shields_up: bool
+    # The addresses and networks of the peers that the tailnet has locked out. They have only `own_ports`, and no
+    # replies except those from `server_ports`, on which a peer may run the broker.
+    locked_out: tuple[Network, ...] = ()
+    server_ports: tuple[int, ...] = ()
+    # False if the policy allows everything, so that only `locked_out` is filtered.
+    has_rules: bool = True
 
 
 def managed_paths(config: Config) -> list[PathConfig]:
@@ -83,12 +91,17 @@ def access_state(config: Config, policy: TailnetPolicy | None) -> AccessState:
     return AccessState.ENFORCED if is_enforcing(config) else AccessState.NOT_ENFORCED
 
 
-def plan_access(config: Config, policy: TailnetPolicy | None) -> AccessPlan | None:
+def plan_access(config: Config, policy: TailnetPolicy | None, locked_out: Collection[str] = ()) -> AccessPlan | None:
     """Return what the tunnels admit, or None if they need no filter.
 
-    `policy` is None if the node has never had rules. Tailscale's default policy allows everything, and needs no filter.
+    `policy` is None if the node has never had rules. Tailscale's default policy allows everything, and needs no filter
+    unless a peer is `locked_out`.
     """
-    if not is_enforcing(config) or (policy is not None and _allows_everything(config, policy)):
+    if not is_enforcing(config):
+        return None
+    admitted = replace(config, peers=tuple(peer for peer in config.peers if peer.name not in locked_out))
+    has_rules = policy is None or not _allows_everything(admitted, policy)
+    if not has_rules and not locked_out:
         return None
     assert config.tailscale is not None
     policy = policy or TailnetPolicy(rules=(), addresses=())
@@ -100,9 +113,32 @@ def plan_access(config: Config, policy: TailnetPolicy | None) -> AccessPlan | No
         overlay=next(path.interface for path in config.paths if path.name == config.tailscale.path),
         local=tuple(dict.fromkeys(own)),
         own_ports=_merge(_own_ports(config, paths)),
-        sources=tuple(_sources(config, policy, aliases)),
+        sources=tuple(_sources(admitted, policy, aliases)) if has_rules else (),
         shields_up=policy.shields_up,
+        locked_out=tuple(_locked_networks(config, locked_out)),
+        server_ports=tuple(sorted({UPGRADE_PORT, *(broker.port for broker in config.mqtt.brokers)})),
+        has_rules=has_rules,
     )
+
+
+def networks_of(config: Config, peer: Peer) -> list[Network]:
+    """Return the sources from which the peer can send through a tunnel."""
+    aliases = (address for path in managed_paths(config) for address in peer.via.get(path.name, ()))
+    return [*map(ip_network, (*peer.addresses, *aliases)), *peer.prefixes]
+
+
+def _locked_networks(config: Config, locked_out: Collection[str]) -> list[Network]:
+    networks = [each for peer in config.peers if peer.name in locked_out for each in networks_of(config, peer)]
+    others = (each for peer in config.peers if peer.name not in locked_out for each in networks_of(config, peer))
+    # A subnet behind a locked-out peer can contain another peer, whose packets WireGuard tells apart.
+    for other in others if networks else ():
+        networks = [part for network in networks for part in _without(network, other)]
+    return networks
+
+
+def _without(network: Network, inner: Network) -> Iterable[Network]:
+    is_inside = inner.prefixlen > network.prefixlen and inner.network_address in network
+    return network.address_exclude(inner) if is_inside else (network,)  # type: ignore[arg-type]
 
 
 def _allows_everything(config: Config, policy: TailnetPolicy) -> bool:

@@ -14,8 +14,9 @@ from typing import Final
 from msgspec import structs
 from msgspec.structs import replace
 
-from vagus_agent.access import table
+from vagus_agent.access import lockout, table
 from vagus_agent.access.former_addresses import refused_peers, with_former_addresses
+from vagus_agent.access.lockout_watch import LockoutWatch
 from vagus_agent.access.plan import AccessPlan, access_state, plan_access, unmanaged_paths
 from vagus_agent.access.probes import refused_links
 from vagus_agent.access.saved import PolicyFile
@@ -41,7 +42,8 @@ class AccessService:
     """Reads, saves and enforces the tailnet's access rules. The table stays in the kernel when the agent stops.
 
     `on_failure_change` is called when `has_failed` may have changed. `logins()` maps each peer to the ID of the
-    Tailscale device that it says it is.
+    Tailscale device that it says it is. `answers()` is described in `lockout.TailnetEvidence`. `on_lockout_change` is
+    called when `locked_out` has changed.
     """
 
     def __init__(
@@ -51,7 +53,13 @@ class AccessService:
         on_failure_change: Callable[[], None],
         warn: Callable[[str], object],
         logins: Callable[[], Mapping[str, str]] = dict,
+        answers: Callable[[], Mapping[str, bool]] = dict,
+        on_lockout_change: Callable[[], None] = lambda: None,
     ) -> None:
+        self.lockouts = LockoutWatch(config, logins, answers)
+        self._on_lockout_change = on_lockout_change
+        # The peers from which the backup admits only vagus' own ports, each with the reason.
+        self.locked_out: Mapping[str, str] = {}
         self._logins = logins
         self._config = config
         self._on_failure_change = on_failure_change
@@ -93,8 +101,10 @@ class AccessService:
             kernel_error=self._kernel_error,
             read_error=self._read_error,
             unknown_rules=self.policy.unknown_rules if self.policy is not None else 0,
-            unmanaged_paths=unmanaged_paths(self._config, self._state),
+            unmanaged_paths=unmanaged_paths(self._config, AccessState.ENFORCED if self.locked_out else self._state),
             shields_up=self.policy is not None and self.policy.shields_up,
+            unlisted_peers=tuple(name for name, reason in self.locked_out.items() if reason != lockout.EXPIRED),
+            expired_peers=tuple(name for name, reason in self.locked_out.items() if reason == lockout.EXPIRED),
         )
 
     def lacks_rules_on(self, interface: str) -> bool:
@@ -107,12 +117,14 @@ class AccessService:
             with suppress(TimeoutError):
                 loading = threads.run("access", self._file.load)
                 self.policy = self._saved = await asyncio.wait_for(loading, _LOAD_TIMEOUT_S)
+                await asyncio.wait_for(self.lockouts.load(), _LOAD_TIMEOUT_S)
             if self.policy is None:
                 await self.refresh()
         await self._update()
 
     async def reconfigure(self, config: Config) -> None:
         self._config = config
+        self.lockouts.reconfigure(config)
         await self._update()
         # A node that has just joined may be missing from the rules that were read last.
         self.read_soon()
@@ -146,6 +158,7 @@ class AccessService:
                 )
             policy = self.policy
             if reading.policy is not None:
+                self.lockouts.set_identities(reading.identities)
                 policy = with_former_addresses(self._config, reading.policy, reading.identities, self._logins())
             # Without a new policy, shields can only go up. A logout resets the preference, and must not lower them.
             if policy is not None and reading.shields_up:
@@ -161,6 +174,7 @@ class AccessService:
         async with asyncio.TaskGroup() as tasks:
             for loop in (self._repair_table, self._save_policy):
                 tasks.create_task(loop())
+            tasks.create_task(self.lockouts.run(self._apply_lockouts))
             try:
                 await self._read_periodically()
             finally:
@@ -174,6 +188,17 @@ class AccessService:
                 self._check_due.set()
             await self._read_due.wait(self.period_s)
             await asyncio.sleep(self._read_at + _CURRENT_S - monotonic())
+
+    async def _apply_lockouts(self) -> None:
+        before = self.locked_out
+        await self._update()
+        for name in sorted(self.locked_out.keys() - before.keys()):
+            log.warning("Tailscale has locked %s out, so the backup admits only vagus' own ports from it", name)
+        for name in sorted(before.keys() - self.locked_out.keys()):
+            log.info("%s is not locked out any more", name)
+        # The same change in the tailnet can have changed the rules.
+        self.read_soon()
+        self._on_lockout_change()
 
     def _announce(self, policy: TailnetPolicy) -> None:
         if policy.unknown_rules > (self.policy.unknown_rules if self.policy is not None else 0):
@@ -200,12 +225,14 @@ class AccessService:
     async def _update(self) -> None:
         """Make a new plan, and install it."""
         async with self._table_lock:
-            config, policy = self._config, self.policy
+            config, policy, locked_out = self._config, self.policy, self.lockouts.peers
             self._plan, self._state = await threads.run(
-                "access", lambda: (plan_access(config, policy), access_state(config, policy))
+                "access", lambda: (plan_access(config, policy, locked_out), access_state(config, policy))
             )
             self.refused_links = await threads.run("access", partial(refused_links, config, policy))
-            self.refused_peers = tuple(refused_peers(config, policy)) if policy and self._plan else ()
+            self.locked_out = locked_out if self._plan else {}
+            refused = refused_peers(config, policy) if policy and self._plan and self._plan.has_rules else ()
+            self.refused_peers = tuple(dict.fromkeys((*self.locked_out, *refused)))
         await self._check_table()
 
     async def _repair_table(self) -> None:

@@ -8,6 +8,8 @@ way, without conntrack:
 - A UDP or SCTP packet passes if this node has sent a packet in the opposite direction, over any path.
 - ICMP errors and echo replies pass.
 
+A peer that is locked out gets none of this. Only vagus' own packets pass between it and this node, in either direction.
+
 The table only drops packets. The host's own firewall still applies to those that it lets through.
 """
 
@@ -25,7 +27,7 @@ from vagus_agent.kernel import nftables as nft
 from vagus_agent.kernel.netlink import attribute
 from vagus_agent.kernel.nft_sets import Key, TimedSet
 from vagus_agent.kernel.nftables import BatchStep, ChainRules
-from vagus_agent.overlay.policy import ALL_PORTS, ICMP, ICMPV6, SCTP, UDP
+from vagus_agent.overlay.policy import ALL_PORTS, ICMP, ICMPV6, SCTP, TCP, UDP
 
 TABLE: Final = "vagus-access"
 
@@ -71,7 +73,10 @@ def remove() -> None:
 
 
 def _content(plan: AccessPlan) -> Iterator[BatchStep]:
-    chains = dict(_chains(plan))
+    chains = dict(_chains(plan)) if plan.has_rules else {}
+    for name, rules in _lockout_chains(plan) if plan.locked_out else ():
+        chains[name] = [*rules, *chains.get(name, ())]
+    chains = {name: [] for name in _HOOKS} | chains | {"own-ports": [*_grant_rules(plan.own_ports)]}
     yield from (_flows(version).create(TABLE) for version in (4, 6))
     for name in chains:
         plain = nft.NEW_CHAIN, attribute(nfta.CHAIN_TABLE, TABLE) + attribute(nfta.CHAIN_NAME, name)
@@ -112,15 +117,45 @@ def _chains(plan: AccessPlan) -> Iterator[ChainRules]:
             nft.expression("counter") + _DROP,
         ],
     )
-    yield "own-ports", [*_grant_rules(plan.own_ports)]
     yield from ((name, [*_grant_rules(grants)]) for grants, name in names.items())
 
 
-def _stateless_replies() -> Iterator[bytes]:
+def _lockout_chains(plan: AccessPlan) -> Iterator[ChainRules]:
+    def jump(chain: str) -> bytes:
+        return nft.verdict(nft.JUMP, chain)
+
+    yield "prerouting", [matches.arrived_on(tunnel) + jump("check-sender") for tunnel in plan.tunnels]
+    yield "postrouting", [matches.leaves_on(tunnel) + jump("check-receiver") for tunnel in plan.tunnels]
+    yield "check-sender", [_address_in(each, source=True) + jump("from-locked-out") for each in plan.locked_out]
+    yield "check-receiver", [_address_in(each, source=False) + jump("to-locked-out") for each in plan.locked_out]
+    # The broker's own machine can be locked out, and its controller must still be able to report that.
+    replies = (_continues_tcp() + matches.has_port(port, source=True) for port in plan.server_ports)
+    requests = (matches.is_protocol(TCP) + matches.has_port(port, source=False) for port in plan.server_ports)
+    own = (
+        _address_in(grant.destination, source=True)
+        + matches.is_protocol(grant.protocol)
+        + matches.has_port(port, source=True)
+        for grant in plan.own_ports
+        for first, last in grant.ports
+        for port in range(first, last + 1)
+    )
+    yield "from-locked-out", [*(each + _ACCEPT for each in (*_later_fragments(), *replies)), jump("own-ports"), _DROP]
+    yield "to-locked-out", [*(each + _ACCEPT for each in (*requests, *own)), _DROP]
+
+
+def _continues_tcp() -> bytes:
+    return matches.has_tcp_flags(matches.TCP_SYN, matches.TCP_SYN | matches.TCP_ACK, negated=True)
+
+
+def _later_fragments() -> Iterator[bytes]:
     # Only the first fragment of a packet has its ports, and the later ones are useless without it.
     yield matches.is_version(4) + nft.payload(6, 2) + nft.masked(b"\x1f\xff") + nft.equals(bytes(2), negated=True)
     yield matches.is_version(6) + _ipv6_fragment_offset() + nft.equals(bytes(2), negated=True)
-    yield matches.has_tcp_flags(matches.TCP_SYN, matches.TCP_SYN | matches.TCP_ACK, negated=True)
+
+
+def _stateless_replies() -> Iterator[bytes]:
+    yield from _later_fragments()
+    yield _continues_tcp()
     for (version, protocol), kinds in _ICMP_REPLIES.items():
         icmp = matches.is_version(version) + matches.is_protocol(protocol) + nft.payload(0, 1, nft.TRANSPORT_HEADER)
         yield from (icmp + nft.equals(bytes([kind])) for kind in kinds)

@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Collection, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from ipaddress import ip_network
 from typing import Final, Literal
 
 from vagus_agent.access import table
+from vagus_agent.access.lockout_watch import saved_lockouts
 from vagus_agent.access.plan import AccessPlan, Grant, access_state, managed_paths, plan_access
 from vagus_agent.access.saved import PolicyFile
 from vagus_agent.config import Config, Network
@@ -48,6 +49,8 @@ class AccessListing:
     table: Literal["ok", "missing", "left-over", "none"]
     interfaces: tuple[str, ...] = ()
     rules: tuple[AccessLine, ...] = ()
+    # The peers that the tailnet has locked out.
+    locked_out: tuple[str, ...] = ()
 
 
 def restore(config: Config) -> str:
@@ -55,7 +58,7 @@ def restore(config: Config) -> str:
     # A running agent may have newer rules than the file.
     if status.query(config) is not None:
         return "The agent is running, and maintains the access rules itself."
-    if (plan := plan_access(config, PolicyFile(config.state_dir).load())) is None:
+    if (plan := plan_access(config, PolicyFile(config.state_dir).load(), saved_lockouts(config))) is None:
         table.remove()
         return "The backup needs no access rules."
     table.install(plan)
@@ -76,13 +79,17 @@ def clear(config: Config) -> tuple[list[str], list[str]]:
 def read_listing(config: Config) -> AccessListing | None:
     """Return the saved rules and the state of their table, or None if there is nothing to list. Raises OSError."""
     is_installed = bool(table.fingerprint())
-    return build_listing(config, PolicyFile(config.state_dir).load(), is_installed=is_installed)
+    policy = PolicyFile(config.state_dir).load()
+    return build_listing(config, policy, saved_lockouts(config), is_installed=is_installed)
 
 
-def build_listing(config: Config, policy: TailnetPolicy | None, *, is_installed: bool) -> AccessListing | None:
-    state, plan = access_state(config, policy), plan_access(config, policy)
+def build_listing(
+    config: Config, policy: TailnetPolicy | None, locked_out: Collection[str] = (), *, is_installed: bool
+) -> AccessListing | None:
+    state, plan = access_state(config, policy), plan_access(config, policy, locked_out)
     if plan is not None:
-        return AccessListing(state, "ok" if is_installed else "missing", plan.tunnels, tuple(_lines(config, plan)))
+        lines = tuple(_lines(config, plan)) if plan.has_rules else ()
+        return AccessListing(state, "ok" if is_installed else "missing", plan.tunnels, lines, tuple(locked_out))
     if is_installed or state in _EXPLANATIONS:
         return AccessListing(state, "left-over" if is_installed else "none")
     return None
@@ -93,6 +100,9 @@ def format_listing(listing: AccessListing, width: int) -> Iterator[str]:
     note = {"missing": ": MISSING", "left-over": ": left over"}.get(listing.table, "")
     yield f"Access rules{where}" + ("" if listing.table == "none" else f", in nftables table {table.TABLE}{note}")
     yield from wrap(_EXPLANATIONS.get(listing.state, ""), width, "  ", "  ")
+    if listing.locked_out:
+        text = f"Tailscale has locked out {join_names(listing.locked_out)}. Only vagus' own traffic passes, both ways."
+        yield from wrap(text, width, "  ", "  ")
     heading = ""
     for line in listing.rules:
         source = f"{line.peer} ({', '.join(line.sources)})" if line.peer else "every peer, for vagus itself"

@@ -119,6 +119,8 @@ class LinkMonitor:
         self.last_reply: float | None = None
         self.peer_state: LinkState | None = None
         self.listing = Listing.LISTED
+        # True once Tailscale has been asked for this link's `listing`.
+        self.has_listing = False
         # True if traffic to the peer is routed over this link.
         self.carries = False
         # False only if this node is known to have no traffic with the peer on any path.

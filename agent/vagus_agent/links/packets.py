@@ -2,12 +2,17 @@
 
 from __future__ import annotations
 
+from typing import Final
+
 from msgspec import Struct
 
 from vagus_agent.config import Config
 from vagus_agent.links.lag import LoopLag
 from vagus_agent.links.probed_peer import ProbedPeer
+from vagus_agent.overlay.peer_list import Listing
+from vagus_protocol.messages import LinkState
 from vagus_protocol.probe import (
+    TAILNET_VIEW,
     Kind,
     Packet,
     make_boot,
@@ -33,6 +38,9 @@ class ProbeDatagram(Struct, frozen=True):
     pinned: bool = True
     # The IP version (4 or 6) of a datagram that the kernel routes. 0 means the version that probes normally use.
     family: int = 0
+
+
+_TAILNET_STATES: Final = {Listing.LISTED: LinkState.UP, Listing.SELF_OUTSIDE: LinkState.DOWN}
 
 
 class PacketWriter:
@@ -62,6 +70,10 @@ class PacketWriter:
         self, kind: Kind, peer: ProbedPeer, probe_id: _ProbeId, hold_us: int, interval: float, views: int = 8
     ) -> Packet:
         seq, sent_us = probe_id
-        states = tuple([(self._path_hashes[name], link.reported_state) for name, link in peer.links.items()])[:views]
+        states = tuple([(self._path_hashes[name], link.reported_state) for name, link in peer.links.items()])
+        for link in peer.links.values():
+            if link.has_listing and link.state is LinkState.DOWN:
+                states += ((TAILNET_VIEW, _TAILNET_STATES.get(link.listing, LinkState.UNKNOWN)),)
+        states = states[:views]
         lag_ms, interval_ms = int(self._lag.allowance_s * 1000), min(round(interval * 1000), 0xFFFF)
         return Packet(kind, self._own_hash, peer.hash, self.boot, seq, sent_us, hold_us, lag_ms, interval_ms, states)

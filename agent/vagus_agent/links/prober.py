@@ -42,11 +42,12 @@ from vagus_agent.links.sleepers import Sleepers
 from vagus_agent.links.stalls import StallLog
 from vagus_agent.overlay.peer_list import Listing
 from vagus_protocol.codec import Rejected
-from vagus_protocol.messages import Stalls
+from vagus_protocol.messages import LinkState, Stalls
 from vagus_protocol.probe import (
     ANSWERS_WIDE,
     ASKS_FOR_BURST,
     MAX_WIDE,
+    TAILNET_VIEW,
     Kind,
     Packet,
     accepts_copies,
@@ -191,6 +192,7 @@ class Prober:
     def set_listings(self, path: str, listings: Mapping[str, Listing], now: float) -> None:
         """Record whether Tailscale, which provides `path`, lists each peer."""
         for link in self.links:
+            link.has_listing = link.path == path and link.peer in listings
             if link.path != path or link.listing is (listing := listings.get(link.peer, link.listing)):
                 continue
             reported, link.listing = link.reported_state, listing
@@ -199,6 +201,16 @@ class Prober:
                 # The probes carry the new state to the peer.
                 for sibling in self._peers[link.peer].links.values():
                     sibling.probe_soon(now)
+
+    def tailnet_answers(self) -> dict[str, bool]:
+        """Return whether each peer's tailscaled is connected and lists this node, if the peer is heard and says so."""
+        return {
+            name: state is LinkState.UP
+            for name, peer in self._peers.items()
+            for digest, state in peer.views
+            if digest == TAILNET_VIEW and state is not LinkState.UNKNOWN
+            if any(link.state in ALIVE for link in peer.links.values())
+        }
 
     def set_pace(
         self,

@@ -29,6 +29,10 @@ class ListedDevice(Struct, frozen=True, kw_only=True, omit_defaults=True, gc=Fal
     online: bool = False
     # True if the device's Tailscale key has expired. Tailscale may still list the device as online.
     expired: bool = False
+    # The Unix time at which the key expires or has expired. None if it never does.
+    key_expiry: float | None = None
+    # True if that time has passed or is only seconds away, by this node's clock.
+    is_due: bool = False
     is_self: bool = False
     # This node's own approved routes. Empty for the other devices.
     own_routes: tuple[str, ...] = ()

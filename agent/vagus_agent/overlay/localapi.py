@@ -42,6 +42,8 @@ SESSION_S: Final = 180.0
 # A tailscaled that hangs for long leaves its socket's queue full. asyncio takes the resulting EAGAIN for a connection
 # in progress, and the first write then fails with ENOTCONN.
 _QUEUE_FULL: Final = (errno.EAGAIN, errno.ENOTCONN)
+# A key that expires within this many seconds is due now, because this node's clock may be a little late.
+_DUE_S: Final = 5.0
 _WEB_CLIENT_PORT: Final = 5252
 _MAX_HEALTH: Final = 16
 _MAX_TEXT: Final = 1024
@@ -302,8 +304,8 @@ def parse_status(
     )
     if on_devices is not None and status.backend_state == "Running" and status.self and status.self.tailscale_ips:
         named = status.current_tailnet is not None and status.current_tailnet.has_magic_dns
-        others = (_device(peer, named=named) for peer in (status.peer or {}).values() if peer.id)
-        on_devices((_device(status.self, is_self=True, has_interface=status.has_interface), *others))
+        others = (_device(peer, wall, named=named) for peer in (status.peer or {}).values() if peer.id)
+        on_devices((_device(status.self, wall, is_self=True, has_interface=status.has_interface), *others))
     connections: dict[str, TailscaleConnection] = {}
     carried: dict[str, int] = {}
     # A backend that is not running still lists its peers, but with stale data.
@@ -324,7 +326,7 @@ def parse_status(
 
 
 def _device(
-    peer: _PeerStatus, *, is_self: bool = False, named: bool = False, has_interface: bool = False
+    peer: _PeerStatus, wall: float, *, is_self: bool = False, named: bool = False, has_interface: bool = False
 ) -> ListedDevice:
     addresses = tuple(peer.tailscale_ips or ())
     # This node's own routes are left out, because it may be the subnet router for a peer that has no Tailscale.
@@ -338,6 +340,8 @@ def _device(
         routes=tuple(route for route in allowed if route.partition("/")[0] not in addresses),
         online=peer.online,
         expired=peer.expired,
+        key_expiry=_parse_timestamp(peer.key_expiry or ""),
+        is_due=(left_s := _key_seconds_left(peer, wall)) is not None and left_s <= _DUE_S,
         is_self=is_self,
         own_routes=tuple(peer.allowed_ips or ()) if is_self else (),
         dns_name=peer.dns_name[:_MAX_TEXT].rstrip(".").lower() if named else "",

@@ -172,7 +172,7 @@ class PortService:
                 self._group.create_task(self._save_loop())
                 while True:
                     for name, peer in self._peers.items():
-                        if peer.verifier.in_use or peer.reported:
+                        if (peer.verifier.in_use or peer.reported) and name not in self._access.locked_out:
                             self._start_job(name, "prove", partial(self._test_ports, peer))
                     await self._test_timer.wait(periods.PORT_TESTS)
             finally:
@@ -360,7 +360,7 @@ class PortService:
                 overloaded=any(item.overloaded for item in listeners),
                 route=self._carriers().get(name, ""),
                 firewall=own_firewall,
-                refused=self._is_refused(query),
+                refused=name in self._access.locked_out or self._is_refused(query),
             )
             self._sockets.enclose(name, path, msgspec.json.encode(answer))
 

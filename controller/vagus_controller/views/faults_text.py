@@ -8,7 +8,7 @@ from typing import Final, Literal, NamedTuple
 from vagus_controller.core.assessment import advice_text
 from vagus_controller.core.assessment.places_text import absence, absent_site
 from vagus_controller.core.detect.link.status import Condition
-from vagus_controller.core.detect.link.tailnet_text import lockout_remedy, what_happened
+from vagus_controller.core.detect.link.tailnet_text import what_happened
 from vagus_controller.core.detect.liveness.facts import LivenessState
 from vagus_controller.core.detect.liveness.text import contact_title
 from vagus_controller.core.detect.machine.fault import MachineFault
@@ -218,11 +218,9 @@ def link(
 ) -> FaultText:
     """Describe a fault of the links on `path`. An empty `path` means that all paths have failed.
 
-    `check` is the advice that `link_check` returned. `lockouts` are the affected nodes that the tailnet has locked out.
+    `check` is the advice. `lockouts` are the affected nodes that the tailnet has locked out.
     """
     place = _place(scope, targets)
-    if lockouts:
-        check = " ".join(phrases.sentence(lockout_remedy(each), [each.node]) for each in lockouts[:_MAX_NAMES])
     if not path:
         outcome = "traffic is lost" if scope == "pair" else f"{pairs} pairs are cut off"
         return FaultText(f"No path works for {place}", check, outcome, "Cut off")

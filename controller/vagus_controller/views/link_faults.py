@@ -10,14 +10,22 @@ from vagus_controller.core.assessment import advice_text
 from vagus_controller.core.assessment.places import Group, Grouping, pair_by_pair
 from vagus_controller.core.assessment.problem import ALERTING, FleetProblem, PairTraffic, parse_link
 from vagus_controller.core.detect.link.status import DEAD, UNUSABLE, Condition
-from vagus_controller.core.detect.link.tailnet_text import check_relays, connect_pair, restart_tailscaled
+from vagus_controller.core.detect.link.tailnet_text import (
+    check_relays,
+    connect_pair,
+    lockout_remedy,
+    restart_tailscaled,
+    unlisted_remedy,
+)
 from vagus_controller.core.detect.link.text import obstacles
 from vagus_controller.core.detect.verdict import LinkFacts, lockouts_of
 from vagus_controller.core.engine import Engine
 from vagus_controller.core.failover.guards import GuardName
 from vagus_controller.core.fleet import monitoring
+from vagus_controller.core.fleet.access import locking_ends
 from vagus_controller.core.fleet.fleet import Pair
 from vagus_controller.core.fleet.unprotected import lost_in_a_move, unproven_ends
+from vagus_controller.models.phrases import sentence
 from vagus_controller.models.views import FaultKind
 from vagus_controller.views import faults_text as text
 from vagus_controller.views.fault_draft import FaultDraft, gone_nodes, members
@@ -229,6 +237,11 @@ class LinkFaults:
         lockouts = sorted({lockout for each in facts for lockout in lockouts_of(each) if only in ("", lockout.node)})
         suspects = [(only, only)] if only else group.pairs
         check = text.link_check(suspects, obstacle, stuck, tailscale=tailscale and is_down, public_ports=ports)
+        fleet = self._engine.fleet
+        if lockouts:
+            check = " ".join(sentence(lockout_remedy(fleet, each), [each.node]) for each in lockouts[:3])
+        elif not stuck and (unlisted := next(filter(None, (unlisted_remedy(fleet, pair) for pair in group.pairs)), "")):
+            check = f"{unlisted}."
         return text.link(group.scope, group.targets, path, state, len(group.pairs), traffic, check, lockouts)
 
     def _runs_tailscale(self, node: str) -> bool:
@@ -246,7 +259,8 @@ class LinkFaults:
         unmoved = self._lost.intersection(pairs) | {
             pair
             for pair, problem in problems.items()
-            if problem.in_use and (intents[pair].path == path or (pair in self._explained and problem.is_outage))
+            if (problem.in_use and (intents[pair].path == path or (pair in self._explained and problem.is_outage)))
+            or (problem.traffic is PairTraffic.LOST and locking_ends(engine.fleet, pair))
         }
         waiting = {pair: engine.failover.waiting(pair) for pair in sorted(unmoved - self._lost)}
         holds = list(filter(None, waiting.values()))

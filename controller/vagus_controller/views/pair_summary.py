@@ -12,6 +12,7 @@ from vagus_controller.core.failover.decision import Candidate, Intent, Situation
 from vagus_controller.core.failover.early_return import drops_on
 from vagus_controller.core.failover.policy import Paths, preferred_paths
 from vagus_controller.core.fleet import monitoring
+from vagus_controller.core.fleet.access import locking_ends
 from vagus_controller.core.fleet.fleet import Fleet, Pair
 from vagus_controller.models.phrases import sentence
 from vagus_controller.models.records import Severity
@@ -35,6 +36,9 @@ def summarize(engine: Engine, situation: Situation, pair: Pair, paths: Paths, no
         return text.moving(pair, intent)
     if next(iter(paths.values())).link.condition is Condition.HIDDEN:
         return text.hidden(current.link, tailnet_text.connect_pair(engine.fleet, pair))
+    primary = next(iter(paths.values())).link
+    if primary.outage is not None and locking_ends(engine.fleet, pair):
+        return text.locked_out(pair, _advice(engine.fleet, primary))
     others = [candidate for candidate in paths.values() if candidate is not current]
     waiting = engine.failover.waiting(pair)
     if waiting is not None and waiting.kind == "recommend":
@@ -102,10 +106,12 @@ def _report(fleet: Fleet, node: str) -> Report | None:
 
 def _advice(fleet: Fleet, link: LinkStatus) -> str:
     if lockouts := tailnet.lockouts(fleet, link):
-        return " ".join(sentence(tailnet_text.lockout_remedy(each), link.pair) for each in lockouts)
+        return " ".join(sentence(tailnet_text.lockout_remedy(fleet, each), link.pair) for each in lockouts)
     hung, forgetful = tailnet.hung_ends(fleet, link), tailnet.forgetful_ends(fleet, link)
     if hung or forgetful:
         return f"{tailnet_text.restart_tailscaled(fleet, hung, forgetful)}."
+    if link.outage is not None and (unlisted := tailnet_text.unlisted_remedy(fleet, link.pair)):
+        return f"{unlisted}."
     node = _node_to_check(fleet, link)
     report = _report(fleet, node)
     is_tailscale = report is not None and report.tailscale is not None and link.path == fleet.paths_of(link.pair)[0]

@@ -151,6 +151,16 @@ def cut_off(current: LinkStatus, others: Sequence[Candidate], advice: str, *, he
     )
 
 
+def locked_out(pair: Pair, advice: str) -> SummaryView:
+    a, b = node_labels(pair)
+    return SummaryView(
+        state="cut-off",
+        text=f"No traffic passes between {a} and {b}, because Tailscale has locked one of them out.",
+        advice=advice,
+        brief="locked out",
+    )
+
+
 def hidden(current: LinkStatus, advice: str) -> SummaryView:
     a, b = node_labels(current.pair)
     where = (

@@ -9,6 +9,7 @@ from __future__ import annotations
 import json
 import subprocess
 import sys
+import time
 from collections.abc import Sequence
 from itertools import pairwise
 from pathlib import Path
@@ -127,6 +128,17 @@ class TailscaleLab(Lab):
         staging = self.dir / f"{host.name}.new"
         staging.write_text(" ".join(peer.name for peer in peers))
         staging.rename(staging.with_suffix(".hidden"))
+
+    def let_keys_expire(self, *hosts: LabHost) -> None:
+        """Give the hosts' keys a date that their peers learn in advance, and wait until the keys have expired."""
+        date = time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime(time.time() + 20))
+        for host in hosts:
+            (self.dir / f"{host.name}.expiry").write_text(date)
+
+        def has_expired(host: LabHost) -> bool:
+            return bool(json.loads(self.tailscale(host, "status", "--json").stdout)["BackendState"] == "NeedsLogin")
+
+        until(lambda: all(map(has_expired, hosts)), "the keys expire", every_s=0.5)
 
     def delete_node(self, host: LabHost) -> None:
         """Delete the host from the tailnet. Its peers drop it, and it keeps running without the control server."""

@@ -15,6 +15,7 @@ from vagus_controller.core.detect.liveness.evidence import expects_ping_replies,
 from vagus_controller.core.detect.verdict import Verdict
 from vagus_controller.core.failover.policy import FailoverPolicy
 from vagus_controller.core.fleet import monitoring
+from vagus_controller.core.fleet.access import locking_ends
 from vagus_controller.core.fleet.fleet import Fleet, Pair
 from vagus_controller.core.fleet.node import AgentGap
 from vagus_controller.core.fleet.unprotected import UnprotectedAt, lost_in_a_move
@@ -52,6 +53,9 @@ class PairImpacts:
         if impact is None:
             in_use = paths_in_use(fleet, failover, pair, now)
             traffic = _by_pings(fleet, pair, in_use, now) or _by_probes(links, in_use, may_move, now)
+            if locking_ends(fleet, pair) and any(each and each.state in DEAD for each in links.values()):
+                # The probes pass on the backup, but nothing else does.
+                traffic = PairTraffic.LOST
             is_failing = traffic in (PairTraffic.LOST, PairTraffic.PARTLY_LOST)
             is_witness_pair = monitoring.is_witness_pair(fleet, pair)
             if is_failing and is_witness_pair and monitoring.has_traffic(fleet, pair) is False:

@@ -84,7 +84,7 @@ class Lockout(NamedTuple):
 
     node: str
     kind: LockoutKind
-    # Whether a peer's backup refuses the node's new connections.
+    # Whether any peer admits only vagus' own ports from the node.
     is_refused: bool = False
 
 

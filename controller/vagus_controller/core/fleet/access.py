@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from enum import StrEnum
 
+from vagus_controller.core.fleet.fleet import Fleet, Pair
 from vagus_controller.core.fleet.node import NodeState
 from vagus_controller.models.records import Severity
 from vagus_protocol.messages import Access, AccessState
@@ -40,6 +41,22 @@ def is_closed(node: NodeState, path: str) -> bool:
     """Return whether the node's backup `path` admits only vagus' own ports, because the node has no rules."""
     access = node.report.access if node.report is not None else None
     return access is not None and access.state == AccessState.NO_RULES and path not in access.unmanaged_paths
+
+
+def locks_out(fleet: Fleet, node: str, peer: str) -> bool:
+    """Return whether the node's backups admit only vagus' own ports from `peer`, because Tailscale has locked it out.
+
+    An old report counts too, because the rules stay in the kernel without the agent.
+    """
+    report = fleet.nodes[node].report if node in fleet.nodes else None
+    if report is None or (access := report.access) is None or access.unmanaged_paths:
+        return False
+    return peer in access.unlisted_peers or peer in access.expired_peers
+
+
+def locking_ends(fleet: Fleet, pair: Pair) -> tuple[str, ...]:
+    """Return the nodes of the pair that lock the other one out. No traffic then passes in either direction."""
+    return tuple(node for node, peer in (pair, pair[::-1]) if locks_out(fleet, node, peer))
 
 
 def _problems(access: Access) -> Iterator[AccessProblem]:

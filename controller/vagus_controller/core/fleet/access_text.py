@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from vagus_controller.core.fleet.access import AccessProblem
 from vagus_controller.models.labels import node_label, node_labels
 from vagus_protocol.messages import Access, AccessState
 from vagus_protocol.phrases import count, join_names
+
+# The reason why a backup carries no connections, for use after "because".
+LOCKED_OUT: Final = "Tailscale has locked one of the two nodes out"
 
 
 class AccessText(NamedTuple):

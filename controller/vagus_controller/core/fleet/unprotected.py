@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Final, NamedTuple
 
+from vagus_controller.core.fleet.access import locking_ends
 from vagus_controller.core.fleet.fleet import Fleet, Pair
 from vagus_protocol.messages import Unprotected, UnprotectedCode
 
@@ -52,6 +53,9 @@ def lost_in_a_move(fleet: Fleet, pair: Pair) -> tuple[UnprotectedAt, ...]:
 
     A finding with a `path` applies only while the pair is on that path.
     """
+    if locking_ends(fleet, pair):
+        # All of this pair's traffic is lost, and not because of a move.
+        return ()
     return tuple(each for each in findings_for_pair(fleet, pair) if each.finding.code in _LOST)
 
 
@@ -66,12 +70,6 @@ def unproven_ends(fleet: Fleet, pair: Pair) -> tuple[str, ...]:
         if report is None or report.unprotected is None or any(network.risks for network in report.pods):
             at_risk.add(name)
     return tuple(sorted(at_risk))
-
-
-def is_refused(fleet: Fleet, node: str) -> bool:
-    """Return whether a peer's backup refuses the node's new connections, because the node has left the tailnet."""
-    findings = (each.finding for pair in fleet.pairs_of(node) for each in findings_for_pair(fleet, pair))
-    return any((each.code, each.peer) == (UnprotectedCode.PEER_REFUSED, node) for each in findings)
 
 
 def _still_resolves(fleet: Fleet, located: UnprotectedAt, pair: Pair) -> bool:

@@ -368,6 +368,7 @@ def advice_keys(view: IncidentReport) -> set[str]:
     links = [fault.facts for fault in view.faults.values() if isinstance(fault.facts, LinkFacts) and not fault.implied]
     diagnoses = {f"obstacle:{code}" for facts in links for code in facts.obstacles}
     diagnoses |= {f"{lockout.kind}:{lockout.node}" for facts in links for lockout in facts.lockouts}
+    diagnoses |= {f"refused:{each.node}" for facts in links for each in facts.lockouts if each.is_refused}
     diagnoses |= {
         f"unrepaired:{node}" for each in view.faults.values() if not each.implied for node in unrepaired(each.facts)
     }

@@ -202,7 +202,7 @@ def _alert(
         **({"To do": to_do} if (kind == "update" and changes.advice) or is_repairing else {}),
         "Impact": effect,
         "To do": to_do,
-        "Failover": _response(view) if view.moved and kind != "lasts" else "",
+        "Failover": _response(view) if view.moved and kind != "lasts" and not _is_locked_out(view) else "",
         "Details": _sentences(view, *details),
         "Also": _sentences(view, *limit_lines(also, 3)),
         "Note": _RECURRING_SPIKE * (is_routine and kind in ("began", "back")),
@@ -282,6 +282,11 @@ def _consequences(view: IncidentReport) -> list[str]:
     """Describe the faults that follow from the cause. The title and the impact cover etcd and stuck pairs."""
     faults = view.faults.values()
     return list(_faults([each for each in faults if not (each.is_cause or each.implied or each.kind in _IN_TITLE)]))
+
+
+def _is_locked_out(view: IncidentReport) -> bool:
+    """Return whether the peers refuse a node's traffic, so that a move has achieved nothing."""
+    return any(each.is_refused for fault in view.faults.values() for each in lockouts_of(fault.facts))
 
 
 def _response(view: IncidentReport) -> str:

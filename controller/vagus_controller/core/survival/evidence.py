@@ -88,9 +88,9 @@ def _pod_state(ends: list[list[PodLink]]) -> prediction.PodState:
 
 
 def closed_ends(fleet: Fleet, pair: Pair, path: str) -> list[str]:
-    """Return the nodes of `pair` that answer probes on `path`, but admit no connections for lack of access rules."""
-    ends = (fleet.nodes[name] for name in pair)
-    return [end.name for end in ends if access.is_closed(end, path) and path != _primary(end)]
+    """Return the nodes of `pair` that answer probes on `path`, but admit no connections."""
+    ends, locking = (fleet.nodes[name] for name in pair), access.locking_ends(fleet, pair)
+    return [end.name for end in ends if (end.name in locking or access.is_closed(end, path)) and path != _primary(end)]
 
 
 def _connection(

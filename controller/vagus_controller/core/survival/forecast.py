@@ -11,6 +11,7 @@ from vagus_controller.core.engine import Engine
 from vagus_controller.core.failover import guards_text
 from vagus_controller.core.failover.policy_text import unproven
 from vagus_controller.core.fleet import access, access_text, monitoring, unprotected_text
+from vagus_controller.core.fleet.access import locking_ends
 from vagus_controller.core.fleet.fleet import Pair
 from vagus_controller.core.fleet.unprotected import HARMLESS, UNPROVEN, UnprotectedAt
 from vagus_controller.core.survival import evidence, prediction, text
@@ -60,6 +61,8 @@ class Forecast:
                 for path, candidate in failover.candidates(fleet, pair, now).items():
                     closed = evidence.closed_ends(fleet, pair, path)
                     detail = access_text.closed(closed) if closed else unproven(candidate)
+                    if closed and locking_ends(fleet, pair):
+                        detail = access_text.LOCKED_OUT
                     self._details[pair, Loss(LossCause.UNPROVEN, path)] = detail
 
     def view(self) -> SurvivalView:

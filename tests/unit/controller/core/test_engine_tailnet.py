@@ -15,7 +15,7 @@ from vagus_controller.models.records import Severity
 from vagus_controller.views.faults import find_faults
 from vagus_lab.offline import messages as build
 from vagus_lab.offline.notifications import channel
-from vagus_protocol.messages import LinkState, Tailscale
+from vagus_protocol.messages import Access, LinkState, Tailscale, Unprotected
 
 RUNNING = Tailscale(backend_state="Running")
 OFFLINE = Tailscale(backend_state="Running", offline=True)
@@ -29,6 +29,7 @@ class Tailnet(ControllerHarness):
     def __init__(self, **failover: Any) -> None:
         self.overlay: dict[tuple[str, str], dict[str, Any]] = {}
         self.tailscale = dict.fromkeys(NODES, RUNNING)
+        self.access: dict[str, Access] = {}
         super().__init__(**failover)
         for node in NODES:
             peers = (peer for peer in NODES if peer != node)
@@ -48,6 +49,11 @@ class Tailnet(ControllerHarness):
         for node in nodes or NODES:
             self.seq += 1
             fields = {"links": self.links(node), "event_seq": self.seq, "tailscale": self.tailscale[node]}
+            if (access := self.access.get(node)) is not None:
+                refused = (
+                    Unprotected(code="peer-refused", peer=peer) for peer in access.unlisted_peers + access.expired_peers
+                )
+                fields |= {"access": access, "unprotected": tuple(refused)}
             self.receive(node, "report", build.report(node, self.seq, **fields))
 
     def hide_a_and_b(self) -> None:
@@ -88,6 +94,68 @@ def test_locked_out_node_fails_over_and_is_named(status: Tailscale, unlisted: bo
         assert "`sudo vagusctl nodes remove a`" in text
         assert "site.yml" in text
         assert "not urgent" not in text
+
+
+DELETED = Access(state="unrestricted", unlisted_peers=("a",))
+EXPIRED = Access(state="unrestricted", expired_peers=("a",))
+
+
+def lock_a_out(status: Tailscale, access: Access, by: str = "bc") -> Tailnet:
+    fleet = Tailnet()
+    fleet.tailscale["a"], fleet.access = status, dict.fromkeys(by, access)
+    fleet.overlay["b", "a"] = fleet.overlay["c", "a"] = {"unlisted": bool(access.unlisted_peers)}
+    fleet.cut("overlay", "a--b", "a--c")
+    fleet.run(400)
+    return fleet
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("status", "access", "cause"),
+    [
+        (OFFLINE, DELETED, "a was removed from the tailnet"),
+        (Tailscale(backend_state="Stopped"), DELETED, "a was removed from the tailnet"),
+        (Tailscale(backend_state="NeedsLogin", key_expires_s=-5.0), EXPIRED, "the Tailscale key of a has expired"),
+        (Tailscale(backend_state="", error="connection refused"), EXPIRED, "the Tailscale key of a has expired"),
+        (Tailscale(backend_state="NeedsLogin"), EXPIRED, "a is logged out of Tailscale"),
+    ],
+    ids=["deleted", "deleted and down", "expired", "expired and stopped", "logged out"],
+)
+def test_node_that_its_peers_lock_out_gets_one_alert_and_counts_as_cut_off(
+    status: Tailscale, access: Access, cause: str
+) -> None:
+    fleet = lock_a_out(status, access)
+    [notification], [fault] = fleet.outbox.notifications, find_faults(fleet.engine, fleet.now)
+    summary = fleet.pair("a--b").summary
+    assert cause in notification.title
+    assert (fault.severity, summary.state) == (Severity.CRITICAL, "cut-off")
+    assert not fleet.engine.assessment.traffic_flows
+    for text in (notification.text, f"{fault.text} {fault.advice}", summary.advice):
+        assert all(part in text for part in ("only vagus' own ports", "tailscale up", "`sudo vagusctl nodes remove a`"))
+        assert not any(part in text for part in ("still has access", "may still reach", "moved to"))
+
+    fleet.tailscale["a"], fleet.access, fleet.overlay = RUNNING, {}, {}
+    fleet.restore_links()
+    fleet.run(HOLD_S + 300)
+    assert (fleet.pair("a--b").summary.state, find_faults(fleet.engine, fleet.now)) == ("ok", ())
+
+
+@pytest.mark.slow
+def test_alert_names_the_peers_that_still_admit_a_deleted_node() -> None:
+    [notification] = lock_a_out(OFFLINE, DELETED, by="b").outbox.notifications
+    assert "It may still reach c over the backup" in notification.text
+
+
+@pytest.mark.slow
+def test_connected_node_that_one_peer_does_not_list_is_not_called_removed() -> None:
+    fleet = Tailnet()
+    fleet.access["b"], fleet.overlay["b", "a"] = DELETED, {"unlisted": True}
+    fleet.cut("overlay", "a--b")
+    fleet.run(60)
+    [notification], [fault] = fleet.outbox.notifications, find_faults(fleet.engine, fleet.now)
+    for text in (notification.text, fault.advice, fleet.pair("a--b").summary.advice):
+        assert "Tailscale on b does not list a" in text
+        assert "removed" not in text
 
 
 @pytest.mark.slow
@@ -147,6 +215,7 @@ def test_ordinary_outage_is_not_called_a_lockout(status: Tailscale, dropped_by: 
 @pytest.mark.slow
 def test_hidden_pair_neither_moves_nor_opens_an_incident() -> None:
     fleet = Tailnet()
+    fleet.access = {"a": replace(DELETED, unlisted_peers=("b",)), "b": DELETED}
     # One end learns of the new rules some seconds before the other.
     fleet.cut("overlay", "a--b")
     fleet.overlay["a", "b"], fleet.overlay["b", "a"] = HIDDEN, {"since_s": 5.0}

@@ -350,6 +350,8 @@ def _build_verdict(fleet: Fleet, link: LinkStatus, cache: _LinkCache) -> Verdict
     reason, brief = text.describe(link, without=hung)
     remedy = text.obstacles(link, without=hung) if link.defect or link.outage else ""
     notes = {node: note for node in stuck if (note := fleet.repair_notes.get(node))}
+    if link.outage and link.path == fleet.paths_of(link.pair)[0]:
+        remedy = tailnet_text.unlisted_remedy(fleet, link.pair) or remedy
     if stuck:
         codes += [f"tailscaled-hung:{node}" for node in hung] + [f"tailscaled-no-peers:{node}" for node in forgetful]
         codes += [f"tailscaled-failed:{node}" for node in hung if tailnet.has_failed_unit(fleet.nodes[node].report)]
@@ -358,7 +360,7 @@ def _build_verdict(fleet: Fleet, link: LinkStatus, cache: _LinkCache) -> Verdict
         remedy = ". ".join(filter(None, (restart, remedy)))
     facts = LinkFacts(
         brief=brief,
-        remedy=tailnet_text.lockout_remedy(lockouts[0])
+        remedy=tailnet_text.lockout_remedy(fleet, lockouts[0])
         if lockouts
         else remedy or tailnet_text.check_relays(failed_relays),
         problems=link.defect.seen.link.obstacles if link.defect else tuple(each.kind.value for each in lockouts),

@@ -4,7 +4,8 @@
 | --- | --- | --- |
 | left the probe port closed | one end misses a probe now and then | The other end's view counts. |
 | wrote no rule between two nodes | neither Tailscale lists the other node | The link is "hidden", and nothing moves. |
-| expired, logged out or deleted a node | the link is down | The pair fails over, and the node is named. |
+| let a key expire on its date | the link is down | The pair fails over, and the node is named. |
+| expired, logged out or deleted a node | the link is down, and the peers lock the node out | Traffic is lost. |
 """
 
 from __future__ import annotations
@@ -15,10 +16,10 @@ from msgspec.structs import replace
 
 from vagus_controller.core.detect.link.status import Ends, LinkStatus
 from vagus_controller.core.detect.verdict import Lockout, LockoutKind
+from vagus_controller.core.fleet.access import locking_ends, locks_out
 from vagus_controller.core.fleet.fleet import Fleet
 from vagus_controller.core.fleet.node import LinkSeen
 from vagus_controller.core.fleet.rtt_baseline import RttBaseline
-from vagus_controller.core.fleet.unprotected import is_refused
 from vagus_protocol.messages import LinkState, Report, Tailscale
 from vagus_protocol.units import TAILSCALED, has_failed
 from vagus_protocol.usability import ALIVE
@@ -70,32 +71,46 @@ def lockouts(fleet: Fleet, link: LinkStatus) -> tuple[Lockout, ...]:
     if link.outage is None or fleet.paths_of(link.pair)[:1] != [link.path]:
         return ()
     kinds = ((node, _lockout_kind(fleet, link, end)) for end, node in enumerate(link.pair))
-    return tuple(Lockout(node, kind, is_refused(fleet, node)) for node, kind in kinds if kind is not None)
+    return tuple(
+        Lockout(node, kind, any(locks_out(fleet, peer, node) for peer in peers_of(fleet, node)))
+        for node, kind in kinds
+        if kind is not None
+    )
+
+
+def peers_of(fleet: Fleet, node: str) -> list[str]:
+    return [peer for pair in fleet.pairs_of(node) for peer in pair if peer != node]
 
 
 def explanation_valid_until(fleet: Fleet, link: LinkStatus) -> float:
     """Return until when this module explains the link's outage in the same way, if its nodes send no message."""
     # A lockout also depends on the reports of other nodes, which can arrive at any time.
     may_be_locked_out = any(end is not None and end.link.unlisted for end in link.ends) or lockouts(fleet, link)
-    return link.at if may_be_locked_out else fleet.fresh_until(link.pair, link.at)
+    return link.at if may_be_locked_out or locking_ends(fleet, link.pair) else fleet.fresh_until(link.pair, link.at)
 
 
 def _lockout_kind(fleet: Fleet, link: LinkStatus, end: int) -> LockoutKind | None:
-    node, peer_end = link.pair[end], link.ends[1 - end]
-    status = _tailscale(fleet, node, link.at)
-    if status is None:
+    node, peer, peer_end = link.pair[end], link.pair[1 - end], link.ends[1 - end]
+    status, is_refused = _tailscale(fleet, node, link.at), locks_out(fleet, peer, node)
+    if status is None and not is_refused:
         return None
-    if status.backend_state == "NeedsLogin":
+    if status is not None and status.backend_state == "NeedsLogin":
         is_expired = status.key_expires_s is not None and status.key_expires_s <= 0
         return LockoutKind.EXPIRED if is_expired else LockoutKind.LOGGED_OUT
-    if status.backend_state == "NeedsMachineAuth":
+    if status is not None and status.backend_state == "NeedsMachineAuth":
         return LockoutKind.NOT_APPROVED
+    if is_refused and _sees_expiry(fleet.nodes[peer].report, node):
+        return LockoutKind.EXPIRED
     # A deleted node may keep running with its last list of peers, but the control server no longer answers it.
-    if is_connected(status) or peer_end is None or not peer_end.link.unlisted:
+    if is_connected(status) or not (is_refused or (peer_end is not None and peer_end.link.unlisted)):
         return None
     witnesses = (name for name in fleet.watchers(node) if is_connected(_tailscale(fleet, name, link.at)))
     views = [seen.link.unlisted for name in witnesses if (seen := fleet.link(name, node, link.path)) is not None]
-    return LockoutKind.REMOVED if views and all(views) else None
+    return LockoutKind.REMOVED if (views or is_refused) and all(views) else None
+
+
+def _sees_expiry(report: Report | None, node: str) -> bool:
+    return report is not None and report.access is not None and node in report.access.expired_peers
 
 
 def hung_ends(fleet: Fleet, link: LinkStatus) -> tuple[str, ...]:

@@ -5,8 +5,10 @@ from __future__ import annotations
 from collections.abc import Container, Mapping, Sequence
 from typing import Final
 
-from vagus_controller.core.detect.link.tailnet import has_failed_unit
+from vagus_controller.core.detect.link.tailnet import has_failed_unit, peers_of
 from vagus_controller.core.detect.verdict import Lockout, LockoutKind
+from vagus_controller.core.fleet import monitoring
+from vagus_controller.core.fleet.access import locking_ends, locks_out
 from vagus_controller.core.fleet.fleet import Fleet, Pair
 from vagus_controller.models.labels import node_label, node_labels
 from vagus_controller.models.phrases import join_limited
@@ -32,17 +34,40 @@ def what_happened(lockout: Lockout) -> str:
     return _LOCKOUTS[lockout.kind][0].format(node=node_label(lockout.node))
 
 
-def lockout_remedy(lockout: Lockout) -> str:
+def lockout_remedy(fleet: Fleet, lockout: Lockout) -> str:
     """Return what happened to the node and what the operator can do, as sentences without the last full stop."""
-    node = node_label(lockout.node)
-    access = f"but {node} still has access to the other nodes over the backup"
-    if lockout.is_refused:
-        access = "so nodes that apply the access rules refuse its new connections. Its open connections continue"
+    node, restore = node_label(lockout.node), _LOCKOUTS[lockout.kind][1].format(node=node_label(lockout.node))
+    remove = (
+        f"run `sudo vagusctl nodes remove {lockout.node}`; if Ansible installed the node, remove it from the inventory "
+        "and run site.yml instead"
+    )
+    if fleet.config.name.removesuffix("-controller") == lockout.node:
+        remove = f"move the controller off {node} (docs/recipes/move-controller.md), and change the fleet's keys"
+    if not lockout.is_refused:
+        return (
+            f"{what_happened(lockout)}, but {node} still has access to the other nodes over the backup. "
+            f"To keep the node, {restore}. To end its access, {remove}"
+        )
+    early = " ahead of its date" if lockout.kind is LockoutKind.EXPIRED else ""
+    effect = f"so the other nodes admit only vagus' own ports from {node}"
+    peers = (peer for peer in peers_of(fleet, lockout.node) if not monitoring.covers_node(fleet, peer))
+    if still_open := [peer for peer in peers if not locks_out(fleet, peer, lockout.node)]:
+        effect += f". It may still reach {join_limited(node_labels(still_open))} over the backup"
     return (
-        f"{what_happened(lockout)}, {access}. "
-        f"To keep the node, {_LOCKOUTS[lockout.kind][1].format(node=node)}. "
-        f"To end its access, run `sudo vagusctl nodes remove {lockout.node}`; if Ansible installed the node, remove it "
-        "from the inventory and run site.yml instead"
+        f"{what_happened(lockout)}{early}, {effect}. If that was a mistake, {restore}, and its traffic resumes. "
+        f"If you meant it, {remove}"
+    )
+
+
+def unlisted_remedy(fleet: Fleet, pair: Pair) -> str:
+    """Return advice for a pair in which one node locks the other out for no known reason, or "" for any other pair."""
+    if not (ends := locking_ends(fleet, pair)):
+        return ""
+    node, peer = node_labels(pair if ends[0] == pair[0] else pair[::-1])
+    return (
+        f"Tailscale on {node} does not list {peer}, so {node} admits only vagus' own ports from it. If {peer} should "
+        f"have access, check that both nodes are in the same tailnet, and run `sudo systemctl restart tailscaled` on "
+        f"{node}"
     )
 
 
