@@ -206,9 +206,9 @@ class TailscaleConfig(Section, frozen=True, kw_only=True):
     socket: str = "/var/run/tailscale/tailscaled.sock"
     interval_s: float = 5.0
     timeout_s: float = 2.0
-    # Apply the tailnet's access rules to packets that arrive through the tunnels that vagus manages. The installers set
-    # this on new nodes. It is off by default, so that an upgrade does not close a port that is in use.
-    enforce_access: bool = False
+    # Apply the tailnet's access rules to packets that arrive through the tunnels that vagus manages. This includes
+    # keeping out the peers that Tailscale has locked out.
+    enforce_access: bool = True
     # Allow vagus to restart a tailscaled that hangs, crashes or is stuck. The root unit vagus-repair@.service reads
     # this setting itself. Setup turns it on with a separate file; see `_fill_repair` in settings/loader.py.
     repair: bool = False

@@ -327,11 +327,6 @@ def merge_edits(run: InstallRun, offered: NodeSpec) -> tuple[NodeSpec, list[str]
     current = existing_settings(system) or {}
     wanted = tomllib.loads(offered.settings)
     gains_failover = monitoring.is_monitor_only(current) and bool(settings.tunnels(wanted))
-    # On an existing node, the access rules could close a port that is in use, so only the user may turn them on.
-    is_off = existing is not None and not gains_failover and not settings.enforces_access(current)
-    # The controller may offer a release that is older than itself, and that rejects the setting.
-    if is_off:
-        offered = offered._replace(settings=settings.with_enforce_access(offered.settings, enforce=False))
     if existing in (None, offered.settings) or not run.is_edited(AGENT_TOML, record.read(system.path(ETC))):
         return offered, []
     assert existing is not None

@@ -30,7 +30,7 @@ def agent_tables(
     tailscale: bool,
     cluster: bool,
     containers: bool,
-    enforce_access: bool = False,
+    enforce_access: bool = True,
 ) -> dict[str, Any]:
     """Return the content of agent.toml as a dict.
 
@@ -39,8 +39,8 @@ def agent_tables(
     """
     files = {"password_file": f"{ETC}/agent/mqtt-password", "ca_file": f"{ETC}/ca.pem"}
     host_changes = dict.fromkeys(_CLUSTER_KEYS * cluster + ("snat_containers",) * containers, True)
-    # Releases before 0.5 reject this key, so it is left out if it is false.
-    access = {ENFORCE_ACCESS: True} if enforce_access else {}
+    # The key is written even with its default value, which is false in release 0.9.
+    access = {ENFORCE_ACCESS: enforce_access}
     return {
         "fleet": fleet,
         "node": node,
@@ -71,12 +71,12 @@ def tunnels(settings: Table) -> list[Table]:
 
 def enforces_access(settings: Table) -> bool:
     tailscale = settings.get("tailscale")
-    return isinstance(tailscale, Mapping) and tailscale.get(ENFORCE_ACCESS) is True
+    return isinstance(tailscale, Mapping) and tailscale.get(ENFORCE_ACCESS) is not False
 
 
 def with_enforce_access(text: str, *, enforce: bool) -> str:
-    """Return agent.toml with `tailscale.enforce_access` turned on, or without that key. Raises InstallError."""
-    return toml_text.set_values(text, "tailscale", {ENFORCE_ACCESS: enforce or None})
+    """Return agent.toml with `tailscale.enforce_access` set. Raises InstallError."""
+    return toml_text.set_values(text, "tailscale", {ENFORCE_ACCESS: enforce})
 
 
 def port(path: Table) -> int:

@@ -55,6 +55,7 @@ import re
 import shutil
 import subprocess
 import sys
+import time
 import zipfile
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from importlib.util import cache_from_source
@@ -88,6 +89,8 @@ _LOCK_LINE = re.compile(
 _SUMS_LINE = re.compile(r"([0-9a-f]{64})  (\S.*)")
 # Disk space needed, as a multiple of the unpacked wheels' size. It allows for bytecode and pip's temporary copies.
 _DISK_SPACE_FACTOR = 2.5
+# Seconds for the owner to read a warning, and to interrupt the upgrade.
+_WARNING_S = 15
 _COMMAND_TIMEOUT_S = 1800
 _EXAMPLES = "lib/python*/site-packages/vagus_*/examples"
 # The number of releases that --upgrade keeps.
@@ -630,6 +633,11 @@ def saved_firewall_problems(venv: Path) -> list[str]:
     return _diagnostic_lines(venv, "saved_firewall")
 
 
+def closing_connections(venv: Path, settings: Path) -> list[str]:
+    """Return the release's warnings about connections that its access rules close, and those of 0.9 leave open."""
+    return _diagnostic_lines(venv, "closing", str(settings)) if settings.is_file() else []
+
+
 def remaining_steps(venv: Path, old_version: str) -> list[str]:
     """Return what the owner has left to do after an upgrade. Release 0.9 requires `old_version`."""
     return _diagnostic_lines(venv, "upgrade_steps", old_version)
@@ -1019,11 +1027,13 @@ class Installer:
         if version == self.active:
             return
         self.changed = True
+        warnings = self._warn_of_closing(version)
         if self.settings is not None and self.active is not None:
             if not self.check:
                 self.settings.save(self.active)
             # Restore only the settings. The systemd units are updated later, by --restart or Ansible's rollout.yml.
             self.notes = self.settings.restore(version, self.active, units=False, check=self.check)
+        self.notes += warnings
         leaving = self.active
         self.active, self.previous = version, self.active or self.previous
         if not self.check:
@@ -1031,6 +1041,16 @@ class Installer:
             if self.settings is not None:
                 self.notes += saved_firewall_problems(self.tree.path(version))
                 self.notes += remaining_steps(self.tree.path(version), leaving) if leaving is not None else []
+
+    def _warn_of_closing(self, version: str) -> list[str]:
+        if self.settings is None or _minor_release(self.active or "") != [0, 9] or _minor_release(version) <= [0, 9]:
+            return []
+        warnings = closing_connections(self.tree.path(version), self.settings.folder / "agent.toml")
+        if warnings and not self.check:
+            # A remote upgrade shows only the latest line, and only if that line stays for some seconds.
+            _echo(f"Switching releases in {_WARNING_S} s. {'. '.join(warnings)}.")
+            time.sleep(_WARNING_S)
+        return warnings
 
     def roll_back(self) -> str:
         if self.previous is None:

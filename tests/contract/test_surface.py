@@ -22,6 +22,9 @@ RELEASES = sorted(SURFACE.glob("*.json"))
 # Incompatible changes that are allowed, each with the reason why the earlier release was wrong. List only bug fixes
 # here; behaviour that worked must not change.
 ACCEPTED_CHANGES: dict[str, str] = {
+    "setting tailscale.enforce_access of the agent was False by default, not True": (
+        "The backup bypassed the tailnet's access rules on upgraded nodes and on those installed by hand"
+    ),
     "setting failover.quality.heavy_loss of the controller was 0.0 by default, not 0.1": (
         "A pair stayed on a path that lost a tenth of its packets, unless setup had written the fleet's settings"
     ),

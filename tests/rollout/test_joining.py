@@ -306,11 +306,12 @@ def test_traffic_fails_over_and_the_user_is_notified_when_the_overlay_dies(user:
 
 
 def test_access_rules_are_turned_on_with_one_command_and_outlive_the_agent(user: JoiningUser, page: Page) -> None:
-    """berlin starts like an upgraded node, with a Tailscale that shows its rules only to root."""
+    """berlin starts with the rules turned off, and with a Tailscale that shows its rules only to root."""
     tokyo, berlin = user.hosts["tokyo"], user.hosts["berlin"]
     assert "enforce_access = true" in tokyo.ssh("cat /etc/vagus/agent.toml").stdout
     assert "vagus-access" not in tokyo.ssh("nft list tables").stdout
-    berlin.ssh("sed -i 's/^enforce_access.*/# mine/' /etc/vagus/agent.toml && systemctl reload vagus-agent")
+    berlin.ssh("sed -i 's/^enforce_access.*/# mine\\nenforce_access = false/' /etc/vagus/agent.toml")
+    berlin.ssh("systemctl reload vagus-agent")
     state_file = f"/{fake_tailscale.STATE}"
     state = json.loads(berlin.ssh(["cat", state_file]).stdout)
     rules = [{"SrcIPs": ["*"], "DstPorts": [{"IP": "*", "Ports": {"First": 2379, "Last": 2380}}]}]

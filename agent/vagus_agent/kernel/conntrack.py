@@ -32,7 +32,7 @@ _NAT_PORTS, _NAT_MIN_PORT = 3, 1
 _SOURCE_ADDRESS: Final = {4: 1, 6: 3}
 _DESTINATION_ADDRESS: Final = {4: 2, 6: 4}
 _NAT_MIN_ADDRESS: Final = {4: 1, 6: 4}
-_SOURCE_NAT, _CONFIRMED_AND_ASSURED = 0x10, 0x0E
+_SEEN_REPLY, _SOURCE_NAT, _CONFIRMED_AND_ASSURED = 0x02, 0x10, 0x0E
 _ESTABLISHED: Final = b"\x03"
 # Conntrack's TCP flags, followed by their mask. The flags permit SACK and turn off the checks of the TCP window. A
 # recreated entry has not seen the handshake, so it does not know the window scale that those checks need.
@@ -83,11 +83,20 @@ class TrackedConnection(NamedTuple):
 
 def with_source_nat(version: int, max_bytes: float = inf) -> Iterator[TrackedConnection]:
     """Yield the connections whose source is translated, and stop after about `max_bytes` of data. Raises OSError."""
-    translated = (attribute(kind, _SOURCE_NAT.to_bytes(4)) for kind in (_STATUS, _STATUS_MASK))
-    for reply in netlink.request(netlink.NETFILTER, _message(version, _GET, DUMP, *translated), max_bytes=max_bytes):
+    return _with_status(version, _SOURCE_NAT, max_bytes)
+
+
+def answered(version: int) -> Iterator[TrackedConnection]:
+    """Yield the connections that have had packets in both directions. Raises OSError."""
+    return _with_status(version, _SEEN_REPLY, inf)
+
+
+def _with_status(version: int, status: int, max_bytes: float) -> Iterator[TrackedConnection]:
+    wanted = (attribute(kind, status.to_bytes(4)) for kind in (_STATUS, _STATUS_MASK))
+    for reply in netlink.request(netlink.NETFILTER, _message(version, _GET, DUMP, *wanted), max_bytes=max_bytes):
         fields = dict(attributes(reply[4:]))
         # Kernels older than 5.15 ignore the filter and return all entries.
-        if int.from_bytes(fields[_STATUS]) & _SOURCE_NAT:
+        if int.from_bytes(fields[_STATUS]) & status:
             protocol, client, service = _parse_tuple(version, fields[_ORIGINAL])
             _, server, seen_as = _parse_tuple(version, fields[_REPLY])
             yield TrackedConnection(version, protocol, client, service, server, seen_as, fields)

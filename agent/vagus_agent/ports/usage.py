@@ -82,6 +82,14 @@ def connections() -> OutgoingConnections:
     return found
 
 
+def tcp_connections() -> Iterator[tuple[str, str, int]]:
+    """Yield the client, the server and its port for each open or recent connection. Blocks and raises OSError."""
+    listening = {sock.port for sock in _sockets(_LISTEN)}
+    for sock in _sockets(_ESTABLISHED, _TIME_WAIT, _CLOSE_WAIT):
+        is_incoming = sock.port in listening
+        yield (sock.remote, sock.address, sock.port) if is_incoming else (sock.address, sock.remote, sock.remote_port)
+
+
 def public_ports() -> set[int]:
     """Return the TCP ports on which this node listens for other machines. Blocks and raises OSError."""
     return {sock.port for sock in _sockets(_LISTEN) if not ip_address(sock.address).is_loopback}

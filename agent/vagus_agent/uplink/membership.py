@@ -48,6 +48,15 @@ def with_roster(config: Config) -> Config:
     return replace(membership.add_peers(config), mqtt=replace(config.mqtt, brokers=brokers))
 
 
+def saved_logins(config: Config) -> dict[str, str]:
+    """Return `Membership.logins` from the saved roster, for commands that run outside the daemon."""
+    if config.roster is None:
+        return {}
+    membership = Membership(config, load_keys(config).node)
+    membership.restore(RosterFile(config.state_dir).load())
+    return membership.logins()
+
+
 class Membership:
     def __init__(self, config: Config, key: bytes, frugal_file: Path | None = None) -> None:
         """`config` holds the settings as loaded from the file. Without a `[roster]` table, this class does nothing.

@@ -151,10 +151,9 @@ class ActionModule(ActionBase):  # type: ignore[misc]
             "secrets_file": str(secrets_file),
         }
         joined, user_ca = joining.joined_nodes(facts_by_host), self._read_user_ca(fleet)
-        enforces = hosts.enforces_access_by_default(facts_by_host, names, release)
         plans = {}
         for host in (fleet.hosts[name] for name in names):
-            host_plan = plan.host_plan(fleet, host, fleet_secrets, user_ca, joined, enforce_access=enforces[host.name])
+            host_plan = plan.host_plan(fleet, host, fleet_secrets, user_ca, joined)
             if "broker" in host_plan and host["broker_certificate_file"]:
                 for name in ("certificate", "key"):
                     host_plan["broker"][name] = self._resolve_path(host[f"broker_{name}_file"]).read_text()

@@ -4,11 +4,10 @@ from __future__ import annotations
 
 import base64
 import json
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any, Final
 
-from vagus_install.plans import TAILSCALE_UNITS
 from vagus_inventory.fleet import InventoryFleet
 from vagus_inventory.variables import declared_variables
 from vagus_protocol.upgrades import OLDEST_COMMIT, OLDEST_RELEASE, is_older
@@ -27,10 +26,6 @@ _FACTS_COMMAND: Final = (
     " echo apt=$(command -v apt-get);"
     ' echo active=$(basename "$(readlink /opt/vagus/current)" 2>/dev/null);'
     " echo wireguard=$( (modprobe -n -q wireguard || test -e /sys/module/wireguard) 2>/dev/null && echo yes);"
-    " echo access=$(if grep -qs '^ *enforce_access *= *true' /etc/vagus/agent.toml; then echo on;"
-    # A node that only monitors counts as new, because nothing uses its backup yet.
-    " elif grep -sFx -A1 '[steering]' /etc/vagus/agent.toml | grep -qFx 'enabled = false'; then :;"
-    " elif grep -qsFx '[tailscale]' /etc/vagus/agent.toml; then echo off; fi);"
     " test -e /etc/vagus/agent.toml && ! grep -sFx -A1 '[steering]' /etc/vagus/agent.toml | grep -qFx 'enabled = false'"
     " && echo failover=yes;"
     " printf 'joined=%%s\\n' \"$(cat /var/lib/vagus-controller/nodes.json 2>/dev/null | tr -d '\\n' | tr '\\0' '?')\";"
@@ -121,20 +116,6 @@ def check_hosts(
 def hosts_with_release(facts_by_host: Mapping[str, Mapping[str, str]]) -> list[str]:
     """Return the hosts on which a vagus release is already installed and active."""
     return [name for name, host_facts in facts_by_host.items() if host_facts.get("active")]
-
-
-def enforces_access_by_default(
-    facts_by_host: Mapping[str, Mapping[str, str]], names: Iterable[str], release: Path
-) -> dict[str, bool]:
-    """Return whether each of the hosts enforces the tailnet's access rules if `vagus_enforce_access` is not set.
-
-    An installed node keeps its setting, because the rules could close a port that is in use. A new node enforces them,
-    unless it is added to a fleet that does not.
-    """
-    if not all((release / "systemd" / unit).exists() for unit in TAILSCALE_UNITS):
-        return dict.fromkeys(names, False)
-    for_new_nodes = "off" if any(each.get("access") == "off" for each in facts_by_host.values()) else "on"
-    return {name: (facts_by_host.get(name, {}).get("access") or for_new_nodes) == "on" for name in names}
 
 
 def platform(host_facts: Mapping[str, str]) -> str:

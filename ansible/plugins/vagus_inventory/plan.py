@@ -34,8 +34,6 @@ def host_plan(
     fleet_secrets: Mapping[str, Any],
     user_ca: str,
     joined: Iterable[RegistryEntry] = (),
-    *,
-    enforce_access: bool = False,
 ) -> dict[str, Any]:
     """Return everything that the Ansible roles need to know about one host.
 
@@ -46,7 +44,7 @@ def host_plan(
     plan["ca"] = user_ca or fleet_secrets.get("ca", {}).get("certificate", "")
     node = fleet.node_on(host.name)
     if node is not None:
-        agent = settings.agent_settings(fleet, node, fleet_secrets["wireguard"], enforce_access=enforce_access)
+        agent = settings.agent_settings(fleet, node, fleet_secrets["wireguard"])
         # Only nodes that fail over can have addresses that need Tailscale's subnet routes.
         peers = (peer for peer in fleet.failover_nodes if peer is not node)
         others = (

@@ -28,13 +28,10 @@ def agent_settings(
     fleet: InventoryFleet,
     node: InventoryNode,
     private_keys: Mapping[str, str] | None = None,
-    *,
-    enforce_access: bool = False,
 ) -> dict[str, Any]:
     """Return the contents of agent.toml for `node`.
 
     `private_keys` maps each node to its WireGuard private key. It is None before the secrets exist.
-    `enforce_access` applies if the inventory does not set `vagus_enforce_access`.
     """
     host = node.host
     settings = agent_tables(
@@ -48,7 +45,7 @@ def agent_settings(
         tailscale=host["tailscale"],
         cluster=host["cluster_manage"],
         containers=host["snat_containers"],
-        enforce_access=enforce_access if host["enforce_access"] is None else host["enforce_access"],
+        enforce_access=host["enforce_access"] is not False,
     )
     if host["monitor_only"] and isinstance(settings["paths"], list):
         settings = monitoring.without_failover(settings)

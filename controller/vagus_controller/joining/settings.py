@@ -70,7 +70,6 @@ def agent_toml(
         tailscale=tailscale,
         cluster=join.keep_addresses,
         containers=join.keep_addresses,
-        enforce_access=True,
     )
     return _HEADER + toml_text.dumps(monitoring.without_failover(tables) if only_monitors else tables, _COMMENTS)
 

@@ -25,7 +25,6 @@ from vagus_controller.ctl.nodes import as_inventory
 from vagus_controller.joining.registry import Registry, RegistryEntry
 from vagus_controller.models.views import AddedView
 from vagus_install import mosquitto
-from vagus_install.plans import TAILSCALE_UNITS
 from vagus_inventory import hosts, joined, plan, secrets
 from vagus_inventory import settings as inventory_settings
 from vagus_protocol.signing import broker_password
@@ -317,7 +316,6 @@ SUPPORTED_HOST_FACTS = """\
 user=0
 machine=aarch64
 bits=64
-access=
 python=3.11
 venv=yes
 systemd=yes
@@ -600,40 +598,8 @@ def test_misspelled_site_in_the_controller_settings_causes_only_a_warning() -> N
     assert "new yrok" in warning
 
 
-@pytest.mark.parametrize(
-    ("variable", "tokyo", "other", "ships", "expected"),
-    [
-        (None, "", "", True, True),
-        (None, "", "on", True, True),
-        (None, "on", "off", True, True),
-        (None, "", "off", True, False),
-        (None, "off", "on", True, False),
-        (None, "", "", False, False),
-        (True, "off", "off", True, True),
-        (False, "on", "on", True, False),
-    ],
-)
-def test_only_a_new_fleet_enforces_access_rules_unless_the_variable_is_set(
-    tmp_path, variable, tokyo, other, ships, expected
-):
-    (tmp_path / "systemd").mkdir()
-    for name in TAILSCALE_UNITS * ships:
-        (tmp_path / "systemd" / name).touch()
-    facts = {"tokyo": {"access": tokyo}, "x": {"access": other}}
-    default = hosts.enforces_access_by_default(facts, ["tokyo"], tmp_path)["tokyo"]
+@pytest.mark.parametrize(("variable", "expected"), [(None, True), (True, True), (False, False)])
+def test_access_rules_are_enforced_unless_the_variable_is_false(variable, expected):
     fleet = valid_fleet({"tokyo": {"vagus_tailscale": True, "vagus_enforce_access": variable}})
-    written = inventory_settings.agent_settings(fleet, fleet.node_on("tokyo"), enforce_access=default)
-    # The key is never false, because releases before 0.5 reject it.
-    assert written["tailscale"].get("enforce_access") == (expected or None)
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize(
-    ("settings_file", "expected"),
-    [("", ""), ("[tailscale]\n", "off"), ("[tailscale]\nenforce_access = true\n", "on")],
-)
-def test_host_facts_show_whether_a_node_enforces_access_rules(tmp_path, settings_file, expected):
-    (tmp_path / "agent.toml").write_text(settings_file)
-    command = hosts.facts_command(sys.executable).replace("/etc/vagus", str(tmp_path))
-    output = subprocess.run(["sh", "-c", command], capture_output=True, text=True, check=True).stdout
-    assert hosts.parse_facts({"stdout": output})["access"] == expected
+    written = inventory_settings.agent_settings(fleet, fleet.node_on("tokyo"))
+    assert written["tailscale"]["enforce_access"] is expected

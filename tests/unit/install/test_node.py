@@ -70,7 +70,7 @@ def test_all_three_ways_to_install_a_node_write_identical_files(machine, tmp_pat
     stored_secrets, _ = secrets.generate_missing(
         {}, users=["controller", *names], tunnels=names, hosts=["a"], random=os.urandom
     )
-    planned = plan.host_plan(fleet, fleet.hosts["tokyo"], stored_secrets, "", enforce_access=True)
+    planned = plan.host_plan(fleet, fleet.hosts["tokyo"], stored_secrets, "")
     planned["release_dir"] = release_dir(tmp_path)
     task = descriptions.build_task(planned, "node", "present", restart=False, reloads=False, check=False)
     described = NodeSpec(**task["description"])
@@ -95,12 +95,10 @@ def test_all_three_ways_to_install_a_node_write_identical_files(machine, tmp_pat
     assert by_ansible.files() == machine.files()
 
 
-@pytest.mark.parametrize("edit", ["", "# mine\n"])
-@pytest.mark.parametrize("enforced", [False, True])
-def test_joining_again_leaves_the_enforcement_of_access_rules_as_it_is(machine, enforced, edit):
-    earlier = offered_node()
-    join(machine, earlier._replace(settings=settings.with_enforce_access(earlier.settings, enforce=enforced)))
-    machine.put(AGENT_TOML, machine.read(AGENT_TOML) + edit)
+@pytest.mark.parametrize(("line", "enforced"), [("", True), ("enforce_access = false\n", False)])
+def test_joining_again_enforces_access_rules_unless_the_owner_has_turned_them_off(machine, line, enforced):
+    join(machine)
+    machine.put(AGENT_TOML, machine.read(AGENT_TOML).replace("enforce_access = true\n", line))
     join(machine, offered_node(addresses=("10.99.0.7",)))
     written = tomllib.loads(machine.read(AGENT_TOML))
     assert (written["addresses"], settings.enforces_access(written)) == (["10.99.0.7"], enforced)
@@ -126,11 +124,11 @@ def upgraded_node(machine, edit=""):
 
 
 @pytest.mark.parametrize("edit", ["", "# mine\n"])
-def test_enforce_access_adds_one_line_reloads_the_agent_and_survives_joining_again(machine, edit):
+def test_enforce_access_changes_one_line_reloads_the_agent_and_survives_joining_again(machine, edit):
     before = upgraded_node(machine, edit)
     assert node.enforce_access(InstallRun(machine))
     after = machine.read(AGENT_TOML)
-    assert after.replace("enforce_access = true\n", "") == before != after
+    assert after.replace("enforce_access = true", "enforce_access = false") == before != after
     assert machine.commands == ["systemctl reload vagus-agent", "vagus-agent restore-access"]
     assert not node.enforce_access(InstallRun(machine))
     join(machine)

@@ -467,6 +467,26 @@ def machine(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.Capt
     return node
 
 
+def test_upgrade_from_0_9_names_closing_connections_before_it_switches(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capfd: pytest.CaptureFixture[str]
+) -> None:
+    machine = UpgradedNode(tmp_path, monkeypatch)
+    capfd.readouterr()
+    tree, active_while_waiting = make_tree(machine.root, "0.9.0", "0.10.0"), []
+    tree.activate("0.9.0")
+    python = tree.path("0.10.0") / "bin/python"
+    python.parent.mkdir()
+    python.write_text('#!/bin/sh\n[ "$3" != vagus_agent.diagnostics.closing ] || echo "port 22 closes in $4"\n')
+    python.chmod(0o755)
+    monkeypatch.setattr(install_release.time, "sleep", lambda _: active_while_waiting.append(tree.active))
+    for options in (["--check"], []):
+        assert main(["--activate", "0.10.0", *options]) == 0
+        output = capfd.readouterr()
+        assert json.loads(output.out)["notes"] == [f"port 22 closes in {machine.settings}"]
+        assert ("port 22 closes" in output.err) == (not options)
+    assert (active_while_waiting, tree.active) == (["0.9.0"], "0.10.0")
+
+
 def test_rollback_restores_settings_that_the_old_release_can_read(
     machine: UpgradedNode, capsys: pytest.CaptureFixture[str]
 ) -> None:

@@ -68,8 +68,8 @@ argument_specs:
       vagus_enforce_access:
         type: bool
         description: >-
-          Sets `tailscale.enforce_access`, which applies the tailnet's access rules to the backup. If unset, a new fleet
-          enforces them, an installed node keeps its setting, and an added node follows the others.
+          Sets `tailscale.enforce_access`, which applies the tailnet's access rules to the backup. If unset, the node
+          applies them.
       vagus_repair_tailscale:
         type: bool
         default: false

@@ -8,7 +8,7 @@ from __future__ import annotations
 import asyncio
 import socket
 from contextlib import ExitStack, closing
-from ipaddress import ip_address
+from ipaddress import ip_address, ip_network
 
 import pytest
 from msgspec.structs import replace
@@ -16,11 +16,14 @@ from msgspec.structs import replace
 from access_samples import OVERLAY, PI, PI_BACKUP, TUNNEL, VPS, VPS_BACKUP, filter_rule, policy, settings
 from contract.netns import Netns
 from vagus_agent.access import service, table
+from vagus_agent.access.lockout_watch import saved_lockouts
 from vagus_agent.access.plan import plan_access
 from vagus_agent.access.saved import PolicyFile
 from vagus_agent.config import Peer, TailscaleConfig
+from vagus_agent.diagnostics import access_rules
 from vagus_agent.netfilter.watcher import watch_firewall
 from vagus_agent.overlay import netmap
+from vagus_agent.overlay.devices import ListedDevice
 from vagus_agent.overlay.netmap import PolicyReading
 from vagus_lab.polling import DEFAULT_TIMEOUT_S
 
@@ -55,9 +58,9 @@ class TwoNodes:
         for netns, peer in ((self.vps, PI), (self.pi, VPS)):
             netns.ip(*(f"route replace {address} dev {interface}" for address in peer.values()))
 
-    def enforce(self, rules, **options):
+    def enforce(self, rules, locked_out=(), **options):
         with self.pi.inside():
-            table.install(plan_access(settings(), rules), **options)
+            table.install(plan_access(settings(), rules, locked_out), **options)
 
     def socket(self, netns, kind, address, port=0):
         opened = self.stack.enter_context(netns.socket(FAMILIES[ip_address(address).version], kind))
@@ -202,6 +205,65 @@ def test_table_for_a_large_fleet_with_many_rules_loads():
         assert table.fingerprint() == ()
 
 
+# --- peers that the tailnet has locked out ---------------------------------------------------------------------------
+
+both_policies = pytest.mark.parametrize("rules", [policy(filter_rule()), policy(filter_rule(first=OPEN))])
+
+
+@both_versions
+@both_policies
+def test_locked_out_peer_reaches_only_own_ports_although_a_rule_admits_everyone(nodes, version, rules):
+    nodes.enforce(rules, ["vps"])
+    for source, target in ((VPS[version], PI[version]), (VPS_BACKUP[version], PI_BACKUP[version])):
+        assert not nodes.tcp_connects(source, target, OPEN)
+        assert not nodes.udp_arrives(source, target, OPEN)
+        assert not nodes.ping_is_answered(nodes.vps, source, target)
+        assert nodes.udp_arrives(source, target, PROBE_PORT)
+    nodes.enforce(ONE_PORT)
+    assert nodes.tcp_connects(VPS[version], PI[version], OPEN)
+
+
+@both_versions
+@both_policies
+def test_lockout_cuts_open_connections_in_both_directions(nodes, version, rules):
+    server = nodes.socket(nodes.pi, socket.SOCK_STREAM, PI[version], OPEN)
+    server.listen()
+    client = nodes.socket(nodes.vps, socket.SOCK_STREAM, VPS[version])
+    client.connect((PI[version], OPEN))
+    accepted = nodes.stack.enter_context(server.accept()[0])
+    nodes.enforce(rules, ["vps"])
+    for sender, receiver in ((client, accepted), (accepted, client)):
+        sender.send(b"x")
+        receiver.setblocking(False)
+        with pytest.raises(BlockingIOError):
+            receiver.recv(1)
+    receiver = nodes.socket(nodes.vps, socket.SOCK_DGRAM, VPS[version], OPEN)
+    assert nodes.delivers(nodes.socket(nodes.pi, socket.SOCK_DGRAM, PI[version], PROBE_PORT), receiver)
+    with pytest.raises(PermissionError):
+        nodes.delivers(nodes.socket(nodes.pi, socket.SOCK_DGRAM, PI[version]), receiver)
+
+
+def test_broker_on_a_locked_out_peer_stays_reachable(nodes):
+    nodes.enforce(policy(filter_rule()), ["vps"])
+    broker = nodes.socket(nodes.vps, socket.SOCK_STREAM, VPS_BACKUP[4], 8883)
+    broker.listen()
+    nodes.socket(nodes.pi, socket.SOCK_STREAM, PI_BACKUP[4]).connect((VPS_BACKUP[4], 8883))
+    assert nodes.stack.enter_context(broker.accept()[0])
+
+
+def test_lockout_covers_the_subnet_behind_a_peer_but_not_another_peer_inside_it(nodes):
+    behind, neighbour = "192.168.7.5", "192.168.7.9"
+    nodes.vps.ip(*(f"address add {address} dev lo" for address in (behind, neighbour)))
+    nodes.pi.ip(f"route add 192.168.7.0/24 dev {TUNNEL}")
+    peers = (
+        replace(settings().peers[0], prefixes=(ip_network("192.168.7.0/24"),)),
+        Peer(name="other", addresses=(ip_address(neighbour),)),
+    )
+    with nodes.pi.inside():
+        table.install(plan_access(settings(peers=peers), policy(filter_rule()), ["vps"]))
+    assert [nodes.tcp_connects(source, PI[4], OPEN) for source in (behind, neighbour)] == [False, True]
+
+
 # --- the service that keeps the table in place -----------------------------------------------------------------------
 
 
@@ -252,6 +314,31 @@ async def eventually(condition):
     async with asyncio.timeout(DEFAULT_TIMEOUT_S):
         while not condition():  # noqa: ASYNC110
             await asyncio.sleep(0.01)
+
+
+def test_lockout_outlives_tailscale_the_agent_and_a_reboot(agent):
+    config, laptop = settings(state_dir=agent.state_dir), ListedDevice(id="laptop")
+    vps = ListedDevice(id="vps", addresses=tuple(VPS.values()))
+    agent.reading = PolicyReading(policy(filter_rule()))
+
+    async def deletion(access):
+        access.lockouts.set_devices((laptop,))
+        await eventually(lambda: access.report.unlisted_peers == ("vps",) and not agent.open_ports())
+        await eventually(lambda: agent.is_saved() and saved_lockouts(config))
+
+    async def start_in_outage(access):
+        assert (access.report.unlisted_peers, access.refused_peers, agent.open_ports()) == (("vps",), ("vps",), [])
+        access.lockouts.set_devices((laptop, vps))
+        await eventually(lambda: agent.open_ports() == [OPEN, CLOSED])
+
+    agent.run(deletion)
+    agent.nodes.pi.run("nft", "flush ruleset")
+    with agent.nodes.pi.inside():
+        access_rules.restore(config)
+    assert agent.open_ports() == []
+    agent.nodes.pi.run("nft", "flush ruleset")
+    agent.reading = PolicyReading()
+    agent.run(start_in_outage)
 
 
 def test_rules_outlive_tailscale_the_agent_and_a_reboot(agent):
@@ -311,11 +398,11 @@ def test_enforcement_can_be_turned_on_and_off_while_the_agent_runs(agent):
         assert (access.report.state, agent.open_ports()) == ("not-enforced", [OPEN, CLOSED])
         await access.reconfigure(settings())
         assert agent.open_ports() == [OPEN]
-        await access.reconfigure(settings(tailscale=TailscaleConfig()))
+        await access.reconfigure(settings(tailscale=TailscaleConfig(enforce_access=False)))
         assert agent.open_ports() == [OPEN, CLOSED]
 
     agent.reading = PolicyReading(ONE_PORT)
-    agent.run(scenario, tailscale=TailscaleConfig())
+    agent.run(scenario, tailscale=TailscaleConfig(enforce_access=False))
 
 
 def test_refused_table_unknown_rule_and_missing_source_are_reported(agent, monkeypatch):

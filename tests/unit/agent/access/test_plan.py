@@ -54,11 +54,12 @@ def test_full_access_to_the_node_does_not_open_the_networks_behind_it():
     ("changes", "rules", "state"),
     [
         ({}, SSH, "enforced"),
+        ({"tailscale": TailscaleConfig()}, SSH, "enforced"),
         ({}, None, "no-rules"),
         ({}, policy(filter_rule(), shields_up=True), "enforced"),
         ({}, policy(filter_rule(protocols=[TCP])), "enforced"),
-        ({"tailscale": TailscaleConfig()}, SSH, "not-enforced"),
-        ({"tailscale": TailscaleConfig()}, None, "unknown"),
+        ({"tailscale": TailscaleConfig(enforce_access=False)}, SSH, "not-enforced"),
+        ({"tailscale": TailscaleConfig(enforce_access=False)}, None, "unknown"),
         ({"paths": tuple(replace(path, tunnel=None) for path in settings().paths)}, SSH, "unmanaged"),
     ],
 )

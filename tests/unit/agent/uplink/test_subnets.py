@@ -55,7 +55,7 @@ def test_route_that_cannot_move_safely_is_named(change):
 
 
 def test_no_route_moves_on_a_node_that_ignores_the_access_rules():
-    assert outcome(SAFE, replace(CONFIG, tailscale=TailscaleConfig())) == ([], [LAN])
+    assert outcome(SAFE, replace(CONFIG, tailscale=TailscaleConfig(enforce_access=False))) == ([], [LAN])
 
 
 @pytest.mark.parametrize("online", [True, False])
