@@ -168,8 +168,8 @@ class HistoryConfig(Section, frozen=True, kw_only=True):
     minute_days: float = 7.0
     hour_days: float = 400.0
     # Size limit for all chart data in MB; above it, the oldest data is deleted early. A node with eight links needs 2
-    # to 4 MB, and the largest supported fleet about 3,000 MB.
-    max_mb: float = 4000.0
+    # to 4 MB, and the largest supported fleet about 5,700 MB.
+    max_mb: float = 8000.0
 
 
 class LivenessConfig(Section, frozen=True, kw_only=True):
