@@ -30,6 +30,13 @@
         fail_msg: This host has no previous release. No host was changed.
         quiet: true
 
+    - name: The controllers can roll back
+      ansible.builtin.command:
+        argv: ["{{ vagus_python | default('/usr/bin/python3') }}", /opt/vagus/install-release, --rollback, --check]
+      changed_when: false
+      check_mode: false
+      when: inventory_hostname in groups.vagus_controllers
+
 - name: Roll back the nodes, then the controllers
   hosts: vagus_nodes:vagus_controllers
   gather_facts: false

@@ -932,6 +932,25 @@ def check_upgrade(tree: Tree, version: str = "") -> None:
         )
 
 
+def check_keys(tree: Tree, version: str | None) -> None:
+    """Refuse to take a controller back to a release that would give a replaced node its keys back."""
+    settings, active = Path(SETTINGS, "controller.toml"), tree.active
+    if not (version and active and _minor_release(version) < [0, 10] <= _minor_release(active)):
+        return
+    if str(tree.root) != DEFAULT_ROOT or not os.path.exists(settings):
+        return
+    program = [str(tree.path(active) / "bin/python"), "-I", "-m", "vagus_controller.maintenance.rollback_check"]
+    try:
+        result = _run([*program, str(settings)], tree.root)
+    except (OSError, subprocess.TimeoutExpired):
+        result = None
+    if result is None or result.returncode != 0:
+        # A broken release must not prevent its own rollback.
+        _echo("cannot check the nodes' keys. If a node's name was used before, change the keys after the rollback")
+    elif result.stdout:
+        raise Refused(f"nothing was changed: {result.stdout}")
+
+
 def _minor_release(version: str) -> list[int]:
     return [int(number) for number in re.findall(r"[0-9]+", version)[:2]]
 
@@ -1196,9 +1215,11 @@ def execute(options: argparse.Namespace) -> dict[str, Any]:
             version = release.version
             installer.install(release, options.parts)
         if options.rollback:
+            check_keys(tree, installer.previous)
             version = installer.roll_back()
         elif options.activate:
             version = release.version if release is not None else options.activate
+            check_keys(tree, version)
             installer.activate(version)
         if options.remove:
             installer.remove(options.remove)

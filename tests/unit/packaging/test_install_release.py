@@ -487,6 +487,24 @@ def test_upgrade_from_0_9_names_closing_connections_before_it_switches(
     assert (active_while_waiting, tree.active) == (["0.9.0"], "0.10.0")
 
 
+@pytest.mark.parametrize("arguments", [["--rollback"], ["--rollback", "--check"], ["--activate", "0.9.0"]])
+def test_controller_goes_back_to_0_9_only_if_that_locks_no_node_out(
+    machine: UpgradedNode, capsys: pytest.CaptureFixture[str], arguments: list[str]
+) -> None:
+    tree = make_tree(machine.root, "0.9.0", "0.10.0")
+    tree.activate("0.9.0")
+    tree.activate("0.10.0")
+    machine.settings.with_name("controller.toml").touch()
+    python = tree.path("0.10.0") / "bin/python"
+    python.parent.mkdir()
+    python.write_text("#!/bin/sh\necho it would lock out tokyo\n")
+    python.chmod(0o755)
+    assert "tokyo" in run_refused(capsys, *arguments)
+    assert links(machine.root) == ("0.10.0", "0.9.0")
+    python.write_text("#!/bin/sh\necho broken release\nexit 1\n")
+    assert run_json(capsys, *arguments)["active"] == "0.9.0"
+
+
 def test_rollback_restores_settings_that_the_old_release_can_read(
     machine: UpgradedNode, capsys: pytest.CaptureFixture[str]
 ) -> None:
