@@ -16,6 +16,7 @@ import json
 import os
 import pathlib
 import random
+import re
 import ssl
 import sys
 import tarfile
@@ -60,6 +61,7 @@ from vagus_install.system import LocalSystem
 # keep the Tailscale addresses), asked (the settings that the operator chose for this node), and the release's version
 # and digest. monitor_only is true if the node must leave its network alone.
 # In a shared join line, the parameter `node` is empty, because the controller chooses the name during the join.
+# new_password is true if the broker learns the node's password only after the join.
 PARAMETERS: dict[str, Any] = {}
 
 INTERFACE = "wg-vagus"
@@ -118,7 +120,7 @@ def main(parameters: Mapping[str, Any]) -> int:
         spec = claim(system, create_key(run))
         PARAMETERS["node"] = tomllib.loads(spec.settings)["node"]
         show("3/4  Starting the agent")
-        if PARAMETERS["shared"]:
+        if PARAMETERS["shared"] or PARAMETERS.get("new_password"):
             shared_line.wait_for_broker_user(spec)
         spec, notes = merge_edits(run, spec)
         spec = spec._replace(is_frugal="--frugal" in options or None)
@@ -301,11 +303,18 @@ def describe_machine(system: LocalSystem, claimant: str) -> bytes:
         "flannel_wireguard": any(name in interfaces for name in ("flannel-wg", "flannel-wg-v6")),
         "ipv6": survey.has_ipv6(system),
         "udp_ports": sorted(port for port in survey.ports(system, "udp") - own_ports if 51820 <= port < 53200)[:500],
+        "key_hash": node_key_hash(system),
     }
     if PARAMETERS.get("shared"):
         body["host_name"], body["hardware"] = shared_line.host_name(system), shared_line.hardware(system)
         body["node"] = (existing_settings(system) or {}).get("node")
     return json.dumps(body).encode()
+
+
+def node_key_hash(system: LocalSystem) -> str:
+    """Return the proof that this machine has the node's key, or ""."""
+    found = re.search(r'^node *= *"([0-9a-f]{64})"', system.read(f"{ETC}/agent/keys.toml") or "", re.MULTILINE)
+    return hashlib.sha256(found[1].encode()).hexdigest() if found else ""
 
 
 def claim(system: LocalSystem, claimant: str) -> NodeSpec:

@@ -42,7 +42,7 @@ def hardware(system: LocalSystem) -> str:
 def wait_for_broker_user(node: NodeSpec) -> None:
     """Wait while the broker refuses the node's login. Any other problem is left for the agent to report.
 
-    The node's name is only seconds old, so its user may not exist yet. The agent would report a wrong password.
+    The node's password is only seconds old, so the broker may lack it. The agent would report a wrong password.
     """
     deadline = time.monotonic() + _LOGIN_TIMEOUT_S
     with suppress(OSError):

@@ -27,7 +27,7 @@ PLACEMENTS = {
     for number, name in enumerate(("austin", "tokyo", "berlin", "dallas"), 1)
 }
 VPS = ("austin", "dallas")
-HASH_KEYS = "cat /etc/vagus/agent/keys.toml /etc/vagus/agent/wireguard.key /sys/class/net/wg-vagus/ifindex | sha256sum"
+HASH_KEYS = "cat /etc/vagus/agent/wireguard.key /sys/class/net/wg-vagus/ifindex | sha256sum"
 
 
 @pytest.fixture(scope="module")
@@ -75,9 +75,10 @@ def test_fleet_can_be_set_up_with_the_join_commands_of_the_previous_release(flee
     assert "2 of 2" in fleet.join("tokyo")
 
 
-def test_upgrade_keeps_the_keys_the_tunnel_and_the_settings_that_the_user_edited(fleet):
+def test_upgrade_keeps_the_tunnel_and_the_settings_that_the_user_edited(fleet):
     fleet.run_on("tokyo", "printf '# mine\\n[report]\\ninterval_s = 3.0\\n' >> /etc/vagus/agent.toml")
     keys = [fleet.run_on(name, HASH_KEYS) for name in ("austin", "tokyo")]
+    node_keys = {name: fleet.run_on(name, "cat /etc/vagus/agent/keys.toml") for name in ("austin", "tokyo")}
     follow_docs(fleet, "austin", "recipes/releases.md", "Upgrade from a release")
     fleet.run_on("austin", "vagus-controller setup")
     fleet.join("austin", "--again")
@@ -85,6 +86,10 @@ def test_upgrade_keeps_the_keys_the_tunnel_and_the_settings_that_the_user_edited
     assert "2 of 2" in fleet.join("tokyo", "--again", "--site", "Tokyo")
     fleet.wait_for_versions(austin=BUILT_VERSION, tokyo=BUILT_VERSION)
     assert [fleet.run_on(name, HASH_KEYS) for name in ("austin", "tokyo")] == keys
+    # A join gives a node new keys, except on the controller's own machine.
+    assert [name for name, old in node_keys.items() if fleet.run_on(name, "cat /etc/vagus/agent/keys.toml") == old] == [
+        "austin"
+    ]
     fleet.run_on("tokyo", "grep -x '# mine' /etc/vagus/agent.toml; grep -x 'site = \"Tokyo\"' /etc/vagus/agent.toml")
     assert "cap_net_raw" in fleet.run_on("tokyo", "systemctl show vagus-agent -P AmbientCapabilities")
     assert "nothing to change" in fleet.run_on("tokyo", "vagus-agent setup --check")
