@@ -35,7 +35,7 @@ from ansible import context
 sys.path.insert(0, str(Path(__file__).parents[1]))
 try:
     from vagus_install.machine import InstallError
-    from vagus_inventory import certificates, hosts, plan, secret_file, secrets, settings, size, variables
+    from vagus_inventory import certificates, hosts, plan, replaced, secret_file, secrets, settings, size, variables
     from vagus_inventory import joined as joining
     from vagus_inventory.fleet import GROUPS, InventoryFleet, read_inventory
     from vagus_inventory.native import to_native
@@ -104,15 +104,8 @@ class ActionModule(ActionBase):  # type: ignore[misc]
         file = self._secrets_path(fleet, task_vars)
         stored, vault = self._load_secrets(file)
         facts_by_host = _gathered_facts(fleet, task_vars)
-        joined = joining.joined_nodes(facts_by_host)
-        updated, generated = secrets.generate_missing(
-            stored,
-            users=settings.broker_users(fleet),
-            tunnels=plan.managed_tunnel_nodes(fleet),
-            hosts=plan.certificate_hosts(fleet),
-            random=os.urandom,
-            joined=[entry.name for entry in joined],
-        )
+        current = replaced.renew(stored, fleet, facts_by_host) if operation == "secrets" else stored
+        updated, generated = replaced.complete_secrets(current, fleet, facts_by_host, os.urandom)
         if operation in ("secrets", "stage", "promote"):
             if operation == "stage":
                 updated, staged = secrets.stage_next(updated, settings.broker_users(fleet), os.urandom)
@@ -151,9 +144,9 @@ class ActionModule(ActionBase):  # type: ignore[misc]
             "secrets_file": str(secrets_file),
         }
         joined, user_ca = joining.joined_nodes(facts_by_host), self._read_user_ca(fleet)
-        plans = {}
+        salts, plans = joining.salts(facts_by_host, fleet_secrets["fleet_key"]), {}
         for host in (fleet.hosts[name] for name in names):
-            host_plan = plan.host_plan(fleet, host, fleet_secrets, user_ca, joined)
+            host_plan = plan.host_plan(fleet, host, fleet_secrets, user_ca, joined, salts=salts)
             if "broker" in host_plan and host["broker_certificate_file"]:
                 for name in ("certificate", "key"):
                     host_plan["broker"][name] = self._resolve_path(host[f"broker_{name}_file"]).read_text()
@@ -249,7 +242,8 @@ class ActionModule(ActionBase):  # type: ignore[misc]
             stored, _ = self._load_secrets(file)
         except SecretsFileError as error:
             return [*problems, str(error)]
-        problems += [f"{file}: {message}" for message in secrets.validate(stored)]
+        invalid = [f"{file}: {message}" for message in secrets.validate(stored)]
+        problems += invalid or replaced.find_problems(stored, fleet, facts_by_host)
         if "next" in stored and not rotating:
             problems.append(f"{file}: a key rotation was interrupted: run rotate-keys.yml again to finish it")
         running = hosts.hosts_with_release(facts_by_host)

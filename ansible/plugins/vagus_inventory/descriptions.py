@@ -48,6 +48,7 @@ def build_spec(plan: Mapping[str, Any], role: str, *, reloads: bool = False) -> 
             settings=role_plan["toml"],
             authority=plan["ca"],
             fleet_key=role_plan["fleet_key"],
+            issued_keys=role_plan["issued_keys"],
             password=role_plan["password"],
             operator_password=role_plan["operator_password"],
             joins=bool(join),

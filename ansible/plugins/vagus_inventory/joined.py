@@ -6,9 +6,11 @@ The controller records those nodes in a registry on its host.
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping
+from contextlib import suppress
 
 import msgspec
 
+from vagus_controller.joining import key_salts
 from vagus_controller.joining.registry import Registry, RegistryEntry
 from vagus_inventory.fleet import InventoryFleet
 
@@ -19,15 +21,31 @@ def joined_nodes(facts_by_host: Mapping[str, Mapping[str, str]]) -> list[Registr
     `facts_by_host` maps each host to its facts (`hosts.parse_facts`). Nodes that have not run the command yet are
     included, because they already have a broker account.
     """
-    entries: dict[str, RegistryEntry] = {}
+    return list({entry.name: entry for registry in _registries(facts_by_host) for entry in registry.nodes}.values())
+
+
+def salts(facts_by_host: Mapping[str, Mapping[str, str]], fleet_key: str) -> dict[str, str]:
+    """Return the salt of each of those nodes' keys, or ""."""
+    by_host = (key_salts.salts_of(each, bytes.fromhex(fleet_key), {}) for each in _registries(facts_by_host))
+    return {name: salt for each in by_host for name, salt in each.items()}
+
+
+def former_names(facts_by_host: Mapping[str, Mapping[str, str]]) -> set[str]:
+    """Return the names that a machine may have had, and under which no node has joined now."""
+    return {
+        name
+        for registry in _registries(facts_by_host)
+        for name in (*registry.changed, *registry.removed)
+        if not key_salts.is_unused(registry, name)
+        and not ((entry := registry.find(name)) and entry.joined_at is not None)
+    }
+
+
+def _registries(facts_by_host: Mapping[str, Mapping[str, str]]) -> Iterator[Registry]:
     for host_facts in facts_by_host.values():
-        try:
-            registry = msgspec.json.decode(host_facts.get("joined") or "{}", type=Registry)
-        except msgspec.MsgspecError:
-            # `find_damage` reports this.
-            continue
-        entries |= {entry.name: entry for entry in registry.nodes}
-    return list(entries.values())
+        # `find_damage` reports a registry that cannot be decoded.
+        with suppress(msgspec.MsgspecError):
+            yield msgspec.json.decode(host_facts.get("joined") or "{}", type=Registry)
 
 
 def find_damage(facts_by_host: Mapping[str, Mapping[str, str]]) -> Iterator[str]:

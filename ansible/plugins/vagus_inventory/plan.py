@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
+from types import MappingProxyType
 from typing import Any, Final
 
 import msgspec
 
 from vagus_controller.config import HttpConfig, JoinConfig
+from vagus_controller.joining import issued_keys
 from vagus_controller.joining.registry import RegistryEntry
 from vagus_install import authority, mosquitto
 from vagus_inventory import secrets, settings
@@ -34,11 +36,12 @@ def host_plan(
     fleet_secrets: Mapping[str, Any],
     user_ca: str,
     joined: Iterable[RegistryEntry] = (),
+    salts: Mapping[str, str] = MappingProxyType({}),
 ) -> dict[str, Any]:
     """Return everything that the Ansible roles need to know about one host.
 
     `fleet_secrets` holds the complete secrets. `user_ca` is the user's own CA certificate, or "". `joined` lists the
-    nodes that were added with the one-line installer.
+    nodes that were added with the one-line installer, and `salts` has the salts of their keys.
     """
     plan: dict[str, Any] = {"fleet": fleet.name, "vars": dict(host.values), "parts": _release_parts(fleet, host)}
     plan["ca"] = user_ca or fleet_secrets.get("ca", {}).get("certificate", "")
@@ -75,6 +78,7 @@ def host_plan(
             "url": http.local_url,
             "token_file": http.token_file,
             "fleet_key": fleet_secrets["fleet_key"] + "\n",
+            "issued_keys": issued_keys.encode(secrets.key_salts(fleet_secrets)),
             "password": fleet_secrets["passwords"][secrets.CONTROLLER],
             "operator_password": fleet_secrets["operator_password"],
         }
@@ -94,7 +98,9 @@ def host_plan(
     if host in fleet.brokers:
         users = settings.broker_users(fleet)
         passwords = {
-            item.name: secrets.joined_password(fleet_secrets, item.name) for item in joined if fleet.join is not None
+            item.name: secrets.joined_password(fleet_secrets, item.name, salts.get(item.name, ""))
+            for item in joined
+            if fleet.join is not None
         }
         passwords |= {user: fleet_secrets["passwords"][user] for user in users}
         connections = host["broker_max_connections"]

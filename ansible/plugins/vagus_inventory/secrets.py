@@ -3,18 +3,23 @@
 The secrets file contains `fleet_key` (64 hex digits), `passwords` (by broker user), `operator_password`, `wireguard`
 (private keys by node), and `ca` and `broker` (each a key and a certificate in PEM). During a key rotation, `next` holds
 the `fleet_key` and `passwords` that take effect once every host has them.
+
+`passwords` also has the entries `NODE:key-salt` (see `issued_keys.py` in the controller) and `NODE:unused`, which marks
+keys that no machine has had yet. They are in that table because release 0.9 rejects any other.
 """
 
 from __future__ import annotations
 
 import base64
 import copy
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from types import MappingProxyType
 from typing import Any, Final
 
 from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 
+from vagus_controller.joining import issued_keys
 from vagus_install import authority, names
 from vagus_inventory import certificates
 from vagus_protocol import signing
@@ -25,6 +30,8 @@ Secrets = dict[str, Any]
 
 CONTROLLER: Final = names.CONTROLLER
 HOME_ASSISTANT: Final = names.HOME_ASSISTANT
+_SALT: Final = ":key-salt"
+_UNUSED: Final = ":unused"
 _VALID_KEYS: Final = ("fleet_key", "passwords", "operator_password", "wireguard", "ca", "broker", "next")
 
 
@@ -67,20 +74,25 @@ def generate_missing(
     tunnels: Iterable[str],
     hosts: Sequence[str] | None,
     random: Random,
-    joined: Iterable[str] = (),
+    joined: Mapping[str, str] = MappingProxyType({}),
+    absent: Collection[str] = (),
 ) -> tuple[Secrets, list[str]]:
     """Return a copy of `secrets` with everything missing generated, and a description of each new secret.
 
     `hosts` are the names and addresses that the broker's certificate must cover, or None if the user supplies the
-    certificate. The certificate is renewed when `hosts` changes; no other existing secret is ever changed. `joined`
-    names the nodes that were added with the one-line installer, which keep their current password.
+    certificate. The certificate is renewed when `hosts` changes; no other secret is changed, except by a join. `joined`
+    has the salts of the nodes that were added with a join line, which keep the keys of their last join. `absent` names
+    the nodes that this run leaves out.
     """
     updated = copy.deepcopy(dict(secrets))
     users = list(users)
     if "fleet_key" in updated:
-        for user in {*joined} & {*users} - updated.get("passwords", {}).keys():
-            updated.setdefault("passwords", {})[user] = joined_password(updated, user)
+        for user in {*joined} & {*users}:
+            _adopt_join(updated, user, joined[user])
+    unused = [user for user in absent if not is_handed_out(updated, user)]
     generated = _add_keys(updated, users, random)
+    passwords = {user: password for user, password in updated["passwords"].items() if not str(user).endswith(_UNUSED)}
+    updated["passwords"] = passwords | {user + _UNUSED: "no machine has had these keys" for user in unused}
     if "operator_password" not in updated:
         updated["operator_password"] = _generate_password(random)
         generated.append("operator's password for the page")
@@ -100,6 +112,47 @@ def generate_missing(
             updated["broker"] = authority.issue_server_certificate(updated["ca"], certificates.sorted_hosts(hosts))
             generated.append(f"certificate of the broker for {', '.join(certificates.sorted_hosts(hosts))}")
     return updated, generated
+
+
+def _adopt_join(secrets: Secrets, node: str, salt: str) -> None:
+    passwords = secrets.setdefault("passwords", {})
+    if node in passwords and salt in ("", passwords.get(node + _SALT)):
+        return
+    passwords[node] = joined_password(secrets, node, salt)
+    passwords.pop(node + _SALT, None)
+    if salt:
+        passwords[node + _SALT] = salt
+        secrets.get("wireguard", {}).pop(node, None)
+
+
+def node_names(secrets: Mapping[str, Any]) -> set[str]:
+    """Return the nodes that have a password."""
+    return {user for user in map(str, secrets.get("passwords", {})) if ":" not in user} - {CONTROLLER, HOME_ASSISTANT}
+
+
+def is_handed_out(secrets: Mapping[str, Any], node: str) -> bool:
+    passwords = secrets.get("passwords", {})
+    return node in passwords and node + _UNUSED not in passwords
+
+
+def retire(secrets: Mapping[str, Any], nodes: Iterable[str]) -> Secrets:
+    """Return a copy of `secrets` in which these nodes have a new salt, and neither a password nor a WireGuard key."""
+    updated = copy.deepcopy(dict(secrets))
+    passwords = updated.setdefault("passwords", {})
+    for node in nodes:
+        passwords.pop(node, None)
+        updated.get("wireguard", {}).pop(node, None)
+        passwords[node + _SALT] = issued_keys.next_salt(
+            bytes.fromhex(updated["fleet_key"]), passwords.get(node + _SALT, "")
+        )
+    return updated
+
+
+def key_salts(secrets: Mapping[str, Any]) -> dict[str, str]:
+    """Return the salt of every present and former node, or ""."""
+    passwords = secrets.get("passwords", {})
+    salts = {user.removesuffix(_SALT): str(salt) for user, salt in passwords.items() if str(user).endswith(_SALT)}
+    return issued_keys.listed_salts(salts, {*salts, *node_names(secrets)}, bytes.fromhex(secrets["fleet_key"]))
 
 
 def stage_next(secrets: Mapping[str, Any], users: Iterable[str], random: Random) -> tuple[Secrets, list[str]]:
@@ -127,9 +180,9 @@ def promote_next(secrets: Mapping[str, Any], entries: Sequence[str]) -> Secrets:
     return updated
 
 
-def joined_password(secrets: Mapping[str, Any], node: str) -> str:
+def joined_password(secrets: Mapping[str, Any], node: str, salt: str = "") -> str:
     """Return the broker password that the controller derived for a node added with the one-line installer."""
-    return signing.broker_password(bytes.fromhex(secrets["fleet_key"]), node)
+    return signing.broker_password(bytes.fromhex(secrets["fleet_key"]), node, salt)
 
 
 def node_keys(secrets: Mapping[str, Any], node: str) -> dict[str, str]:
@@ -138,7 +191,10 @@ def node_keys(secrets: Mapping[str, Any], node: str) -> dict[str, str]:
     `vagus-controller node-keys` prints the same keys.
     """
     fleet = bytes.fromhex(secrets["fleet_key"])
-    return {"node": signing.node_key(fleet, node).hex(), "probe": signing.probe_key(fleet).hex()}
+    salt = issued_keys.listed_salts({node: str(secrets.get("passwords", {}).get(node + _SALT, ""))}, [node], fleet)[
+        node
+    ]
+    return {"node": signing.node_key(fleet, node, salt).hex(), "probe": signing.probe_key(fleet).hex()}
 
 
 def public_key(private: str) -> str:

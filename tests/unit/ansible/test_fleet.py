@@ -561,7 +561,11 @@ def test_node_added_by_a_join_line_keeps_its_password_when_exported_to_the_inven
     names = ["tokyo", "austin", "berlin", "vps", "osaka"]
     fleet = valid_fleet(exported | {"vps": {"vagus_controller_settings": JOIN}}, vagus_nodes=names)
     stored = _secrets(valid_fleet())
-    options = {"tunnels": plan.managed_tunnel_nodes(fleet), "hosts": plan.certificate_hosts(fleet), "joined": ["osaka"]}
+    options = {
+        "tunnels": plan.managed_tunnel_nodes(fleet),
+        "hosts": plan.certificate_hosts(fleet),
+        "joined": {"osaka": ""},
+    }
     completed, _ = secrets.generate_missing(
         stored, users=inventory_settings.broker_users(fleet), random=os.urandom, **options
     )
