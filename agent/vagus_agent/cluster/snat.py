@@ -153,14 +153,14 @@ def adopt(rules: Sequence[SnatRule], table: str = TABLE) -> int:
         )
 
 
-def translated_connections(version: int) -> Iterator[tuple[NatEntry, bool]]:
+def translated_connections(version: int) -> Iterator[tuple[NatEntry, bool, int]]:
     """Yield a sample of the open TCP connections whose source is translated (SNAT).
 
-    The boolean in each pair is True if the connection's destination is translated too (DNAT).
+    The boolean is True if the connection's destination is translated too (DNAT). The number is the server's port.
     """
     for connection in conntrack.with_source_nat(version, _SAMPLE_BYTES):
         if connection.is_established_tcp:
-            yield connection.addresses, connection.is_redirected
+            yield connection.addresses, connection.is_redirected, int.from_bytes(connection.server.port)
 
 
 def published_connections(version: int) -> Iterator[NatEntry]:

@@ -20,6 +20,7 @@ from vagus_agent.netfilter.host import HostNetworks
 from vagus_agent.netfilter.masquerade import Masquerade
 from vagus_agent.netfilter.ruleset import Ruleset
 from vagus_agent.netfilter.trace import Action, FirewallInterface, FirewallVerdict, TracedPacket, address_range, trace
+from vagus_agent.ports.proof import PortTarget
 from vagus_agent.routing import layout
 from vagus_agent.wireguard.sockets import source_for
 from vagus_protocol.messages import MAX_UNPROTECTED_ITEMS, FirewallRule, Unprotected, UnprotectedCode
@@ -45,6 +46,8 @@ class FirewallCheck:
     def __init__(self) -> None:
         # The error from the last attempt to write the SNAT table, or "" if there was no error.
         self.error = ""
+        # The servers to which containers and pods had open connections at the last call of `unexplained_nat`.
+        self.translated_targets: set[PortTarget] = set()
         self._generation: object = None
         self._inputs: object = None
         self._rulesets: dict[int, Ruleset] = {}
@@ -82,10 +85,15 @@ class FirewallCheck:
         That check (`run`) cannot evaluate the rules of iptables-legacy, or rules that match on ipsets, ports or marks.
         """
         networks = host.read(context.config)
+        connections = [
+            (rules, *each) for version, rules in self._rulesets.items() for each in snat.translated_connections(version)
+        ]
+        self.translated_targets = {
+            PortTarget(str(seen_as), str(server), port) for _, (_, seen_as, server), _, port in connections
+        }
         sources = (
             ip_network(entry.source)
-            for version, rules in self._rulesets.items()
-            for entry, redirected in snat.translated_connections(version)
+            for rules, entry, redirected, _ in connections
             # Skip connections to Kubernetes Services. kube-proxy masquerades these connections, and the checks of the
             # pod network already report them.
             if not (redirected and context.pod_networks) and self._is_unexplained(entry, context, networks, rules)

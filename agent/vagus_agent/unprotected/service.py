@@ -221,9 +221,9 @@ class UnprotectedTraffic:
         return [prefix for prefix in peer.prefixes if not any(map(prefix.overlaps, self._pod_networks()))]
 
     def _open_ports(self) -> Mapping[str, frozenset[int]]:
-        """Return the ports to which this node has open connections, for each peer. Only service addresses count."""
+        """Return the ports to which this node or its containers are connected, at each peer's service addresses."""
         ports: dict[str, frozenset[int]] = {}
-        for target in self._open_connections():
+        for target in (*self._open_connections(), *self._firewall.translated_targets):
             if (name := self._owners.get(target.address)) is not None:
                 ports[name] = ports.get(name, frozenset()) | {target.port}
         return ports

@@ -5,6 +5,7 @@ The tests use the real kernel, and compare each of the agent's predictions with 
 
 from __future__ import annotations
 
+import asyncio
 import socket
 from contextlib import ExitStack
 from ipaddress import ip_address, ip_network
@@ -19,7 +20,9 @@ from vagus_agent.cluster import changes
 from vagus_agent.overlay.checks import TailscaleServices
 from vagus_agent.unprotected import findings, tailscale_ports
 from vagus_agent.unprotected.firewall import FirewallCheck, FirewallInputs
+from vagus_agent.unprotected.service import UnprotectedTraffic
 from vagus_lab.polling import DEFAULT_TIMEOUT_S
+from vagus_protocol.ports import TrafficAnswer
 
 OWN, PEER = ("100.64.0.1", "fd7a:115c:a1e0::1"), ("100.64.0.2", "fd7a:115c:a1e0::2")
 OTHER_PEER = "100.64.0.3"
@@ -296,6 +299,27 @@ def test_masqueraded_connections_are_reported_even_if_the_agent_cannot_evaluate_
     assert network.check(PROTECTED) == []
     network.connect(network.inner, network.peer, PEER[0])
     assert summarize(network.check(PROTECTED)) == [("translated", "172.17.0.2/32")]
+
+
+def test_containers_connection_to_a_port_inside_tailscaled_is_a_session(network):
+    service = UnprotectedTraffic(
+        PROTECTED, pod_networks=tuple, open_connections=tuple, reachable=tuple, send=print, on_error=print
+    )
+    service.on_message("b", TrafficAnswer(tailscale_ports=(PORT,)))
+    network.shell(DOCKER)
+
+    def sessions():
+        with network.node.inside():
+            asyncio.run(service._check())
+        service.check_soon()
+        return [(each.peer, each.ports) for each in service.report() if each.code == "tailscale-session"]
+
+    assert sessions() == []
+    ends = network.connect(network.inner, network.peer, PEER[0])[:2]
+    assert sessions() == [("b", (PORT,))]
+    for end in ends:
+        end.close()
+    assert sessions() == []
 
 
 def test_agent_ignores_a_masquerading_rule_that_lists_thousands_of_addresses(network):
