@@ -870,7 +870,9 @@ class OfferedRelease:
         import tomllib
 
         try:
-            return cls(Path(tomllib.loads(settings.read_text())["join"].get("release", f"{DEFAULT_ROOT}/offered")))
+            data = settings.read_bytes()
+            text = re.sub("\r*\n|\r", "\n", data.decode(json.detect_encoding(data)))
+            return cls(Path(tomllib.loads(text)["join"].get("release", f"{DEFAULT_ROOT}/offered")))
         except (OSError, ValueError, KeyError, TypeError, AttributeError, RecursionError):
             return None
 

@@ -722,6 +722,15 @@ def test_release_offered_to_nodes_changes_with_upgrade_and_rollback(tmp_path: Pa
         assert Release(offer.folder).version == version
 
 
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16", "utf-16-be"])
+def test_offered_release_is_found_in_settings_of_any_encoding(tmp_path: Path, encoding: str) -> None:
+    settings = tmp_path / "controller.toml"
+    settings.write_bytes('[join]\r\nrelease = "/srv/offered"\r\n'.encode(encoding))
+    offer = install_release.OfferedRelease.from_settings(settings)
+    assert offer is not None
+    assert offer.folder == Path("/srv/offered")
+
+
 class PowerCut(BaseException):
     pass
 
