@@ -20,7 +20,7 @@ from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from time import monotonic
-from typing import Final
+from typing import Any, Final
 
 import msgspec
 
@@ -33,7 +33,6 @@ from vagus_controller.api.operator import LiveOperator
 from vagus_controller.api.stream import ChangeFeed
 from vagus_controller.checks.editor import CheckEditor
 from vagus_controller.checks.listing import CheckListing
-from vagus_controller.checks.store import CheckStore
 from vagus_controller.clock.drill_schedule import DrillSchedule
 from vagus_controller.clock.jumps import handle_clock_jump
 from vagus_controller.clock.timekeeper import Timekeeper
@@ -50,12 +49,9 @@ from vagus_controller.history.saved_state import StatePersistence
 from vagus_controller.history.store import HistoryStore
 from vagus_controller.joining.boards import BoardWatch
 from vagus_controller.joining.departures import Departures
-from vagus_controller.joining.joiner import Joiner
 from vagus_controller.joining.membership import FleetMembership, fleet_hooks, known_names
 from vagus_controller.joining.profile_editor import ProfileEditor
-from vagus_controller.joining.profile_store import Profiles, ProfileStore
-from vagus_controller.joining.replica import RegistryReplica, has_standby, with_standbys
-from vagus_controller.joining.shared_joiner import SharedJoiner
+from vagus_controller.joining.replica import has_standby, with_standbys
 from vagus_controller.models.records import (
     Severity,
 )
@@ -69,10 +65,11 @@ from vagus_controller.notify.heartbeat import HeartbeatSender
 from vagus_controller.notify.internet import InternetCheck, on_the_internet
 from vagus_controller.notify.saved_deliveries import SavedDeliveries
 from vagus_controller.notify.service import NotificationService
+from vagus_controller.recovery import catalog
 from vagus_controller.recovery.monitor import FileMonitor
+from vagus_controller.recovery.open_tables import OpenTables
 from vagus_controller.settings.loader import ConfigError
 from vagus_controller.settings.reloader import reload_settings
-from vagus_controller.settings.store import SettingsStore
 from vagus_controller.upgrade.catch_up import keep_catching_up
 from vagus_controller.upgrade.checklist import Checklist
 from vagus_controller.upgrade.orders import Upgrades
@@ -163,20 +160,28 @@ class Controller:
         self.clock = Timekeeper(self._store)
         self._store.clock = self._archive.expiry_clock = self.clock.expiry_time
         self._outbox = _DaemonOutbox(self._store, self._feed, self)
-        self._settings = SettingsStore(
-            config.http.accounts, config, self._apply_config, self._outbox.decision, self.clock, self._standby_reason
+        context = catalog.TableContext(
+            config=config,
+            fleet_key=fleet_key,
+            clock=self.clock,
+            log=self._outbox,
+            history=self._store,
+            engine=lambda: self._engine,
+            hooks=fleet_hooks(lambda: self._engine, self._snapshot),
+            apply_config=self._apply_config,
+            standby_reason=self._standby_reason,
+            open_access=self._read_accounts,
         )
-        self._profiles = ProfileStore(config.http.accounts, self._apply_profiles, self.clock)
+        tables = self._tables = OpenTables(context, self._publish_retained)
+        self._settings = tables[catalog.SETTINGS].store
+        self._profiles, self._checks = tables[catalog.PROFILES], tables[catalog.CHECKS]
+        self._joiner, self._shared_joiner = tables[catalog.NODES], tables[catalog.LINES]
+        self._replica = tables.replica
         self._files = FileMonitor(config)
         # These tasks save the maintenance windows and the mutes received from another controller.
         self._follow_task: asyncio.Future[None] | None = None
         self._mutes_task: asyncio.Future[None] | None = None
         session = secrets.token_hex(8)
-        hooks = fleet_hooks(lambda: self._engine, self._snapshot)
-        self._joiner = Joiner(config, fleet_key, hooks, self.clock, self._outbox.decision)
-        self._shared_joiner = SharedJoiner(
-            config, fleet_key, self._joiner, hooks, self.clock, self._outbox.decision, self._outbox.event
-        )
         release = Path(config.join.release) if config.join is not None else None
         self._upgrades = Upgrades(
             release,
@@ -193,7 +198,6 @@ class Controller:
             __version__,
             lambda state: self._store.save_state("upgrade-rollout", state),
         )
-        self._replica = RegistryReplica(config, fleet_key, self._publish_retained)
         expected = (*config.nodes, *self._joiner.names) if config.nodes and self._joiner.is_loaded else ()
         self._engine: Engine = Engine(
             msgspec.structs.replace(config, nodes=tuple(dict.fromkeys(expected))),
@@ -206,7 +210,6 @@ class Controller:
         )
         self.state = StatePersistence(self._store, self._engine, self._availability)
         self._guide = self.state.guide
-        self._checks = CheckStore(config.http.accounts, self._engine.checks.set, self.clock)
         self._check_listing = CheckListing(self._engine, self._checks, self.state.check_uptime, monotonic, self.clock)
         self._checklist = Checklist(
             self._engine,
@@ -251,9 +254,7 @@ class Controller:
             self._heartbeat,
             self._has_lost_channels,
         )
-        self._membership = FleetMembership(
-            self._engine, self._joiner, self._replica, self._restart_soon, self._shared_joiner
-        )
+        self._membership = FleetMembership(self._engine, self._joiner, self._restart_soon, self._shared_joiner)
         self._departures = Departures(self._engine, self._joiner, self._settings, self._profiles)
         self._boards = BoardWatch(self._engine.fleet, self._profiles)
         self._shared_joiner.on_hardware = self._boards.record
@@ -263,11 +264,7 @@ class Controller:
             broker=self.broker,
             store=self._store,
             archive=self._archive,
-            joiner=self._joiner,
-            shared_joiner=self._shared_joiner,
-            profiles=self._profiles,
-            checks=self._checks,
-            settings=self._settings,
+            tables=tables,
             dispatcher=self.notifications.dispatcher,
             heartbeat=self._heartbeat,
             files=self._files,
@@ -281,10 +278,9 @@ class Controller:
 
     def _on_message(self, topic: str, payload: bytes, _retained: bool) -> None:
         self._broker_saves.on_message(topic)
-        if self._replica.subscriptions and topics.is_node_list(topic):
-            if reason := self._replica.receive(topic, payload):
-                self._outbox.warn(self.config.name, f"another controller's list of nodes is refused: {reason}")
-        elif not (self._expander.receive(topic, payload, monotonic()) or self._home_assistant.receive(topic, payload)):
+        if self._replica.receive(topic, payload):
+            return
+        if not (self._expander.receive(topic, payload, monotonic()) or self._home_assistant.receive(topic, payload)):
             self._engine.on_message(topic, payload, monotonic())
 
     def _on_session(self, connected: bool, reason: str) -> None:
@@ -322,20 +318,13 @@ class Controller:
         self._store.start()
         self.clock.start()
         self._archive.start()
-        accounts = asyncio.ensure_future(threads.run("accounts", self._read_accounts))
-        settings = asyncio.ensure_future(threads.run("settings", self._settings.read))
+        reading = self._tables.read()
+        accounts = reading[catalog.ACCOUNTS]
         folder = self.config.http.accounts
         restored = asyncio.ensure_future(threads.run("restore", lambda: restore_marker.is_recent(folder)))
         checked = asyncio.ensure_future(self._check_files(accounts))
-        profiles = asyncio.ensure_future(threads.run("profiles", self._profiles.read))
-        profiles.add_done_callback(lambda _done: self._engine.set_profiles(self._profiles.profiles))
-        checks = asyncio.ensure_future(threads.run("checks", self._checks.read))
-        checks.add_done_callback(lambda _done: self._checks.send_orders())
-        await asyncio.wait([accounts, settings, profiles, checks, restored, checked], timeout=START_TIMEOUT_S)
-        if settings.done():
-            self._apply_config(self._settings.config)
-        else:
-            settings.add_done_callback(lambda _done: self._apply_config(self._settings.config))
+        starting: list[asyncio.Future[Any]] = [*reading.values(), restored, checked]
+        await asyncio.wait(starting, timeout=START_TIMEOUT_S)
         load_state = self._store.load_state
         self._checklist.restore(load_state("upgrade-steps"), first_start=load_state("controller") is None)
         self._upgrades.backlog.restore(load_state("upgrade-backlog"))
@@ -402,13 +391,12 @@ class Controller:
             self.clock.save()
             self._archive.stop()
             await self.notifications.stop()
-            flushes = [asyncio.ensure_future(table.flush()) for table in (self._profiles, self._checks)]
-            await asyncio.wait(flushes, timeout=START_TIMEOUT_S)
+            await self._tables.flush(START_TIMEOUT_S)
             self._deliveries.save()
             self.state.save_incidents_whole()
             self._store.stop()
 
-    async def _check_files(self, accounts: asyncio.Future[AccessManager]) -> None:
+    async def _check_files(self, accounts: asyncio.Future[None]) -> None:
         # Loading the accounts replaces a damaged token, which must not be reported as missing meanwhile.
         await asyncio.wait([accounts])
         await threads.run("files", self._files.check)
@@ -420,14 +408,16 @@ class Controller:
         access.start()
         return access
 
-    async def _serve(self, accounts: asyncio.Future[AccessManager]) -> None:
+    async def _serve(self, accounts: asyncio.Future[None]) -> None:
         """Serve the web page and the API once the accounts are loaded.
 
         If the disk hangs, the web server starts late. Failover does not wait for the accounts, and keeps working.
         """
         if not accounts.done():
             log.error("%s: the disk is not responding; nobody can sign in until it recovers", self.config.http.accounts)
-        access = await accounts
+        await accounts
+        access = self._tables[catalog.ACCOUNTS].access
+        assert access is not None
         if gap_s := self.clock.clock.gap_s:
             access.on_clock_jump(gap_s)
         self._health.access = access
@@ -500,12 +490,8 @@ class Controller:
             self.state.tick(started)
             if self._schedule is not None and self._schedule.due(self.clock()):
                 Commands(self._engine).scheduled_drill(started)
-            if leader_windows := self._engine.handover.pop_windows():
-                self._follow_task = asyncio.ensure_future(self._settings.follow(*leader_windows))
-            if (mutes := self._engine.handover.pop_mutes()) is not None:
-                self._mutes_task = asyncio.ensure_future(self._settings.follow_mutes(mutes))
-            self._profiles.tick(self._replica)
-            self._checks.tick(self._replica)
+            self._follow_leader()
+            self._tables.tick()
             self._check_listing.tick()
             self._membership.tick(started)
             self._departures.tick(started)
@@ -525,6 +511,14 @@ class Controller:
             self._heartbeat.tick(started, working=self.broker.settled and not self._has_lost_channels())
             due = next_tick(due, started, monotonic())
             await asyncio.sleep(due - monotonic())
+
+    def _follow_leader(self) -> None:
+        """Copy the maintenance windows and mutes of a leader that does not share its settings, such as release 0.9."""
+        handover, shares_all = self._engine.handover, self._replica.shares_all_with
+        if (windows := handover.pop_windows()) and not shares_all(windows[0]):
+            self._follow_task = asyncio.ensure_future(self._settings.follow(*windows))
+        if (mutes := handover.pop_mutes()) is not None and not shares_all(handover.other_leader):
+            self._mutes_task = asyncio.ensure_future(self._settings.follow_mutes(mutes))
 
     def _check_clock(self) -> None:
         access = self._health.access
@@ -551,9 +545,6 @@ class Controller:
         self._engine.set_mutes(self._settings.mutes)
         self.notifications.dispatcher.reconfigure(config.notify.channel)
         self._heartbeat.reconfigure(config.heartbeat)
-
-    def _apply_profiles(self, profiles: Profiles) -> None:
-        self._engine.set_profiles(profiles)
 
     def _has_lost_channels(self) -> bool:
         return self._settings.has_lost_channels(self._files.unreadable)

@@ -8,6 +8,8 @@ Every topic starts with `vagus/1/<fleet>/`. The rest of the topic is one of thes
   controllers/<id>           whether the controller is online, and whether it is the leader
   controllers/<id>/orders    the state that a standby controller needs to take over
   controllers/<id>/nodes     a copy of the controller's `nodes.json`
+  controllers/<id>/tables/<name>
+                             an encrypted copy of another stored table, such as the accounts
   assistant/<leaf>           data for Home Assistant, which vagus publishes but never reads
 """
 
@@ -81,8 +83,8 @@ def node_list(fleet: str, controller: str) -> str:
     return f"{ROOT}/{fleet}/controllers/{controller}/nodes"
 
 
-def is_node_list(topic: str) -> bool:
-    return topic.endswith("/nodes") and topic.split("/")[3::2] == ["controllers", "nodes"]
+def table(fleet: str, controller: str, name: str) -> str:
+    return f"{ROOT}/{fleet}/controllers/{controller}/tables/{name}"
 
 
 def assistant(fleet: str, leaf: str) -> str:

@@ -17,7 +17,6 @@ from itertools import combinations
 from pathlib import Path
 from typing import Any
 
-import msgspec
 from msgspec.structs import replace
 
 from checks_under_test import CheckParts
@@ -33,7 +32,7 @@ from sim.scheduler import Scheduler
 from vagus_agent import config as agent
 from vagus_agent.overlay.checks import TailscaleConnection
 from vagus_controller import config as controller
-from vagus_controller.checks.store import CheckDocument, state_file
+from vagus_controller.checks.store import CheckDocument, CheckStore
 from vagus_controller.core.engine import TICK_S
 from vagus_controller.history.availability import Availability, AvailabilityMeter, AvailabilitySample
 from vagus_controller.models.records import IncidentView, LedgerEntry
@@ -331,7 +330,7 @@ class SimulatedFleet(Faults):
     def load_checks(self, checks: Mapping[str, StoredCheck]) -> None:
         """Give the controller these checks, as if it had found them on its disk."""
         with tempfile.TemporaryDirectory() as folder:
-            state_file(Path(folder)).write(msgspec.json.encode(CheckDocument(checks=dict(checks))))
+            CheckStore.FILE.save(Path(folder), CheckDocument(checks=dict(checks)))
             self.open_checks(Path(folder))
 
     def open_checks(self, folder: Path) -> CheckParts:

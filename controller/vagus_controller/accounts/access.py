@@ -129,7 +129,7 @@ class AccessManager:
         self._file_token_digest = digest(token)
         self._audit = audit
         self._clock = clock
-        self._file = AccountsFile(self._directory)
+        self._file = AccountsFile(self._directory, clock)
         self._sessions_file = compatible_file(sessions_file(self._directory), VERSION)
         self._accounts = Accounts()
         self._tokens: dict[str, Token] = {}
@@ -370,6 +370,29 @@ class AccessManager:
             await self._update_accounts(lambda accounts: model.shift_times(accounts, offset_s, since))
         except SaveError as error:
             log.warning("cannot correct the expiry of tokens created while the clock was wrong: %s", error)
+
+    # --- Other controllers -------------------------------------------------------------------------------------------
+
+    @property
+    def accounts(self) -> Accounts:
+        return self._accounts
+
+    @property
+    def own_users(self) -> tuple[str, ...]:
+        """The users that this controller's settings file defines, and that other controllers cannot change."""
+        return (model.FIRST_USER,) if self._password_file else ()
+
+    async def notice_changes(self) -> None:
+        if await asyncio.to_thread(self._file.has_changed):
+            self._reload_if_changed()
+
+    async def adopt(self, controller: str, topic: str, change: Callable[[Accounts], Accounts]) -> None:
+        """Apply another controller's changes at once, and save them. They stay in effect after a `SaveError`."""
+        if change(before := self._accounts) != before:
+            self._apply_unsaved(topic, change)
+            self._audit_changes(controller, before, self._accounts)
+        if topic in self._file.unsaved:
+            await self._update_accounts(lambda accounts: accounts)
 
     # --- Identifying the caller --------------------------------------------------------------------------------------
 

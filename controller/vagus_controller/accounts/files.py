@@ -14,15 +14,19 @@ from __future__ import annotations
 import contextlib
 import os
 import re
+import time
 from collections.abc import Callable
 from pathlib import Path
 from typing import Final
 
 import msgspec
+from msgspec.structs import replace
 
+from vagus_controller.accounts import entries
 from vagus_controller.accounts.model import FIRST_USER, Accounts, Token, User
 from vagus_controller.accounts.sessions import SessionState
 from vagus_controller.storage import formats
+from vagus_controller.storage.stamps import Stamps
 from vagus_controller.storage.state_file import StateFile
 
 ACCOUNTS_FILE: Final = "accounts.json"
@@ -66,8 +70,13 @@ def intact_accounts(remains: bytes) -> Accounts:
     return Accounts(users=tuple(users), tokens=tuple(tokens))
 
 
+def encode(accounts: Accounts) -> bytes:
+    return msgspec.json.format(msgspec.json.encode(accounts), indent=1) + b"\n"
+
+
 class AccountsFile:
-    def __init__(self, directory: Path) -> None:
+    def __init__(self, directory: Path, clock: Callable[[], float] = time.time) -> None:
+        self._clock = clock
         self._file = formats.compatible_file(accounts_file(directory), VERSION)
         self.path = self._file.path
         self.newer_path = directory / ACCOUNTS_FILE if self.path.name != ACCOUNTS_FILE else None
@@ -97,8 +106,15 @@ class AccountsFile:
         If the file is missing, return the last known accounts, which are initially empty.
         """
         self._stamp = self._read_stamp()
-        self._accounts = formats.read_document(self._file, Accounts, VERSION) or self._accounts
+        if (stored := formats.read_document(self._file, Accounts, VERSION)) is not None:
+            # An editor or release 0.9 may have written the file.
+            written_ms = self._stamp[1] // 1_000_000 if self._stamp else 0
+            known = stored.stamps or self._infer(stored, written_ms)
+            self._accounts = entries.with_stamps(replace(stored, stamps=known), written_ms)
         return self.with_unsaved(self._accounts)
+
+    def _infer(self, accounts: Accounts, written_ms: int) -> Stamps:
+        return entries.infer(accounts, written_ms, has_first_password=os.path.exists(self.first_password_path))
 
     def with_unsaved(self, accounts: Accounts) -> Accounts:
         for change in [*self.unsaved.values()]:
@@ -116,7 +132,8 @@ class AccountsFile:
             old = self.read()
             self._stamp = stamp
             stored, new = self._accounts, change(old)
-            self._file.write_locked(msgspec.json.format(msgspec.json.encode(new), indent=1) + b"\n")
+            new = entries.with_stamps(replace(new, stamps=new.stamps or self._infer(new, 0)), int(self._clock() * 1000))
+            self._file.write_locked(encode(new))
             self._stamp, self._accounts = self._read_stamp(), new
             for topic, _ in included.items() & self.unsaved.copy().items():
                 del self.unsaved[topic]

@@ -14,6 +14,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from vagus_controller.models.records import Refused
+from vagus_controller.storage.stamps import Stamps
 
 Role = Literal["viewer", "operator"]
 Origin = Literal["password", "oidc", "file"]
@@ -77,6 +78,9 @@ class Accounts(Struct, frozen=True, kw_only=True):
     v: int = 1
     users: tuple[User, ...] = ()
     tokens: tuple[Token, ...] = ()
+    # When each account last changed, and whether `ledger_times.py` has been applied. Release 0.9 drops both fields.
+    stamps: Stamps | None = None
+    has_ledger_times: bool = False
 
     def find_user(self, name: str) -> User | None:
         return next((user for user in self.users if user.name == name), None)

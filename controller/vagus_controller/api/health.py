@@ -8,9 +8,6 @@ from time import monotonic
 from typing import Final
 
 from vagus_controller.accounts.access import AccessManager
-from vagus_controller.accounts.files import ACCOUNTS_FILE
-from vagus_controller.checks import store as check_store
-from vagus_controller.checks.store import CheckStore
 from vagus_controller.core.detect.store.detector import token_fault
 from vagus_controller.core.detect.store.facts import FileFault, FileFaultKind
 from vagus_controller.core.engine import Engine
@@ -18,17 +15,13 @@ from vagus_controller.core.skipping import Results
 from vagus_controller.history.archive import Archive
 from vagus_controller.history.event_log import EventLog
 from vagus_controller.history.store import HistoryStore
-from vagus_controller.joining import profile_store, registry_file, shared_lines_file
-from vagus_controller.joining.joiner import Joiner
-from vagus_controller.joining.profile_store import ProfileStore
-from vagus_controller.joining.shared_joiner import SharedJoiner
 from vagus_controller.models.records import Severity
 from vagus_controller.mqtt.client import BrokerSession
 from vagus_controller.notify.dispatcher import Dispatcher
 from vagus_controller.notify.heartbeat import HeartbeatSender
+from vagus_controller.recovery.catalog import CHECKS
 from vagus_controller.recovery.monitor import FileMonitor
-from vagus_controller.settings.files import SETTINGS_FILE
-from vagus_controller.settings.store import SettingsStore
+from vagus_controller.recovery.open_tables import OpenTables
 from vagus_controller.settings.targets import unmatched_warnings
 
 _NO_LINKS: Final = "notifications do not link to their incidents: set http.url in the settings file"
@@ -41,11 +34,7 @@ class ControllerHealth:
     broker: BrokerSession
     store: HistoryStore
     archive: Archive
-    joiner: Joiner
-    shared_joiner: SharedJoiner
-    profiles: ProfileStore
-    checks: CheckStore
-    settings: SettingsStore
+    tables: OpenTables
     dispatcher: Dispatcher
     heartbeat: HeartbeatSender
     files: FileMonitor
@@ -74,11 +63,11 @@ class ControllerHealth:
         # before they set the URL, so mention the missing URL.
         linkless = config.notify.channel and not config.http.url
         links = [_NO_LINKS] if linkless else []
-        orphans = self.checks.describe_orphans(self.engine.removed)
+        orphans = self.tables[CHECKS].describe_orphans(self.engine.removed)
         return [
             *disks,
             *accounts,
-            *self.settings.notes,
+            *(note for status in self.tables.statuses().values() for note in status.notes),
             *links,
             *orphans,
             *self.heartbeat.notes,
@@ -108,20 +97,12 @@ class ControllerHealth:
                 self.event_log.warn(self.engine.config.name, note, "store")
 
     def _disk_problems(self) -> list[str]:
-        files = (self.joiner, self.shared_joiner, self.profiles, self.checks)
-        lists = (each.problem for each in files if each.is_loaded)
+        lists = (status.problem for status in self.tables.statuses().values() if status.is_loaded)
         return [problem for problem in (self.store.problem, self.archive.problem, *lists) if problem]
 
     def _file_faults(self) -> list[FileFault]:
         """Return the files that could not be loaded, and then the faults that the latest check has found in others."""
-        errors = {
-            SETTINGS_FILE: "".join(self.settings.problems),
-            ACCOUNTS_FILE: self.access.read_error if self.access is not None else "",
-            registry_file.FILE_NAME: "" if self.joiner.is_loaded else self.joiner.problem,
-            shared_lines_file.FILE_NAME: "" if self.shared_joiner.is_loaded else self.shared_joiner.problem,
-            profile_store.FILE_NAME: "" if self.profiles.is_loaded else self.profiles.problem,
-            check_store.FILE_NAME: "" if self.checks.is_loaded else self.checks.problem,
-        }
+        errors = {name: status.problem for name, status in self.tables.statuses().items() if not status.is_loaded}
         unloaded = [FileFault(name, FileFaultKind.UNREADABLE, error) for name, error in errors.items() if error]
         return unloaded + [fault for fault in self.files.faults if not errors.get(fault.name)]
 

@@ -9,11 +9,9 @@ from typing import Final
 
 import msgspec
 
-from vagus_controller.joining.replica import RegistryReplica
 from vagus_controller.joining.replicated_table import ReplicatedTable
 from vagus_controller.models.service_checks import StoredCheck
-from vagus_controller.storage import formats
-from vagus_controller.storage.state_file import StateFile
+from vagus_controller.storage.documents import DocumentFile
 from vagus_protocol.messages import CheckOrder
 
 FILE_NAME: Final = "checks.json"
@@ -26,23 +24,19 @@ class CheckDocument(msgspec.Struct, frozen=True, kw_only=True):
     checks: dict[str, StoredCheck] = {}
 
 
-def state_file(directory: Path) -> StateFile:
-    """The file is secret, because a URL may contain a token."""
-    validate = formats.document_validator(CheckDocument, VERSION, "checks")
-    return StateFile(directory, FILE_NAME, validate, is_permanent=True)
-
-
 class CheckStore(ReplicatedTable[StoredCheck]):
     """Calls `order` with each node's checks after every change."""
 
-    DOCUMENT, VERSION, FIELD = CheckDocument, VERSION, "checks"
-    CONTENT = "checks"
+    # The file is secret, because a URL may contain a token.
+    FILE = DocumentFile(FILE_NAME, CheckDocument, "checks", VERSION, is_secret=True)
+    EMPTY = REMOVED
+    ENTRY = "check"
     WHILE_UNREADABLE = "the checks cannot be changed, and the nodes keep those that they have"
 
     def __init__(
         self, directory: Path, order: Callable[[Mapping[str, list[CheckOrder]]], None], clock: Callable[[], float]
     ) -> None:
-        super().__init__(state_file(directory), REMOVED, lambda _entries: self.send_orders(), clock)
+        super().__init__(directory, lambda _entries: self.send_orders(), clock)
         self._order = order
 
     @property
@@ -62,8 +56,3 @@ class CheckStore(ReplicatedTable[StoredCheck]):
             for name, check in sorted(self.checks.items()):
                 orders[check.node].append(check.order(name))
             self._order(dict(orders))
-
-    def tick(self, others: RegistryReplica) -> None:
-        """Exchange the checks with the other controllers, and save any that have changed."""
-        if self.is_loaded:
-            self._exchange(others.pop_checks(), others.set_checks if others.subscriptions else None)

@@ -193,6 +193,8 @@ class Journal(Generic[E]):
             query = query.where(_is_about(self.table, wanted.subject))
         if not wanted.accounts and "action" in columns:
             query = query.where(columns.action.not_in(ACCOUNT_ACTIONS))
+        if wanted.action is not None:
+            query = query.where(columns.action == wanted.action)
         if wanted.since is not None and wanted.overlapping and self.table is incidents:
             query = query.where(_lasted_until(wanted.since))
         elif wanted.since is not None:

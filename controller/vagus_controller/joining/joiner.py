@@ -22,7 +22,7 @@ from vagus_controller.config import Config, JoinConfig
 from vagus_controller.core.fleet.facts import JoinRecord
 from vagus_controller.history import restore_marker
 from vagus_controller.history.database import START_TIMEOUT_S
-from vagus_controller.joining import endpoints, issued_keys, key_salts, kinds, registry, registry_file, replica
+from vagus_controller.joining import endpoints, issued_keys, key_salts, kinds, registry, registry_file, registry_merge
 from vagus_controller.joining.kinds import BackupUse, NodeKind
 from vagus_controller.joining.progress import JoinProgress
 from vagus_controller.joining.provision import build_archive, keys_file
@@ -31,6 +31,7 @@ from vagus_controller.joining.settings import agent_toml, tunnel_port
 from vagus_controller.models.records import Refused
 from vagus_controller.models.views import AddedView, JoiningView, LineView
 from vagus_controller.storage.state_file import DamagedFile
+from vagus_controller.storage.tables import Mailbox, TableStore
 from vagus_controller.upgrade import releases
 from vagus_install import bundle, names
 from vagus_protocol.signing import broker_password, key_salt, node_key
@@ -86,7 +87,7 @@ class FleetHooks(NamedTuple):
     backup_use: Callable[[str], BackupUse] = lambda _: BackupUse()
 
 
-class Joiner:
+class Joiner(TableStore):
     """Creates join lines, answers the machines that run them, and keeps the registry of joined nodes.
 
     `audit(who, action, node, reason)` writes to the ledger (the audit log). If the settings have no [join] table, every
@@ -133,6 +134,9 @@ class Joiner:
         recent_ms = (clock() - _RECENT_REMOVAL_S) * 1000
         self._changed = any(self._registry.changed.get(name, 0) > recent_ms for name in self._registry.removed)
         self._rewrite_at: list[float] = []
+        self._published: registry.Registry | None = None
+        # The names of the nodes that other controllers have added and removed, until `pop_adopted` returns them.
+        self._adopted: tuple[set[str], set[str]] = (set(), set())
         # The time until which each machine that is installing vagus keeps its place.
         self._places_held: dict[str, float] = {}
         self._records: tuple[registry.Registry | None, dict[str, JoinRecord]] = (None, {})
@@ -303,12 +307,28 @@ class Joiner:
             else:
                 self.problem = ""
 
-    def replicate(self, others: replica.RegistryReplica) -> tuple[set[str], set[str]]:
-        """Sync the registry with the other controllers, and return the names of the added and removed nodes."""
-        before = self._registry
-        if not self.is_loaded or others.tick(before, self._write) is before:
-            return set(), set()
-        return set(self.names) - {entry.name for entry in before.nodes}, set(self.removed) - set(before.removed)
+    def exchange(self, mailbox: Mailbox) -> None:
+        if not (self.is_loaded and mailbox.is_shared):
+            return
+        before = merged = self._registry
+        for remote in mailbox.peek(registry.Registry, registry.VERSION).values():
+            merged = registry_merge.merge(merged, remote)
+        if merged is not before:
+            try:
+                self._write(merged)
+            except Refused:
+                # The copies stay in the mailbox for the next attempt.
+                return
+            self._adopted[0].update(set(self.names) - {entry.name for entry in before.nodes})
+            self._adopted[1].update(set(self.removed) - set(before.removed))
+        mailbox.received.clear()
+        if self._registry is not self._published:
+            self._published = self._registry
+            mailbox.send(self._registry)
+
+    def pop_adopted(self) -> tuple[set[str], set[str]]:
+        adopted, self._adopted = self._adopted, (set(), set())
+        return adopted
 
     # --- requests from a joining machine -----------------------------------------------------------------------------
 
@@ -471,10 +491,12 @@ class Joiner:
         return f"https://{host}:{join.port}/{secret}"
 
     def _save(self, changed: registry.Registry) -> None:
-        self._write(replica.with_timestamps(self._registry, changed, self._clock()))
+        self._write(registry_merge.with_timestamps(self._registry, changed, self._clock()))
 
     def _save_join(self, changed: registry.Registry, entry: RegistryEntry, salt: str) -> None:
-        self._write(key_salts.with_salt(replica.with_timestamps(self._registry, changed, self._clock()), entry, salt))
+        self._write(
+            key_salts.with_salt(registry_merge.with_timestamps(self._registry, changed, self._clock()), entry, salt)
+        )
 
     def _write(self, changed: registry.Registry) -> None:
         try:

@@ -10,7 +10,7 @@ from vagus_controller.core.fleet.rosters import Rosters
 from vagus_controller.joining.joiner import FleetHooks, Joiner
 from vagus_controller.joining.kinds import BackupUse
 from vagus_controller.joining.progress import LEFT_OUT, JoinProgress, measure
-from vagus_controller.joining.replica import RegistryReplica, has_standby
+from vagus_controller.joining.replica import has_standby
 from vagus_controller.joining.shared_joiner import SharedJoiner
 from vagus_controller.models.records import Refused
 from vagus_controller.models.views import JoiningView, LineView
@@ -25,13 +25,11 @@ class FleetMembership:
         self,
         engine: Engine,
         joiner: Joiner,
-        replica: RegistryReplica,
         restart: Callable[[], None],
         shared: SharedJoiner | None = None,
     ) -> None:
         self._engine = engine
         self._joiner = joiner
-        self._replica = replica
         self._restart = restart
         self._shared = shared
         if shared is not None:
@@ -72,9 +70,7 @@ class FleetMembership:
     def tick(self, now: float) -> None:
         """Expire old join commands, and apply the node additions and removals that other controllers made."""
         self._joiner.tick(now)
-        if self._shared is not None:
-            self._shared.tick(self._replica)
-        added, removed = self._joiner.replicate(self._replica)
+        added, removed = self._joiner.pop_adopted()
         self._update_records()
         for name in added:
             self._engine.add(name)

@@ -107,7 +107,7 @@ class Registry(Struct, frozen=True, kw_only=True):
     over: dict[str, LineEndReason] = {}
     removed: tuple[str, ...] = ()
     retired: tuple[str, ...] = ()
-    # Maps a node name to the time it was last added, changed or removed, in Unix milliseconds. See replica.py.
+    # Maps a node name to the time it was last added, changed or removed, in Unix milliseconds. See registry_merge.py.
     # No entry of a name that a machine has used may be dropped. The keys with a colon belong to key_salts.py.
     changed: dict[str, int] = {}
 

@@ -77,4 +77,8 @@ def read_with_timeout(directory: Path, timeout_s: float) -> Registry | None:
 
 def save(directory: Path, registry: Registry) -> None:
     """Write the registry and sync it to disk. Raise `OSError` on failure."""
-    state_file(directory).write(msgspec.json.format(msgspec.json.encode(registry), indent=1) + b"\n")
+    state_file(directory).write(encode(registry))
+
+
+def encode(registry: Registry) -> bytes:
+    return msgspec.json.format(msgspec.json.encode(registry), indent=1) + b"\n"

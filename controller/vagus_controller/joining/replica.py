@@ -1,28 +1,35 @@
-"""Keeps the list of nodes the same on all controllers.
+"""Keeps the stored tables the same on all controllers.
 
-Any controller can add and remove nodes, even while another controller is offline. Each controller publishes its whole
-list as a signed, retained MQTT message. Each controller also merges the lists of the others into its own list. For
-every node, the most recent change wins.
+Any controller can change a table, even while another controller is offline. Each controller publishes its whole copy
+as a retained MQTT message, and merges the copies of the others into its own. An old message therefore changes nothing.
 
-Simply copying the leader's list would be wrong. A controller that returns from an outage may connect to its own, empty
-broker. That controller then sees no other leader, and may become the leader with an outdated list.
+Simply copying the leader's tables would be wrong. A controller that returns from an outage may connect to its own,
+empty broker. That controller then sees no other leader, and may become the leader with outdated tables.
+
+The tables that release 0.9 shares are fields of one signed message, `NodeList`. Every other table is encrypted, and has
+a topic of its own.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
+from typing import Final
 
-import msgspec
 from msgspec.structs import replace
 
 from vagus_controller.config import BrokerConfig, Config, MqttConfig
-from vagus_controller.joining.registry import VERSION, Registry
-from vagus_controller.models.records import Refused
+from vagus_controller.joining import table_cipher
+from vagus_controller.storage.tables import Mailbox
 from vagus_protocol import topics
-from vagus_protocol.codec import Rejected
-from vagus_protocol.json_text import from_json
-from vagus_protocol.messages import NodeList
+from vagus_protocol.codec import Rejected, decode
+from vagus_protocol.messages import ControllerPresence, NodeList
 from vagus_protocol.signing import open_node_list, orders_key, seal_node_list
+from vagus_protocol.upgrades import is_older
+
+# The broker disconnects a client that sends a packet of more than 2 MiB.
+_MAX_BYTES: Final = 2_000_000
+# The first release that shares the encrypted tables.
+_SHARES_ALL_SINCE: Final = "0.10"
 
 
 def has_standby(config: Config) -> bool:
@@ -42,131 +49,99 @@ def with_standbys(config: Config) -> MqttConfig:
     return replace(config.mqtt, brokers=tuple(dict.fromkeys(brokers)))
 
 
-def with_timestamps(before: Registry, after: Registry, now: float) -> Registry:
-    """Return the registry `after`, with a new timestamp for each node that differs from `before`.
+class Replica:
+    """Carries the tables' mailboxes to the other controllers over MQTT.
 
-    A node's new timestamp is always later than its old timestamp, even if the controllers' clocks disagree.
-    """
-    old, new = ({entry.name: entry for entry in registry.nodes} for registry in (before, after))
-    names = sorted(name for name in {*old, *new} if old.get(name) != new.get(name))
-    stamps = {name: max(int(now * 1000), before.changed.get(name, 0) + 1) for name in names}
-    return replace(after, changed=before.changed | stamps)
-
-
-def merge(local: Registry, remote: Registry) -> Registry:
-    """Merge two registries node by node. Return `local` itself if `remote` has no later change."""
-    later = {name: stamp for name, stamp in remote.changed.items() if stamp > local.changed.get(name, 0)}
-    if not later:
-        return local
-    nodes = [entry for entry in local.nodes if entry.name not in later]
-    nodes += [entry for entry in remote.nodes if entry.name in later]
-    removed = [name for name in local.removed if name not in later] + [name for name in remote.removed if name in later]
-    retired = tuple(dict.fromkeys((*local.retired, *remote.retired)))
-    return replace(
-        local,
-        retired=retired,
-        nodes=tuple(sorted(nodes, key=lambda node: node.name)),
-        removed=tuple(removed),
-        changed=local.changed | later,
-    )
-
-
-class RegistryReplica:
-    """Exchanges the node list with the other controllers over MQTT.
-
-    `publish(topic, payload)` sends a retained message, and returns False if the broker is not connected.
+    `fields` maps each table's name to its field of `NodeList`, or to "" if it is encrypted. `publish(topic, payload)`
+    sends a retained message, and returns False if the broker is not connected. `warn` reports a refused message.
     """
 
-    def __init__(self, config: Config, fleet_key: bytes, publish: Callable[[str, bytes], bool]) -> None:
-        self._fleet = config.fleet
-        self._topic = topics.node_list(config.fleet, config.name)
+    def __init__(
+        self,
+        config: Config,
+        fleet_key: bytes,
+        fields: Mapping[str, str],
+        publish: Callable[[str, bytes], bool],
+        warn: Callable[[str], object],
+    ) -> None:
+        self._fleet, self._name = config.fleet, config.name
+        self._prefix = topics.controller(config.fleet, "")
         self._key = orders_key(fleet_key)
         self._publish = publish
-        self._published: Registry | None = None
-        # Node lists received from other controllers and not yet merged, by topic.
-        self._received: dict[str, Registry] = {}
-        # This controller's shared join lines, and those received from the others by topic, as JSON.
-        self._lines = ""
-        self._received_lines: dict[str, str] = {}
-        # The same for the nodes' profiles.
-        self._profiles = ""
-        self._received_profiles: dict[str, str] = {}
-        # The same for the checks.
-        self._checks = ""
-        self._received_checks: dict[str, str] = {}
-        self.subscriptions = ((topics.node_list(config.fleet, "+"), 1),) if has_standby(config) else ()
+        self._warn = warn
+        self.mailboxes = {name: Mailbox(name, is_shared=has_standby(config)) for name in fields}
+        self._listed = {field: self.mailboxes[name] for name, field in fields.items() if field}
+        self._encrypted = {name: self.mailboxes[name] for name, field in fields.items() if not field}
+        # What each topic has got in this session, before signing or encryption.
+        self._published: dict[str, object] = {}
+        self._versions: dict[str, str] = {}
+        # `standby remove` leaves only this controller in the list, and the removed one must get no more secrets.
+        is_alone = config.join is not None and len(config.join.brokers) == 1
+        filters = () if is_alone else (topics.node_list(config.fleet, "+"), topics.table(config.fleet, "+", "+"))
+        self.subscriptions = tuple((each, 1) for each in filters)
 
     def reset_session(self) -> None:
-        self._published = None
+        self._published.clear()
 
-    def set_lines(self, lines: str) -> None:
-        """Set the shared join lines that are published with the node list."""
-        if lines != self._lines:
-            self._lines, self._published = lines, None
+    def shares_all_with(self, controller: str) -> bool:
+        """Return whether another controller exchanges the encrypted tables with this one."""
+        return not is_older(self._versions.get(controller, ""), _SHARES_ALL_SINCE)
 
-    def pop_lines(self) -> list[str]:
-        received, self._received_lines = self._received_lines, {}
-        return list(received.values())
+    def receive(self, topic: str, payload: bytes) -> bool:
+        """Keep another controller's tables for the next merge. Return False if the message is about something else."""
+        if not (self.subscriptions and topic.startswith(self._prefix)):
+            return False
+        match topic.removeprefix(self._prefix).split("/"):
+            case [sender] if sender != self._name:
+                self._on_presence(sender, payload)
+                return False
+            case [sender, "nodes"]:
+                refusal = self._on_node_list(sender, payload) if payload else None
+            case [sender, "tables", name]:
+                refusal = self._on_table(sender, name, payload) if payload and name in self._encrypted else None
+            case _:
+                return False
+        # This controller replaces its own message anyway, such as one from before a change of keys.
+        if refusal and sender != self._name:
+            self._warn(f"another controller's copy of the stored data is refused: {refusal.reason}")
+        return True
 
-    def set_profiles(self, profiles: str) -> None:
-        if profiles != self._profiles:
-            self._profiles, self._published = profiles, None
+    def _on_presence(self, sender: str, payload: bytes) -> None:
+        """Notice a controller that shares this one's broker, and so is not in the settings."""
+        if isinstance(presence := decode(payload, ControllerPresence), ControllerPresence):
+            self._versions[sender] = presence.version
+            for mailbox in self.mailboxes.values():
+                mailbox.is_shared = True
 
-    def pop_profiles(self) -> list[str]:
-        received, self._received_profiles = self._received_profiles, {}
-        return list(received.values())
+    def _on_node_list(self, sender: str, payload: bytes) -> Rejected | None:
+        if isinstance(message := open_node_list(payload, self._key, self._fleet), Rejected):
+            return message
+        for field, mailbox in self._listed.items():
+            if content := getattr(message, field):
+                mailbox.received[sender] = content.encode()
+        return None
 
-    def set_checks(self, checks: str) -> None:
-        if checks != self._checks:
-            self._checks, self._published = checks, None
+    def _on_table(self, sender: str, name: str, payload: bytes) -> Rejected | None:
+        content = table_cipher.decrypt(payload, self._key, topics.table(self._fleet, sender, name))
+        if isinstance(content, Rejected):
+            return content
+        self._encrypted[name].received[sender] = content
+        return None
 
-    def pop_checks(self) -> list[str]:
-        received, self._received_checks = self._received_checks, {}
-        return list(received.values())
+    def publish(self) -> None:
+        """Publish the tables that have changed, or that this session's broker does not have yet."""
+        listed = {field: box.content for field, box in self._listed.items() if box.is_shared and box.content}
+        topic = topics.node_list(self._fleet, self._name)
+        if listed and listed != self._published.get(topic):
+            fields = {"content": "{}"} | {field: content.decode() for field, content in listed.items()}
+            self._send(topic, listed, seal_node_list(NodeList(v=1, fleet=self._fleet, **fields), self._key))
+        for name, box in self._encrypted.items():
+            topic = topics.table(self._fleet, self._name, name)
+            if box.is_shared and box.content and box.content != self._published.get(topic):
+                self._send(topic, box.content, table_cipher.encrypt(box.content, self._key, topic))
 
-    def receive(self, topic: str, payload: bytes) -> str:
-        """Keep another controller's node list for the next merge. Return "", or the reason for rejecting the list."""
-        if not payload:
-            return ""
-        node_list = open_node_list(payload, self._key, self._fleet)
-        if isinstance(node_list, Rejected):
-            return node_list.reason
-        if node_list.profiles:
-            self._received_profiles[topic] = node_list.profiles
-        if node_list.checks:
-            self._received_checks[topic] = node_list.checks
-        if node_list.lines:
-            self._received_lines[topic] = node_list.lines
-        try:
-            remote = from_json(node_list.content, Registry)
-        except msgspec.MsgspecError as error:
-            return str(error)
-        if remote.v > VERSION:
-            return "a newer release wrote it"
-        self._received[topic] = remote
-        return ""
-
-    def tick(self, local: Registry, save: Callable[[Registry], None]) -> Registry:
-        """Merge the received node lists into `local`, and return the merged list. Publish the list if it changed.
-
-        If `save` raises `Refused`, return `local` unchanged. The next call then tries again.
-        """
-        if not self.subscriptions:
-            return local
-        combined = local
-        for remote in self._received.values():
-            combined = merge(combined, remote)
-        try:
-            if combined is not local:
-                save(combined)
-        except Refused:
-            return local
-        self._received.clear()
-        if combined != self._published:
-            content = msgspec.json.encode(combined).decode()
-            nodes = NodeList(
-                v=1, fleet=self._fleet, content=content, lines=self._lines, profiles=self._profiles, checks=self._checks
-            )
-            if self._publish(self._topic, seal_node_list(nodes, self._key)):
-                self._published = combined
-        return combined
+    def _send(self, topic: str, content: object, payload: bytes) -> None:
+        if is_too_large := len(payload) > _MAX_BYTES:
+            self._warn(f"{topic} is too large for the broker, so other controllers miss its changes: remove entries")
+        if is_too_large or self._publish(topic, payload):
+            self._published[topic] = content

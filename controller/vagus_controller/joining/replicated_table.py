@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import asyncio
-import logging
-from collections.abc import Callable, Iterable, Mapping
-from typing import ClassVar, Final, Generic, TypeVar
+from collections.abc import Callable, Mapping
+from pathlib import Path
+from typing import Any, ClassVar, Final, Generic, TypeVar
 
 import msgspec
 from msgspec.structs import replace
@@ -13,11 +13,11 @@ from msgspec.structs import replace
 from vagus_controller.models.profiles import NodeProfile
 from vagus_controller.models.service_checks import StoredCheck
 from vagus_controller.storage import formats
-from vagus_controller.storage.state_file import SaveError, StateFile
+from vagus_controller.storage.documents import DocumentFile
+from vagus_controller.storage.state_file import SaveError
+from vagus_controller.storage.tables import Mailbox, Restored, Restoring, TableStore, restored
 from vagus_runtime import threads
 from vagus_runtime.settings import ConfigError
-
-log = logging.getLogger("vagus.joining")
 
 # Seconds between two writes in the background, so that many first boots share one, and a full disk is not hammered.
 _SAVE_INTERVAL_S: Final = 5.0
@@ -25,25 +25,21 @@ _SAVE_INTERVAL_S: Final = 5.0
 Entry = TypeVar("Entry", NodeProfile, StoredCheck)
 
 
-class ReplicatedTable(Generic[Entry]):
+class ReplicatedTable(TableStore, Generic[Entry]):
     """Calls `apply` with all entries after each change. Call `read` first.
 
-    A removed entry stays as `empty` with the time of its removal, so that another controller cannot bring it back.
+    A removed entry stays as `EMPTY` with the time of its removal, so that another controller cannot bring it back.
     """
 
-    # The file's document, its version, and its field that holds the entries.
-    DOCUMENT: ClassVar[type[msgspec.Struct]]
-    VERSION: ClassVar[int]
-    FIELD: ClassVar[str]
-    # What the entries are called in a message, and what happens while the file cannot be read.
-    CONTENT: ClassVar[str]
+    FILE: ClassVar[DocumentFile[Any]]
+    EMPTY: ClassVar[Any]
+    # What an entry is called before its key, and what happens while the file cannot be read.
+    ENTRY: ClassVar[str]
     WHILE_UNREADABLE: ClassVar[str]
 
-    def __init__(
-        self, file: StateFile, empty: Entry, apply: Callable[[Mapping[str, Entry]], None], clock: Callable[[], float]
-    ) -> None:
-        self._file = file
-        self._empty: Entry = empty
+    def __init__(self, folder: Path, apply: Callable[[Mapping[str, Entry]], None], clock: Callable[[], float]) -> None:
+        self._file = self.FILE.state_file(folder)
+        self._empty: Entry = self.EMPTY
         self._apply: Callable[[Mapping[str, Entry]], None] = apply
         self._clock = clock
         self._lock = asyncio.Lock()
@@ -54,17 +50,20 @@ class ReplicatedTable(Generic[Entry]):
         # A file that could not be read must not be overwritten.
         self.is_loaded = False
         # Why the file cannot be read or saved, and how to fix that; "" if there is no problem.
-        self.problem = f"{file.path}: the disk is not responding"
+        self.problem = f"{self._file.path}: the disk is not responding"
 
     def read(self) -> None:
         """Load the entries from disk. This call blocks."""
         try:
-            document = formats.read_document(self._file, self.DOCUMENT, self.VERSION) or self.DOCUMENT()
+            document = self.FILE.read(self._file.folder)
         except ConfigError as error:
             self.problem = f"{error}, or move it away, and then restart. Until then {self.WHILE_UNREADABLE}"
             return
-        self.entries = self._saved = getattr(document, self.FIELD)
+        self.entries = self._saved = getattr(document, self.FILE.field)
         self.is_loaded, self.problem = True, ""
+
+    def on_read(self) -> None:
+        self._apply(self.entries)
 
     def get(self, key: str) -> Entry:
         return self.entries.get(key, self._empty)
@@ -84,13 +83,15 @@ class ReplicatedTable(Generic[Entry]):
                 except SaveError as error:
                     self.problem = str(error)
 
-    def _exchange(self, received: Iterable[str], publish: Callable[[str], None] | None) -> None:
-        """Merge the other controllers' documents, publish this one's, and save any entries that have changed."""
-        for content in received:
-            self._merge(content)
-        if self.entries is not self._published and publish is not None:
+    def exchange(self, mailbox: Mailbox) -> None:
+        if not self.is_loaded:
+            return
+        for document in mailbox.pop(self.FILE.kind, self.FILE.version).values():
+            remote: Mapping[str, Entry] = getattr(document, self.FILE.field)
+            self._adopt({key: new for key, new in remote.items() if new.changed_ms > self.get(key).changed_ms})
+        if mailbox.is_shared and self.entries is not self._published:
             self._published = self.entries
-            publish(self._encode(self.entries).decode() if self.entries else "")
+            mailbox.content = self._encode(self.entries)
         if self.entries != self._saved and (self._saving is None or self._saving.done()):
             self._saving = asyncio.create_task(self._save_and_wait())
 
@@ -98,15 +99,27 @@ class ReplicatedTable(Generic[Entry]):
         await self.flush()
         await asyncio.sleep(_SAVE_INTERVAL_S)
 
-    def _merge(self, content: str) -> None:
-        try:
-            if formats.is_newer(content.encode(), self.VERSION):
-                return
-            remote: Mapping[str, Entry] = getattr(formats.parse(content.encode(), self.DOCUMENT), self.FIELD)
-        except ValueError as error:
-            log.warning("another controller's %s are refused: %s", self.CONTENT, error)
-            return
-        self._adopt({key: new for key, new in remote.items() if new.changed_ms > self.get(key).changed_ms})
+    @classmethod
+    def keep_newer(cls, restoring: Restoring) -> Restored:
+        """Bring the backup's entries back as a new change, which other controllers adopt. Keep all later entries."""
+        table = cls(restoring.folder, lambda *_: None, lambda: restoring.now_ms / 1000)
+        backup: Mapping[str, Entry] = {}
+        if (data := restoring.backed_up(table._file)) is not None:
+            backup = getattr(formats.parse(data, cls.FILE.kind), cls.FILE.field)
+        table.read()
+        if not table.entries:
+            return Restored()
+        table._adopt({key: new for key, new in backup.items() if new.changed_ms > table.get(key).changed_ms})
+        if restoring.undoes_changes:
+            table._adopt(table._stamped({key: old for key, old in backup.items() if table._is_set(old)}))
+        before, after = (
+            {f"{cls.ENTRY} {key}": replace(each, changed_ms=0) for key, each in entries.items() if table._is_set(each)}
+            for entries in (backup, table.entries)
+        )
+        return restored({table._file.path: table._encode(table.entries) + b"\n"}, before, after)
+
+    def _is_set(self, entry: Entry) -> bool:
+        return replace(entry, changed_ms=0) != self._empty
 
     def _stamped(self, changes: Mapping[str, Entry]) -> Mapping[str, Entry]:
         """Return the entries that differ, each with a later time than before, even if the clock is wrong."""
@@ -134,4 +147,4 @@ class ReplicatedTable(Generic[Entry]):
         self._saved, self.problem = entries, ""
 
     def _encode(self, entries: Mapping[str, Entry]) -> bytes:
-        return msgspec.json.encode(self.DOCUMENT(**{self.FIELD: dict(entries)}))
+        return msgspec.json.encode(self.FILE.kind(**{self.FILE.field: dict(entries)}))

@@ -5,7 +5,6 @@ All methods run in the event loop without waiting in between, so machines that b
 
 from __future__ import annotations
 
-import logging
 import math
 import secrets
 from collections.abc import Callable, Iterator, Mapping
@@ -22,25 +21,25 @@ from msgspec.structs import replace
 from vagus_controller.config import Config
 from vagus_controller.core.fleet.facts import JoinRecord
 from vagus_controller.history.database import START_TIMEOUT_S
-from vagus_controller.joining import registry, shared_lines, shared_lines_file
+from vagus_controller.joining import registry, shared_lines
 from vagus_controller.joining.joiner import Claim, FleetHooks, Joiner, refusal_script
 from vagus_controller.joining.kinds import NodeKind
 from vagus_controller.joining.progress import JoinProgress
 from vagus_controller.joining.registry import RegistryEntry
-from vagus_controller.joining.replica import RegistryReplica
 from vagus_controller.joining.shared_lines import Applicant, LinePlace, LineRefused, SharedLine, SharedLines
 from vagus_controller.models import durations
 from vagus_controller.models.phrases import count as plural
 from vagus_controller.models.records import Refused, Severity
 from vagus_controller.models.shared_lines import CreatedLineView, SharedLineView
+from vagus_controller.storage.documents import DocumentFile
 from vagus_controller.storage.state_file import DamagedFile
+from vagus_controller.storage.tables import Mailbox, TableStore
 from vagus_controller.upgrade import releases
 from vagus_protocol.messages import Name
 from vagus_protocol.signing import key_id
 from vagus_runtime.settings import ConfigError
 
-log = logging.getLogger("vagus.joining")
-
+LINES_FILE: Final = DocumentFile("join-lines.json", SharedLines, "lines", shared_lines.VERSION)
 # A refused machine keeps trying, so each kind of refusal is recorded for a line only once in this many seconds.
 _REFUSAL_EVENT_S: Final = 3600.0
 # Seconds between attempts to save a revocation or another controller's changes while the disk refuses writes.
@@ -59,7 +58,7 @@ class SharedClaim(Claim, frozen=True, kw_only=True):
     node: Name | None = None
 
 
-class SharedJoiner:
+class SharedJoiner(TableStore):
     """Keeps the shared join lines.
 
     `audit(who, action, subject, reason)` writes to the ledger, and `event(source, kind, subject, text, severity)` to
@@ -106,7 +105,7 @@ class SharedJoiner:
 
         def read() -> None:
             try:
-                result.set_result(shared_lines_file.read(self._directory))
+                result.set_result(LINES_FILE.read(self._directory))
             except ConfigError as error:
                 result.set_exception(error)
 
@@ -117,7 +116,7 @@ class SharedJoiner:
             self._is_damaged = isinstance(error, DamagedFile)
             cause = f"{error}, or move it away to end all shared lines" if self._is_damaged else str(error)
         except TimeoutError:
-            cause = f"{self._directory / shared_lines_file.FILE_NAME}: the disk is not responding: check it"
+            cause = f"{self._directory / LINES_FILE.name}: the disk is not responding: check it"
         self.problem = f"{cause}, then restart. Until then shared join lines do not work. Their nodes keep their limits"
         return None
 
@@ -189,22 +188,18 @@ class SharedJoiner:
             self._records = plain, self._lines, marked
         return self._records[2]
 
-    def tick(self, others: RegistryReplica) -> None:
-        """Exchange the lines with the other controllers, and repeat a write that has failed."""
+    def exchange(self, mailbox: Mailbox) -> None:
         self._mark_nodes()
         if not self.is_loaded:
             return
         combined = self._lines
-        for content in others.pop_lines():
-            try:
-                combined = self._without_old_lines(shared_lines.merge(combined, shared_lines_file.decode(content)))
-            except ValueError as error:
-                log.warning("another controller's shared join lines are refused: %s", error)
+        for remote in mailbox.pop(SharedLines, shared_lines.VERSION).values():
+            combined = self._without_old_lines(shared_lines.merge(combined, remote))
         if (combined is not self._lines and combined != self._lines) or monotonic() >= self._save_at:
             self._adopt(combined)
-        if self._lines is not self._published:
+        if mailbox.is_shared and self._lines is not self._published:
             self._published = self._lines
-            others.set_lines(shared_lines_file.encode(self._lines).decode() if self._lines.lines else "")
+            mailbox.send(self._lines)
 
     # --- requests from a joining machine -----------------------------------------------------------------------------
 
@@ -327,9 +322,9 @@ class SharedJoiner:
     def _save(self, lines: SharedLines) -> None:
         """Apply a change only if it reaches the disk. Raises `Refused`."""
         try:
-            shared_lines_file.save(self._directory, lines)
+            LINES_FILE.save(self._directory, lines)
         except OSError as error:
-            path = self._directory / shared_lines_file.FILE_NAME
+            path = self._directory / LINES_FILE.name
             raise Refused(f"{path} cannot be written: {error.strerror}. Free some space, or check the disk") from None
         self._lines, self._save_at, self.problem = lines, math.inf, ""
 

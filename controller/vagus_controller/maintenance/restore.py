@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import calendar
 import os
 import shutil
+import time
 from collections.abc import Mapping
 from contextlib import suppress
 from pathlib import Path
@@ -12,9 +14,9 @@ from typing import IO, Final, NamedTuple
 from vagus_controller.accounts.files import SESSIONS_FILE
 from vagus_controller.config import Config
 from vagus_controller.history import restore_marker
-from vagus_controller.joining import registry_file, shared_lines, shared_lines_file
+from vagus_controller.joining import registry_file
 from vagus_controller.joining.provision import Printer, is_managed_by_ansible
-from vagus_controller.maintenance import backup_file, keys, live, machine
+from vagus_controller.maintenance import backup_file, keys, live, machine, newer_state
 from vagus_controller.maintenance.backup import state_files
 from vagus_controller.maintenance.backup_file import Manifest, ManifestItem
 from vagus_controller.maintenance.set_aside import set_aside
@@ -22,6 +24,7 @@ from vagus_controller.maintenance.setup import set_up
 from vagus_controller.models.records import Refused
 from vagus_controller.recovery.catalog import all_files
 from vagus_controller.settings.loader import ConfigError, load, read_fleet_key
+from vagus_controller.storage.tables import Restoring
 from vagus_install import apparmor, authority, consent, plans, record, survey
 from vagus_install.apply import InstallRun
 from vagus_install.machine import BROKER, CONTROLLER, BrokerSpec, ControllerSpec, HostFacts
@@ -50,6 +53,10 @@ class RestorePlan(NamedTuple):
     def settings(self) -> Path:
         return Path(self.manifest.settings)
 
+    @property
+    def files(self) -> newer_state.BackupFiles:
+        return newer_state.BackupFiles(self.contents, self.settings, self.config)
+
     def has_file(self, name: str) -> bool:
         return str(self.settings.parent / name) in self.contents
 
@@ -77,12 +84,10 @@ def restore(file: Path, address: str, release: Path, echo: Printer, *, force: bo
         if foreign:
             # Drop the broker's retained messages, which belong to the controller that this restore replaces.
             machine.BROKER_DATABASE.unlink(missing_ok=True)
-        unpack(stream, with_known_lines(plan))
+        unpack(stream, with_newer_state(plan, echo, foreign=foreign))
         if not plan.manifest.standby:
             with machine.as_owner_of(plan.config.http.accounts):
                 restore_marker.write(plan.config.http.accounts)
-    if str(plan.config.http.accounts / shared_lines_file.FILE_NAME) in plan.contents:
-        echo("     The backup has shared join lines. Check that they should still work: `sudo vagusctl nodes lines`")
     echo("3/4  Starting broker and controller")
     _start_services(plan, release, lambda text: echo(f"     {text.strip()}"))
     live.wait_until_started(plan.config)
@@ -126,18 +131,19 @@ def plan_restore(stream: IO[bytes], file: Path, address: str) -> RestorePlan:
 def check_existing_controller(plan: RestorePlan, *, force: bool) -> bool:
     """Return whether this machine already has a different controller than the one in the backup.
 
-    A controller is different if its fleet, fleet key or name differs. Without `force`, a difference raises `Refused`.
+    A controller is different if its fleet, fleet key or name differs, unless it has only changed its keys since the
+    backup. Without `force`, a difference raises `Refused`.
     """
     try:
         existing = load(plan.settings)
-        key = read_fleet_key(Path(existing.fleet_key_file))
+        read_fleet_key(Path(existing.fleet_key_file))
     except ConfigError:
         return False
     if existing.fleet != plan.config.fleet:
         reason = (
             f"this machine is the controller of fleet {existing.fleet}, and the backup is of fleet {plan.config.fleet}"
         )
-    elif key.hex() not in text.decode(plan.contents.get(os.path.normpath(plan.config.fleet_key_file), b"")).lower():
+    elif newer_state.has_same_key(plan.files) is False and not newer_state.has_later_keys(plan.files):
         reason = "this controller has other keys than the backup, and nodes with those keys would be locked out"
     elif existing.name != plan.config.name:
         reason = f"this machine is controller {existing.name}, and the file is for controller {plan.config.name}"
@@ -148,16 +154,23 @@ def check_existing_controller(plan: RestorePlan, *, force: bool) -> bool:
     return True
 
 
-def with_known_lines(plan: RestorePlan) -> RestorePlan:
-    """Add this machine's revocations and used places to the backup's shared join lines, so that none is undone."""
-    folder = plan.config.http.accounts
-    path = str(folder / shared_lines_file.FILE_NAME)
-    if path in plan.contents and folder.is_dir():
-        # A damaged file is a reason to restore, so it must not stop the restore.
-        with suppress(ConfigError, ValueError), machine.as_owner_of(folder):
-            merged = shared_lines.merge(shared_lines_file.decode(plan.contents[path]), shared_lines_file.read(folder))
-            return plan._replace(contents={**plan.contents, path: shared_lines_file.encode(merged)})
-    return plan
+def with_newer_state(plan: RestorePlan, echo: Printer, *, foreign: bool) -> RestorePlan:
+    """Return the plan with everything that this machine knows to be newer. The controller must be stopped."""
+    if not newer_state.is_same_fleet(plan.files):
+        # If this restore is interrupted, the next one must not mistake another fleet's users and nodes for ours.
+        for path in state_files(plan.config):
+            with machine.as_owner_of(path.parent):
+                path.unlink(missing_ok=True)
+        if not plan.manifest.standby:
+            echo("     This machine knows nothing newer: remove any user, token, node or line that you removed since")
+        return plan
+    made_s = 0
+    with suppress(ValueError):
+        made_s = calendar.timegm(time.strptime(plan.manifest.made_at, "%Y-%m-%d %H:%M UTC"))
+    folder, now_ms = plan.config.http.accounts, int(time.time() * 1000)
+    restoring = Restoring(folder, plan.contents, made_s * 1000, now_ms, undoes_changes=not plan.manifest.standby)
+    newer = newer_state.newer_files(plan.files, restoring, echo, is_own=not foreign)
+    return plan._replace(contents={**plan.contents, **newer})
 
 
 def unpack(stream: IO[bytes], plan: RestorePlan) -> None:
@@ -194,6 +207,9 @@ def unpack(stream: IO[bytes], plan: RestorePlan) -> None:
             else:
                 target.write(plan.contents[name])
 
+    for name in plan.contents.keys() - items.keys():
+        with machine.as_owner_of(Path(name).parent):
+            durable.write(Path(name), plan.contents[name], Path(name).stat().st_mode & 0o777)
     for name, source in backup_file.files(stream):
         if name != plan.manifest.settings:
             write(name, source)
@@ -258,9 +274,9 @@ def _replaced_files(plan: RestorePlan) -> set[Path]:
 
 def _stale_files(plan: RestorePlan) -> list[Path]:
     """Return the state files that the backup lacks, and the logs that SQLite would apply to a restored database."""
-    items = {item.path: item for item in plan.manifest.items}
-    logs = [Path(f"{item.path}-{suffix}") for item in items.values() if item.database for suffix in ("wal", "shm")]
-    return [*logs, *(path for path in state_files(plan.config) if str(path) not in items)]
+    items = plan.manifest.items
+    logs = [Path(f"{item.path}-{suffix}") for item in items if item.database for suffix in ("wal", "shm")]
+    return [*logs, *(path for path in state_files(plan.config) if str(path) not in plan.contents)]
 
 
 def _start_services(plan: RestorePlan, release: Path, echo: Printer) -> None:

@@ -862,6 +862,8 @@ class HistoryQuery(NamedTuple):
     until: float | None = None
     accounts: bool = True
     overlapping: bool = False
+    # Selects only the ledger's entries with this action.
+    action: str | None = None
 
     def matches(self, entry: EventEntry | LedgerEntry | IncidentView) -> bool:
         """Return whether `entry` matches this query, ignoring `limit`."""
@@ -874,6 +876,7 @@ class HistoryQuery(NamedTuple):
             and (self.since is None or last_at >= self.since)
             and (self.until is None or entry.at < self.until)
             and (self.accounts or not is_about_accounts(entry))
+            and (self.action is None or (isinstance(entry, LedgerEntry) and entry.action == self.action))
         )
 
 

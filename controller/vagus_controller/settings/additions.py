@@ -22,6 +22,7 @@ from vagus_controller.models.hours import parse
 from vagus_controller.models.names import name_key
 from vagus_controller.models.records import Refused
 from vagus_controller.models.row_facts import SettingsFacts
+from vagus_controller.storage.stamps import Stamps
 from vagus_protocol.messages import Mute, WindowOrder
 
 _MAX_VERSIONS: Final = 50
@@ -69,6 +70,8 @@ class SettingsHistory(Struct, frozen=True, kw_only=True):
     mutes: tuple[Mute, ...] = ()
     # The facts of each version's `what`, by number. Release 0.7 would warn about a new field within a version.
     facts: dict[int, SettingsFacts] = {}
+    # When each setting last changed. Release 0.9 drops this field when it rewrites the file.
+    stamps: Stamps | None = None
 
     @property
     def current(self) -> Additions:

@@ -7,10 +7,13 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
+from vagus_controller.settings.additions import Additions
 from vagus_controller.settings.stored_format import SettingsDocument
 from vagus_controller.storage import formats
 from vagus_controller.storage.copies import copied_names
 from vagus_controller.storage.state_file import StateFile
+from vagus_runtime import text
+from vagus_runtime.settings import ConfigError
 
 SETTINGS_FILE: Final = "settings.json"
 URLS_DIRECTORY: Final = "channels"
@@ -36,6 +39,16 @@ def url_files(folder: Path) -> list[StateFile]:
     with suppress(OSError):
         names.update(name for name in os.listdir(folder / URLS_DIRECTORY) if not name.startswith("."))
     return [url_file(folder, name) for name in sorted(names)]
+
+
+def read_urls(folder: Path, additions: Additions) -> dict[str, str]:
+    """Return the URLs of the channels and the heartbeat by their `url_file`, without those that cannot be read."""
+    urls = {}
+    for table in filter(None, (*additions.channels, additions.heartbeat)):
+        with suppress(ConfigError, text.UnusableFile):
+            if table.url_file and (data := url_file(folder, Path(table.url_file).name).read()):
+                urls[table.url_file] = text.first_line(text.decode(data))
+    return urls
 
 
 def intact_settings(remains: bytes) -> SettingsDocument:

@@ -29,6 +29,7 @@ from vagus_controller.models.names import name_key
 from vagus_controller.models.records import Refused
 from vagus_controller.models.row_facts import SettingsFacts
 from vagus_controller.models.views import WindowView
+from vagus_controller.settings import entries
 from vagus_controller.settings.additions import (
     Additions,
     SettingsChange,
@@ -58,13 +59,15 @@ from vagus_controller.settings.files import (
     URLS_DIRECTORY,
     VERSION,
     intact_settings,
+    read_urls,
     settings_file,
     url_file,
     url_files,
 )
 from vagus_controller.settings.stored_format import DecodedSettings, SettingsDocument, decode
 from vagus_controller.settings.toml_export import as_toml
-from vagus_controller.storage import formats
+from vagus_controller.storage import formats, stamps
+from vagus_controller.storage.stamps import Stamps, TableCopy
 from vagus_controller.storage.state_file import DamagedFile, FileCondition, SaveError, StateFile
 from vagus_protocol.messages import Mute, WindowOrder
 from vagus_runtime.settings import ConfigError
@@ -231,7 +234,10 @@ class SettingsStore:
         if self._load_error:
             raise SaveError(self._load_error)
 
-    async def _save(self, versions: SettingsHistory) -> None:
+    async def _save(self, versions: SettingsHistory, earlier: Stamps | None = None) -> None:
+        versions = entries.with_stamps(
+            versions, earlier or entries.stamps_of(self._versions), int(self._clock() * 1000)
+        )
         await self._write(self._file, self._loaded.encode(versions))
         if versions.number != self._versions.number:
             self._loaded = replace(self._loaded, omissions=())
@@ -245,6 +251,36 @@ class SettingsStore:
             await asyncio.to_thread(file.write, data)
         except OSError as error:
             raise SaveError(f"{file.path}: nothing was changed: {error.strerror}") from None
+
+    # --- other controllers ---------------------------------------------------------------------------------------
+
+    @property
+    def shared_history(self) -> SettingsHistory | None:
+        """The stored settings, or None if some could not be read. Those would look as if they had been removed."""
+        return None if self._load_error or self._loaded.omissions else self._versions
+
+    async def export(self) -> TableCopy:
+        history = self._versions
+        urls = await asyncio.to_thread(read_urls, self._file.folder, history.current)
+        return entries.usable(entries.as_copy(history, urls))
+
+    async def adopt(self, controller: str, remote: TableCopy) -> list[str]:
+        """Merge another controller's settings, and return the keys that were held back. Raises `SaveError`."""
+        async with self._change_lock:
+            before, what = self._versions, f"settings adopted from {controller}"
+            local = entries.as_copy(before, {})
+            merged, held_back = stamps.merge(local, entries.usable(remote))
+            additions, mutes = entries.from_entries(merged.entries, before.current, self._urls_directory)
+            for name, url in entries.urls_of(merged.entries).items():
+                await self._write_url(name, url)
+            after = replace(before, mutes=mutes)
+            if is_changed := entries.as_entries(additions) != entries.as_entries(before.current):
+                after = after.with_version(additions, at=self._clock(), who=controller, what=what, facts=_NO_FACTS)
+            if merged.stamps != local.stamps:
+                await self._save(after, merged.stamps)
+        if is_changed:
+            self._audit(controller, "settings", "fleet", what, facts=_NO_FACTS)
+        return held_back
 
     # --- notification channels and the heartbeat -----------------------------------------------------------------
 
@@ -310,13 +346,17 @@ class SettingsStore:
     async def _store_url(self, name: str, table: WithUrl) -> WithUrl:
         # Do not change the format of this file name. notify/sender.py recognizes from the name that a URL was set
         # through the API. Such a URL is not allowed to open local files.
-        file = url_file(self._file.folder, f"{name}-{secrets.token_hex(4)}")
+        path = await self._write_url(f"{name}-{secrets.token_hex(4)}", table.url)
+        return replace(table, url="", url_file=str(path))
+
+    async def _write_url(self, name: str, url: str) -> Path:
+        file = url_file(self._file.folder, name)
         try:
             self._urls_directory.mkdir(mode=0o700, exist_ok=True)
         except OSError as error:
             raise SaveError(f"{self._urls_directory}: nothing was changed: {error.strerror}") from None
-        await self._write(file, table.url.encode() + b"\n")
-        return replace(table, url="", url_file=str(file.path))
+        await self._write(file, url.encode() + b"\n")
+        return file.path
 
     def _delete_unused_urls(self) -> None:
         """Delete unused URL files. A file is in use if the settings file or any stored version names it."""
@@ -392,9 +432,9 @@ class SettingsStore:
     def named_nodes(self) -> set[str]:
         """The nodes for which the stored settings have a rule, a threshold, a maintenance window or a mute."""
         current = self._versions.current
-        entries: list[HealthRule | Threshold | Window | Mute] = [*current.health, *current.thresholds, *self.mutes]
-        entries += current.windows.values()
-        return {entry.target for entry in entries if entry.scope == "node"}
+        listed: list[HealthRule | Threshold | Window | Mute] = [*current.health, *current.thresholds, *self.mutes]
+        listed += current.windows.values()
+        return {entry.target for entry in listed if entry.scope == "node"}
 
     async def forget_node(self, node: str) -> None:
         """Remove all stored settings for `node`. Raises `SaveError`."""
@@ -451,7 +491,7 @@ class SettingsStore:
         self._audit(who, "settings", mute.target or "fleet", f"{covered(mute)} unmuted")
 
     async def follow_mutes(self, mutes: tuple[Mute, ...]) -> None:
-        """Adopt the leader's mutes, so that they outlast a takeover."""
+        """Adopt the mutes of a leader that does not share its settings, so that they outlast a takeover."""
         try:
             async with self._change_lock:
                 if mutes != self.mutes:
@@ -468,7 +508,7 @@ class SettingsStore:
         self._require_loaded()
         await self._save(replace(self._versions, mutes=mutes))
 
-    # --- maintenance windows: standby controllers copy them from the leader, to keep them after a takeover -----------
+    # --- maintenance windows -------------------------------------------------------------------------------------
 
     @property
     def window_orders(self) -> tuple[WindowOrder, ...]:

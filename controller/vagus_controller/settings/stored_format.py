@@ -17,6 +17,7 @@ from vagus_controller.config import Channel, HealthRule, HeartbeatConfig, Thresh
 from vagus_controller.models.hours import parse
 from vagus_controller.models.row_facts import SettingsFacts
 from vagus_controller.settings.additions import Additions, SettingsHistory, SettingsVersion
+from vagus_controller.storage.stamps import Stamps
 from vagus_protocol.messages import Mute
 from vagus_protocol.schemas import prepared
 
@@ -30,6 +31,8 @@ class SettingsDocument(Struct, frozen=True, kw_only=True):
     """The content of settings.json, with its entries not yet decoded."""
 
     v: int = 1
+    # This field comes first, because `intact_settings` needs the end of the file.
+    stamps: Any = None
     kept: tuple[Any, ...] = ()
     mutes: Any = ()
     facts: Any = None
@@ -48,7 +51,9 @@ class DecodedSettings(Struct, frozen=True, kw_only=True):
     def encode(self, history: SettingsHistory) -> bytes:
         """Encode a changed history. Its older versions stay whole, so that a newer release can restore them."""
         kept = tuple(self.originals.get(version.number, version) for version in history.kept)
-        return msgspec.json.encode(SettingsDocument(v=history.v, kept=kept, mutes=history.mutes, facts=history.facts))
+        return msgspec.json.encode(
+            SettingsDocument(v=history.v, stamps=history.stamps, kept=kept, mutes=history.mutes, facts=history.facts)
+        )
 
 
 def decode(document: SettingsDocument) -> DecodedSettings:
@@ -69,6 +74,8 @@ def decode(document: SettingsDocument) -> DecodedSettings:
     with suppress(msgspec.ValidationError):
         facts = msgspec.convert(document.facts, prepared(dict[int, SettingsFacts]), str_keys=True)
         history = msgspec.structs.replace(history, facts=facts)
+    with suppress(msgspec.ValidationError):
+        history = msgspec.structs.replace(history, stamps=msgspec.convert(document.stamps, prepared(Stamps)))
     return DecodedSettings(history=history, omissions=(*omissions, *reader.omissions), originals=originals)
 
 

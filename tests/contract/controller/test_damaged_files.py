@@ -21,10 +21,11 @@ from contract.stored.record import sign_in
 from contract.webhook_receiver import WebhookReceiver
 from file_damage import DAMAGE, damage
 from vagus_controller.accounts.files import accounts_file
-from vagus_controller.checks.store import state_file as check_file
+from vagus_controller.checks.store import CheckStore
 from vagus_controller.core.detect.store.facts import FileFaultKind
 from vagus_controller.history.store import HistoryStore
-from vagus_controller.joining import provision, registry_file, shared_lines_file
+from vagus_controller.joining import provision, registry_file
+from vagus_controller.joining.shared_joiner import LINES_FILE
 from vagus_controller.maintenance import restore
 from vagus_controller.maintenance.backup import back_up
 from vagus_controller.models.records import Refused
@@ -76,7 +77,9 @@ def used(tmp_path_factory: pytest.TempPathFactory) -> Iterator[UsedController]:
         controller = UsedController(broker, tmp_path_factory.mktemp("used"))
         try:
             # The API would need a node that reports.
-            check_file(controller.state).write(b'{"checks": {"NAS": {"target": "nas.example:80", "node": "tokyo"}}}\n')
+            CheckStore.FILE.state_file(controller.state).write(
+                b'{"checks": {"NAS": {"target": "nas.example:80", "node": "tokyo"}}}\n'
+            )
             with controller.running() as api:
                 url = controller.inbox.url.replace("127.0.0.1", "localhost")
                 api.send("POST", "/notifications", name="phone", url=url, wait_s=0)
@@ -176,7 +179,7 @@ def test_access_that_a_release_without_second_copies_has_withdrawn_never_returns
         api.send("DELETE", f"/tokens/{api.get('/tokens')[0]['id']}")
         [line] = (each for each in api.get("/join-lines") if each["state"] != "revoked")
         api.send("DELETE", f"/join-lines/{line['id']}")
-    state, files = controller.state, (accounts_file(controller.state), shared_lines_file.state_file(controller.state))
+    state, files = controller.state, (accounts_file(controller.state), LINES_FILE.state_file(controller.state))
     state.rename(tmp_path / "rolled-back")
     for change, keep_time in product((bytes, lambda _: b"", *DAMAGE.values()), (True, False)):
         shutil.rmtree(state, ignore_errors=True)

@@ -367,6 +367,7 @@ PURE_MODULES = (
     *within(f"{CONTROLLER}.accounts", "model throttle sessions"),
     *within(f"{CONTROLLER}.settings", "additions toml_export reload"),
     *within(f"{CONTROLLER}.history", "figures rollup charts"),
+    f"{CONTROLLER}.storage.stamps",
 )
 # Libraries outside `_PURE` that a particular module may import, because it uses them without side effects.
 _ALSO_PURE = {
@@ -395,7 +396,7 @@ def test_pure_modules_import_only_pure_modules(package: str) -> None:
     assert not found, "only pure modules are allowed here: " + "; ".join(found)
 
 
-LAZY = ("etcd3", "grpc", "pyroute2", "apprise")
+LAZY = ("etcd3", "grpc", "pyroute2", "apprise", "cryptography")
 
 
 def test_heavy_libraries_are_imported_lazily() -> None:
@@ -439,6 +440,8 @@ WALL_CLOCK_EXEMPTIONS = {
     "vagus_controller.api": "display",
     "vagus_controller.accounts.access": "sessions and tokens must expire across restarts",
     "vagus_controller.accounts.console": "display",
+    "vagus_controller.accounts.files": "changes are compared across restarts and controllers",
+    "vagus_controller.maintenance.restore": "changes are compared across restarts and controllers",
     "vagus_controller.ctl": "display",
 }
 

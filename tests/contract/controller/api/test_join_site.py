@@ -39,7 +39,6 @@ from vagus_controller.joining.joiner import FleetHooks, Joiner
 from vagus_controller.joining.membership import FleetMembership
 from vagus_controller.joining.progress import JoinProgress
 from vagus_controller.joining.registry import LINE_LIFETIME_S
-from vagus_controller.joining.replica import RegistryReplica
 from vagus_controller.models.records import Refused
 from vagus_controller.upgrade.orders import Upgrades
 from vagus_install import authority
@@ -327,8 +326,7 @@ def test_only_the_first_machine_to_use_a_join_secret_gets_keys_and_settings(join
 
 def test_addresses_given_to_a_joining_node_cannot_be_claimed_by_another_node(join_server: JoinServer) -> None:
     harness = ControllerHarness()
-    replica = RegistryReplica(join_server.config, KEY, lambda _topic, _payload: True)
-    membership = FleetMembership(harness.engine, join_server.joiner, replica, lambda: None)
+    membership = FleetMembership(harness.engine, join_server.joiner, lambda: None)
     claim(join_server.create_line("tokyo"), MACHINE, addresses=["127.0.0.1"])
     membership.tick(harness.now)
     card = Card(v=1, fleet="test", member=Member(name="a", addresses=("10.99.0.1",), paths={}))

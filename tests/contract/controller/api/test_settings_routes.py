@@ -15,7 +15,6 @@ import msgspec
 import pytest
 from msgspec.structs import replace
 
-import wording
 from accounts_under_test import VIEWER, VIEWER_PASSWORD
 from contract.api_harness import TOKEN, ApiServer
 from contract.clients import anonymous_client
@@ -355,7 +354,7 @@ def test_maintenance_windows_and_mutes_are_replicated_between_controllers(broker
         first.start()
         until(lambda: not first.windows(), lambda: first.log, every_s=0.2)
         until(lambda: "are muted" not in first.ctl("status"), lambda: first.log, every_s=0.2)
-        assert f"{wording.WINDOWS_OF} second" in first.ctl("settings", "versions")
+        assert "adopted from second" in first.ctl("settings", "versions")
         assert "Traceback" not in first.log + second.log
     finally:
         first.stop(crash=True)

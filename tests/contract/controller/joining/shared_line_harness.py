@@ -14,10 +14,12 @@ from msgspec.structs import replace
 from vagus_controller.config import Config, HttpConfig, JoinConfig, MqttConfig
 from vagus_controller.joining.joiner import FleetHooks, Joiner
 from vagus_controller.joining.progress import JoinProgress
-from vagus_controller.joining.replica import RegistryReplica
+from vagus_controller.joining.replica import Replica
 from vagus_controller.joining.shared_joiner import SharedClaim, SharedJoiner
 from vagus_controller.joining.shared_lines import LineRefusal, LineRefused
 from vagus_controller.models.shared_lines import DAY_S
+from vagus_controller.recovery.catalog import LINES, NODES, TABLES, Table
+from vagus_controller.storage.tables import Mailbox
 
 KEY = b"k" * 32
 CLIENT = "192.0.2.7"
@@ -57,7 +59,11 @@ class Controller:
         clock, audit = lambda: self.now, lambda *entry: self.ledger.append(entry)
         self.joiner = Joiner(self.config, key, hooks, clock, audit)
         self.shared = SharedJoiner(self.config, key, self.joiner, hooks, clock, audit, self._on_event)
-        self.replica = RegistryReplica(self.config, key, lambda *message: not self.sent.append(message))
+        fields = {table.name: table.field for table in TABLES}
+        self.replica = Replica(self.config, key, fields, lambda *message: not self.sent.append(message), pytest.fail)
+
+    def mailbox(self, table: Table) -> Mailbox:
+        return self.replica.mailboxes[table.name]
 
     def _on_event(self, _source: str, kind: str, *_rest: object) -> None:
         self.events.append(kind)
@@ -88,12 +94,13 @@ class Controller:
         return [(line.state, len(line.nodes)) for line in self.shared.lines()]
 
     def tick(self) -> None:
-        self.shared.tick(self.replica)
-        self.joiner.replicate(self.replica)
+        self.joiner.exchange(self.mailbox(NODES))
+        self.shared.exchange(self.mailbox(LINES))
+        self.replica.publish()
 
     def send_to(self, other: Controller) -> None:
         self.tick()
-        assert other.replica.receive(*self.sent[-1]) == ""
+        assert other.replica.receive(*self.sent[-1])
         other.tick()
 
 

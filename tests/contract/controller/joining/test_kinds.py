@@ -27,7 +27,8 @@ from vagus_controller.core.fleet.peering import PeerEvidence
 from vagus_controller.joining import registry_file
 from vagus_controller.joining.joiner import Claim, Joiner
 from vagus_controller.joining.membership import FleetMembership, fleet_hooks
-from vagus_controller.joining.replica import RegistryReplica
+from vagus_controller.joining.registry import Registry
+from vagus_controller.joining.replica import Replica
 from vagus_controller.models.records import Refused
 from vagus_controller.views.snapshot import EngineSnapshot
 from vagus_install import monitoring
@@ -66,8 +67,7 @@ class JoiningFleet:
         self.engine = Engine(config, KEY, "session", MemoryOutbox(), self.now)
         hooks = fleet_hooks(lambda: self.engine, lambda: EngineSnapshot(self.engine, self.now))
         self.joiner = Joiner(config, KEY, hooks, lambda: self.now, lambda *_: None)
-        replica = RegistryReplica(config, KEY, lambda *_: True)
-        self.membership = FleetMembership(self.engine, self.joiner, replica, lambda: None)
+        self.membership = FleetMembership(self.engine, self.joiner, lambda: None)
         for name, card in self._cards.items():
             self.engine.rosters.on_card(name, card)
         self.settle()
@@ -218,9 +218,13 @@ def test_500_monitored_nodes_join_beside_a_cluster_and_fit_into_a_standbys_copy(
     assert fleet.backup_addresses("berlin") == ("10.87.0.3",)
     config, sent = fleet.engine.config, {}
     config = replace(config, join=replace(config.join, brokers=("a.example", "b.example")))
-    leader = RegistryReplica(config, KEY, lambda topic, payload: sent.update({topic: payload}) or True)
-    leader.tick(registry_file.read(fleet.folder), lambda _: None)
-    assert [RegistryReplica(config, KEY, lambda *_: True).receive(*message) for message in sent.items()] == [""]
+    leader, standby = (
+        Replica(replace(config, name=name), KEY, {"nodes": "content"}, sent.__setitem__, pytest.fail) for name in "ab"
+    )
+    fleet.joiner.exchange(leader.mailboxes["nodes"])
+    leader.publish()
+    assert [standby.receive(*message) for message in sent.items()] == [True]
+    assert standby.mailboxes["nodes"].pop(Registry) == {"a": registry_file.read(fleet.folder)}
 
 
 def test_turning_a_fleet_on_spares_the_monitored_nodes_and_those_without_a_place(tmp_path: Path) -> None:

@@ -22,6 +22,7 @@ from vagus_controller.core.fleet.fleet import Fleet
 from vagus_controller.joining.boards import BoardWatch
 from vagus_controller.joining.profile_store import FILE_NAME, ProfileStore
 from vagus_controller.models.records import Refused
+from vagus_controller.recovery.catalog import PROFILES
 from vagus_controller.storage.state_file import SaveError
 from vagus_install.shared_line import hardware
 from vagus_lab.offline.modelled_fleet import ModelledFleet
@@ -224,9 +225,9 @@ def test_standby_saves_the_later_change(tmp_path: Path) -> None:
     stores = {each: open_store(each.folder) for each in (first, second)}
 
     async def send(sender: Controller, receiver: Controller) -> str:
-        stores[sender].tick(sender.replica)
+        stores[sender].exchange(sender.mailbox(PROFILES))
         sender.send_to(receiver)
-        stores[receiver].tick(receiver.replica)
+        stores[receiver].exchange(receiver.mailbox(PROFILES))
         await stores[receiver].flush()
         return open_store(receiver.folder).get("pi").label
 

@@ -27,7 +27,7 @@ from unit.controller.core.engine_harness import KEY, MemoryOutbox
 from vagus_controller.config import HttpConfig, JoinConfig
 from vagus_controller.core.engine import Engine
 from vagus_controller.history import restore_marker
-from vagus_controller.joining import issued_keys, provision, registry_file, replica
+from vagus_controller.joining import issued_keys, provision, registry_file, registry_merge
 from vagus_controller.joining.joiner import Claim, Joiner
 from vagus_controller.joining.membership import FleetMembership, fleet_hooks, known_names
 from vagus_controller.joining.registry import LINE_LIFETIME_S
@@ -84,8 +84,7 @@ class Controller:
         hooks = fleet_hooks(lambda: self.engine, lambda: EngineSnapshot(self.engine, self.now))
         self.joiner, self.outbox = Joiner(self.config, key, hooks, lambda: self.now, lambda *_: None), MemoryOutbox()
         self.engine = Engine(self.config, key, "session", self.outbox, self.now, removed=self.joiner.removed)
-        others = replica.RegistryReplica(self.config, key, lambda *_: True)
-        self.membership = FleetMembership(self.engine, self.joiner, others, lambda: None)
+        self.membership = FleetMembership(self.engine, self.joiner, lambda: None)
         if state:
             assert self.engine.restore(state, self.now) == ""
         self.engine.on_session(True, "", self.now)
@@ -241,7 +240,7 @@ def test_standby_gets_the_keys_with_the_list_of_nodes(controller: Controller, tm
     old, standby = controller.join("tokyo", 1), Controller(tmp_path / "standby")
     registry_file.save(standby.folder, earlier := controller.joiner.node_list)
     new = controller.join("tokyo", 2, again=True)
-    registry_file.save(standby.folder, replica.merge(earlier, controller.joiner.node_list))
+    registry_file.save(standby.folder, registry_merge.merge(earlier, controller.joiner.node_list))
     standby.start()
     assert (standby.access(old), standby.access(new)) == (set(), ALL)
 

@@ -21,13 +21,16 @@ from contract.controller.joining.shared_line_harness import (
     secret_of,
 )
 from vagus_controller.api.join_site import JoinSite
-from vagus_controller.joining import registry, registry_file, shared_lines_file
+from vagus_controller.joining import registry, registry_file
 from vagus_controller.joining.joiner import Claim
+from vagus_controller.joining.kept_nodes import keep_newer_lines
+from vagus_controller.joining.shared_joiner import LINES_FILE
 from vagus_controller.joining.shared_lines import LineRefusal, LineRefused, SharedLines, choose_name
 from vagus_controller.maintenance.backup import state_files
-from vagus_controller.maintenance.restore import RestorePlan, with_known_lines
 from vagus_controller.models.records import Refused
 from vagus_controller.models.shared_lines import DAY_S
+from vagus_controller.storage.documents import DocumentFile
+from vagus_controller.storage.tables import Restoring
 from vagus_install import monitoring
 from vagus_protocol.signing import broker_password, node_key, probe_key
 from vagus_protocol.topics import is_name
@@ -93,7 +96,7 @@ def test_repeated_line_gives_the_same_node_after_a_restart_and_with_another_line
     assert controller.states() == [("used-up", 1), ("valid", 0)]
 
 
-@pytest.mark.parametrize(("module", "after"), [(shared_lines_file, 0), (registry_file, 0), (shared_lines_file, 1)])
+@pytest.mark.parametrize(("module", "after"), [(DocumentFile, 0), (registry_file, 0), (DocumentFile, 1)])
 def test_join_that_fails_at_any_write_is_finished_with_one_place(controller, monkeypatch, module, after) -> None:
     secret = controller.create(count=1)
     with failing_writes(module, monkeypatch, after), pytest.raises(Refused):
@@ -201,7 +204,7 @@ def test_ended_line_serves_nothing_even_to_its_own_machines(controller: Controll
 def test_file_is_backed_up_and_has_neither_the_secret_nor_a_machines_proof(controller: Controller) -> None:
     secret = controller.create()
     controller.join(secret, machine(1))
-    file = controller.folder / shared_lines_file.FILE_NAME
+    file = controller.folder / LINES_FILE.name
     assert file in state_files(controller.config)
     assert [text in file.read_text() for text in (secret, machine(1).claimant)] == [False, False]
     assert registry.digest(secret) in file.read_text()
@@ -210,7 +213,7 @@ def test_file_is_backed_up_and_has_neither_the_secret_nor_a_machines_proof(contr
 def test_revocation_applies_on_a_full_disk_and_is_saved_later(controller, monkeypatch) -> None:
     monkeypatch.setattr("vagus_controller.joining.shared_joiner._RETRY_SAVE_S", 0.0)
     secret = controller.create()
-    with failing_writes(shared_lines_file, monkeypatch), pytest.raises(Refused):
+    with failing_writes(DocumentFile, monkeypatch), pytest.raises(Refused):
         controller.revoke()
     assert controller.shared.problem
     assert controller.refusal(secret, machine(1)) is LineRefusal.REVOKED
@@ -222,13 +225,13 @@ def test_revocation_applies_on_a_full_disk_and_is_saved_later(controller, monkey
 
 @pytest.mark.parametrize("content", ['{"lines', '{"v": 2}', "[" * 100_000], ids=["cut", "newer", "deep"])
 def test_unreadable_file_is_reported_and_left_alone(controller: Controller, content: str) -> None:
-    secret, file = controller.create(), controller.folder / shared_lines_file.FILE_NAME
+    secret, file = controller.create(), controller.folder / LINES_FILE.name
     file.write_text(content)
     controller.start()
     controller.tick()
     with pytest.raises(Refused):
         controller.create()
-    assert shared_lines_file.FILE_NAME in controller.shared.problem
+    assert LINES_FILE.name in controller.shared.problem
     assert (controller.shared.has(secret), file.read_text()) == (False, content)
 
 
@@ -238,7 +241,7 @@ def test_nodes_keep_their_limits_when_the_lines_are_lost(controller: Controller,
     if not is_marked:
         nodes = controller.folder / registry_file.FILE_NAME
         nodes.write_text(nodes.read_text().replace('"restricted"', '"unknown"'))
-    file = controller.folder / shared_lines_file.FILE_NAME
+    file = controller.folder / LINES_FILE.name
     for lose in (lambda: file.write_text("lost"), file.unlink):
         lose()
         controller.start()
@@ -278,11 +281,11 @@ def test_standby_lists_and_revokes_a_line_but_admits_no_machine(tmp_path: Path) 
 
 
 def test_restoring_an_older_backup_keeps_revocations_and_used_places(controller: Controller) -> None:
-    secret, file = controller.create(), controller.folder / shared_lines_file.FILE_NAME
-    plan = RestorePlan(None, {str(file): file.read_bytes()}, controller.config, "", "")
+    secret, file = controller.create(), controller.folder / LINES_FILE.name
+    restoring = Restoring(controller.folder, {str(file): file.read_bytes()}, 0, 0)
     controller.join(secret, machine(1))
     controller.revoke()
-    file.write_bytes(with_known_lines(plan).contents[str(file)])
+    file.write_bytes(keep_newer_lines(restoring).files[file])
     controller.start()
     assert controller.states() == [("revoked", 1)]
 

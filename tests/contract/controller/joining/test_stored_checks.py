@@ -14,6 +14,7 @@ from settings_under_test import make_settings_store
 from vagus_controller.checks.store import FILE_NAME, REMOVED, CheckStore
 from vagus_controller.models.records import Refused
 from vagus_controller.models.service_checks import StoredCheck
+from vagus_controller.recovery.catalog import CHECKS
 from vagus_protocol.checks import MAX_CHECKS_PER_NODE
 
 NAS = StoredCheck(target="nas.example:80", node="pi-1")
@@ -32,9 +33,9 @@ def test_standby_saves_and_orders_the_later_change(tmp_path: Path) -> None:
     stores = {first: open_store(first.folder, []), second: open_store(second.folder, orders)}
 
     async def send(sender: Controller, receiver: Controller) -> list[str]:
-        stores[sender].tick(sender.replica)
+        stores[sender].exchange(sender.mailbox(CHECKS))
         sender.send_to(receiver)
-        stores[receiver].tick(receiver.replica)
+        stores[receiver].exchange(receiver.mailbox(CHECKS))
         await stores[receiver].flush()
         return list(open_store(receiver.folder, []).checks)
 

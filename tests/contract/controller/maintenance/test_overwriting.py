@@ -14,7 +14,7 @@ from typing import NoReturn
 
 import pytest
 
-from vagus_controller.checks import store as checks
+from vagus_controller.checks.store import CheckStore
 from vagus_controller.maintenance import backup_file, machine, restore
 from vagus_controller.maintenance.backup import back_up
 from vagus_controller.models.records import Refused
@@ -167,7 +167,7 @@ def test_restore_saves_an_intact_controller_in_one_file_each_time(host: Host) ->
 
 
 def test_restore_saves_the_second_copy_of_a_deleted_file(host: Host) -> None:
-    file = checks.state_file(host.folder)
+    file = CheckStore.FILE.state_file(host.folder)
     file.write(b"only in the second copy")
     file.path.unlink()
     host.restore()

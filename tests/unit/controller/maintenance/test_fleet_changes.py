@@ -15,7 +15,7 @@ from vagus_agent.settings import fleet as fleet_settings
 from vagus_controller.config import JoinConfig
 from vagus_controller.joining import registry
 from vagus_controller.joining.registry import JoinLine, Registry, RegistryEntry
-from vagus_controller.joining.replica import merge, with_timestamps
+from vagus_controller.joining.registry_merge import merge, with_timestamps
 from vagus_controller.maintenance.standby import standby_name
 from vagus_controller.mqtt.redirects import advertised_broker
 from vagus_install.machine import InstallError
