@@ -319,7 +319,7 @@ def _install(settings: Path, config: Config, keys: FleetKeys) -> None:
 
 
 def _print_next_steps(settings: Path, config: Config, nodes: list[str], standbys: list[str], echo: Printer) -> None:
-    echo("The keys are changed. Older backups and unused lines no longer work: make a new backup.")
+    echo("The keys are changed. Unused lines no longer work, and older backups lack these keys: make a new backup.")
     if nodes:
         echo(
             f"Locked out until they get their keys: {', '.join(nodes)}. Copy {settings.parent}/nodes/NODE.tar to each:"
