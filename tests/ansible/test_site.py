@@ -187,6 +187,19 @@ def test_tunnel_is_reconfigured_when_inventory_changes(fleet: PlaybookFleet) -> 
     fleet.until("/links", all_proven)
 
 
+def test_new_machine_with_the_name_of_a_removed_host_gets_other_keys(fleet: PlaybookFleet) -> None:
+    tokyo, files = fleet.hosts["tokyo"], ("keys.toml", "mqtt-password", "wireguard.key")
+    old = {name: tokyo.ssh(f"cat /etc/vagus/agent/{name}").stdout for name in files}
+    fleet.play("uninstall.yml", "-e", "vagus_uninstall=proving", "--limit", "tokyo")
+    fleet.play("site.yml")
+    fleet.until("/links", all_proven)
+    assert [name for name in files if tokyo.ssh(f"cat /etc/vagus/agent/{name}").stdout == old[name]] == []
+    login = ["--cafile", str(write_ca_file(fleet)), "-u", "tokyo", "-P", old["mqtt-password"].strip()]
+    publish = ["mosquitto_pub", "-h", fleet.vps.underlay, "-p", "8883", *login, "-t", "vagus/1/proving/x", "-m", "x"]
+    assert "not authorised" in fleet.hosts.run(publish, check=False).stderr
+    assert set(changed_tasks(fleet.play("site.yml")).values()) == {0}
+
+
 def count_starts(fleet: PlaybookFleet) -> Counter[str]:
     """Count how often each vagus daemon has been started since its host booted."""
     starts: Counter[str] = Counter()
