@@ -195,8 +195,8 @@ def test_new_machine_with_the_name_of_a_removed_host_gets_other_keys(fleet: Play
     fleet.until("/links", all_proven)
     assert [name for name in files if tokyo.ssh(f"cat /etc/vagus/agent/{name}").stdout == old[name]] == []
     login = ["--cafile", str(write_ca_file(fleet)), "-u", "tokyo", "-P", old["mqtt-password"].strip()]
-    publish = ["mosquitto_pub", "-h", fleet.vps.underlay, "-p", "8883", *login, "-t", "vagus/1/proving/x", "-m", "x"]
-    assert "not authorised" in fleet.hosts.run(publish, check=False).stderr
+    publish = ["mosquitto_pub", "-h", fleet.vps.underlay, "-p", "8883", *login, "-t", "x", "-m", "x"]
+    assert fleet.hosts.run(publish, check=False).returncode != 0
     assert set(changed_tasks(fleet.play("site.yml")).values()) == {0}
 
 

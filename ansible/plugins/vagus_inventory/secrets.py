@@ -175,6 +175,9 @@ def promote_next(secrets: Mapping[str, Any], entries: Sequence[str]) -> Secrets:
     for name in entries:
         value = pending.pop(name, None)
         updated[name] = updated.get(name, {}) | value if isinstance(value, dict) else value or updated[name]
+        if name == "fleet_key" and value:
+            passwords = updated.get("passwords", {})
+            updated["passwords"] = {user: each for user, each in passwords.items() if not str(user).endswith(_SALT)}
     if not pending:
         updated.pop("next", None)
     return updated

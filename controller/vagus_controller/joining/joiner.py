@@ -346,7 +346,7 @@ class Joiner(TableStore):
 
     def build_script(self, secret: str, node: str, kind: NodeKind, asked: Collection[str]) -> str:
         """Return the script that sets a machine up. `node` is "" for a shared line. Raises `Refused`."""
-        join, digest = self.settings, self._offered_digest()
+        join, digest, entry = self.settings, self._offered_digest(), self._registry.find(node)
         networks = (*join.backup_networks, *(() if join.keep_addresses else join.service_networks))
         parameters = {
             "url": self._url(secret),
@@ -359,6 +359,9 @@ class Joiner(TableStore):
             "monitor_only": kind is not NodeKind.FAILOVER,
             "networks": [] if kind is NodeKind.MONITORED else [*map(str, networks)],
             "asked": asked,
+            "new_password": entry is not None
+            and entry.line is not None
+            and not (entry.line.is_first or entry.line.is_update or entry.here),
         }
         return _SCRIPT.format(program=bundle.build_script("line", parameters))
 

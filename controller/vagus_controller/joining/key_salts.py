@@ -59,8 +59,8 @@ def with_salt(registry: Registry, entry: RegistryEntry, salt: str) -> Registry:
 
 
 def _latest(registry: Registry) -> dict[str, tuple[int, str]]:
-    recorded = sorted((stamp, *key.split(":", 1)) for key, stamp in registry.changed.items() if ":" in key)
-    return {name: (stamp, salt) for stamp, name, salt in recorded}
+    recorded = sorted((stamp, key.partition(":")) for key, stamp in registry.changed.items() if ":" in key)
+    return {name: (stamp, salt) for stamp, (name, _, salt) in recorded}
 
 
 def _stamp(entry: RegistryEntry) -> int:

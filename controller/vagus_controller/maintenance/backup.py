@@ -21,7 +21,7 @@ from msgspec.structs import replace
 from vagus_controller.accounts.files import SESSIONS_FILE
 from vagus_controller.config import Config
 from vagus_controller.history.archive import sqlite_files
-from vagus_controller.joining import registry_file
+from vagus_controller.joining import issued_keys, registry_file
 from vagus_controller.joining.provision import Printer
 from vagus_controller.maintenance import backup_file
 from vagus_controller.maintenance.backup_file import MAX_BYTES, Manifest, ManifestItem
@@ -147,6 +147,7 @@ def _backup_paths(settings: Path, config: Config) -> Iterator[Path]:
     named += [config.heartbeat.url_file] if config.heartbeat else []
     named += [config.join.certificate_file] if config.join else []
     yield settings
+    yield issued_keys.path(config.fleet_key_file)
     yield from map(Path, filter(None, named))
     for folder in ("broker", "controller"):
         yield from (settings.parent / folder).glob("[!.]*")

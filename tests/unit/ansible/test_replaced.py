@@ -105,4 +105,5 @@ def test_playbook_keeps_the_new_password_of_a_node_outside_the_inventory() -> No
 def test_new_fleet_key_ends_the_salts() -> None:
     staged, _ = secrets.stage_next(run(FIRST, RUNNING | {"tokyo": {}}), ["tokyo"], os.urandom)
     rotated = secrets.promote_next(staged, ["passwords", "fleet_key"])
+    assert "tokyo:key-salt" in staged["passwords"].keys() - rotated["passwords"].keys()
     assert node_key(bytes.fromhex(rotated["fleet_key"]), "tokyo").hex() in keys_of(rotated, "tokyo")
