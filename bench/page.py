@@ -30,7 +30,7 @@ from itertools import pairwise
 from pathlib import Path
 from typing import Any, BinaryIO, Final
 
-import httpx
+import httpx2
 import psutil
 from playwright.sync_api import CDPSession, Page
 
@@ -74,7 +74,7 @@ def _skip_headers(stream: BinaryIO) -> None:
 def time_page_html(port: int, token: str, rounds: int) -> list[float]:
     """Request the page's HTML `rounds` times, and return the seconds that each request took."""
     durations = []
-    with httpx.Client(base_url=f"http://127.0.0.1:{port}", headers={"Authorization": f"Bearer {token}"}) as client:
+    with httpx2.Client(base_url=f"http://127.0.0.1:{port}", headers={"Authorization": f"Bearer {token}"}) as client:
         client.get("/").raise_for_status()
         for _ in range(rounds):
             started_at = time.perf_counter()

@@ -74,7 +74,7 @@ PARTS = {
     "agent": "vagus_agent.daemon, pyroute2",
     "etcd": "etcd3",
     "controller": "vagus_controller.daemon, vagus_controller.ctl",
-    "oidc": "authlib, httpx2",
+    "oidc": "authlib",
 }
 # The Python of the next Debian release, where that is known. Preparing for any other costs about 30 MB per version.
 NEXT_PYTHON = {"3.11": "3.13"}

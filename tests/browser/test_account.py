@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from pathlib import Path
 
-import httpx
+import httpx2
 from playwright.sync_api import BrowserContext, Page, expect
 
 from accounts_under_test import PASSWORD, VIEWER, VIEWER_PASSWORD
@@ -24,14 +24,14 @@ def test_api_token_is_shown_once_and_works_until_revoked(page: Page, site: SiteH
     tokens.get_by_role("button", name="Create token").click()
     secret = tokens.locator(".secret").inner_text()
     bearer = {"Authorization": f"Bearer {secret}"}
-    assert httpx.get(f"{site.url}/metrics", headers=bearer, timeout=DEFAULT_TIMEOUT_S).status_code == 200
+    assert httpx2.get(f"{site.url}/metrics", headers=bearer, timeout=DEFAULT_TIMEOUT_S).status_code == 200
     page.reload()
     expect(tokens.locator("tbody tr")).to_contain_text("prometheus")
     expect(page.locator("body")).not_to_contain_text(secret)
     page.get_by_role("button", name="Revoke: prometheus").click()
     page.get_by_role("dialog").get_by_role("button", name="Revoke").click()
     expect(page.locator("#token-list")).to_contain_text("None yet")
-    assert httpx.get(f"{site.url}/metrics", headers=bearer, timeout=DEFAULT_TIMEOUT_S).status_code == 401
+    assert httpx2.get(f"{site.url}/metrics", headers=bearer, timeout=DEFAULT_TIMEOUT_S).status_code == 401
 
 
 def test_operator_can_add_promote_and_remove_users(page: Page, site: SiteHarness, browser_errors: list[str]) -> None:

@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Any
 from unittest import mock
 
-import httpx
+import httpx2
 import pytest
 from playwright.sync_api import BrowserContext, Page, expect
 
@@ -59,8 +59,8 @@ def home(tmp_path: Path) -> Iterator[GallerySite]:
 
 
 @pytest.fixture
-def api(home: GallerySite) -> Iterator[httpx.Client]:
-    with httpx.Client(base_url=f"{home.url}/api/v1", headers={"Authorization": f"Bearer {TOKEN}"}) as client:
+def api(home: GallerySite) -> Iterator[httpx2.Client]:
+    with httpx2.Client(base_url=f"{home.url}/api/v1", headers={"Authorization": f"Bearer {TOKEN}"}) as client:
         yield client
 
 
@@ -129,16 +129,16 @@ def test_owner_adds_changes_and_removes_checks_on_a_phone(context: BrowserContex
 
 
 def test_viewer_sees_every_check_but_no_secret_and_changes_none(
-    context: BrowserContext, home: GallerySite, api: httpx.Client
+    context: BrowserContext, home: GallerySite, api: httpx2.Client
 ) -> None:
     own = Service(name="<b>own", ok=True, latency_s=0.1, target="http://ann:s3cret@nas/s3cret")
     home.fleet.controller.own_checks["pi-2"] = (own,)
-    assert httpx.get(f"{home.url}/status").status_code == 404
+    assert httpx2.get(f"{home.url}/status").status_code == 404
     assert api.post("/check-trials", json={"target": SECRET_URL}).json()["ok"]
     assert api.post("/checks", json={"name": "Private", "target": "nas:22"}).status_code == 201
     assert api.post("/checks", json={"name": "Photos", "target": "nas:22", "public": True}).status_code == 201
     home.advance(20)
-    public = httpx.get(f"{home.url}/status").text
+    public = httpx2.get(f"{home.url}/status").text
     assert re.search("Photos.*0.00 % up.*Down", public)
     assert not re.search("nas|pi-1|refused|Private|b&gt;own", public)
     assert api.patch("/checks/photos", json={"target": SECRET_URL}).json()["target"] == SECRET_URL

@@ -8,19 +8,19 @@ import subprocess
 from collections.abc import Callable, Iterator
 from typing import Any
 
-import httpx
+import httpx2
 
 from accounts_under_test import PASSWORD
 from contract.api_harness import TOKEN, ApiServer
 from vagus_lab.polling import DEFAULT_TIMEOUT_S
 
 
-def anonymous_client(api_server: ApiServer) -> httpx.Client:
-    """Return a client without credentials. Its timeout is long, because httpx's default expires on a busy machine."""
-    return httpx.Client(base_url=api_server.url, timeout=DEFAULT_TIMEOUT_S)
+def anonymous_client(api_server: ApiServer) -> httpx2.Client:
+    """Return a client without credentials. Its timeout is long, because httpx2's default expires on a busy machine."""
+    return httpx2.Client(base_url=api_server.url, timeout=DEFAULT_TIMEOUT_S)
 
 
-def assert_problem(response: httpx.Response, status: int) -> str:
+def assert_problem(response: httpx2.Response, status: int) -> str:
     """Assert that the response is a well-formed error with this status, and return its `detail`."""
     assert response.status_code == status, response.text
     assert response.headers["content-type"] == "application/problem+json"
@@ -52,11 +52,11 @@ def read_events(lines: Iterator[str], count: int) -> list[tuple[str, str, Any]]:
 PAGE_HEADERS = {"X-Vagus-Request": "page"}
 
 
-def sign_in(client: httpx.Client, user: str = "operator", password: str = PASSWORD, **options: Any) -> httpx.Response:
+def sign_in(client: httpx2.Client, user: str = "operator", password: str = PASSWORD, **options: Any) -> httpx2.Response:
     return client.post("/login", data={"user": user, "password": password}, **options)
 
 
-def signed_in(client: httpx.Client, user: str = "operator", password: str = PASSWORD) -> httpx.Client:
+def signed_in(client: httpx2.Client, user: str = "operator", password: str = PASSWORD) -> httpx2.Client:
     response = sign_in(client, user, password)
     assert (response.status_code, response.headers.get("location")) == (303, "/"), response.text
     return client

@@ -10,7 +10,7 @@ from collections.abc import Iterator
 from functools import cache
 from pathlib import Path
 
-import httpx
+import httpx2
 import pytest
 
 from contract.api_harness import TOKEN, ApiServer
@@ -21,8 +21,8 @@ from contract.webhook_receiver import WebhookReceiver
 from vagus_lab.mosquitto import Mosquitto
 from vagus_lab.polling import DEFAULT_TIMEOUT_S
 
-# httpx reloads the CA bundle for each client, which costs 30 ms of CPU: more than most of these tests take.
-httpx._transports.default.create_ssl_context = cache(httpx.create_ssl_context)
+# httpx2 reloads the CA bundle for each client, which costs 30 ms of CPU: more than most of these tests take.
+httpx2._transports.default.create_ssl_context = cache(httpx2.create_ssl_context)
 
 
 @pytest.fixture(scope="module")
@@ -50,8 +50,8 @@ def api_server(request: pytest.FixtureRequest, server_cache: dict[str, ApiServer
 
 
 @pytest.fixture
-def client(api_server: ApiServer) -> Iterator[httpx.Client]:
-    with httpx.Client(
+def client(api_server: ApiServer) -> Iterator[httpx2.Client]:
+    with httpx2.Client(
         base_url=api_server.url, headers={"Authorization": f"Bearer {TOKEN}"}, timeout=DEFAULT_TIMEOUT_S
     ) as client:
         yield client

@@ -11,7 +11,7 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
-import httpx
+import httpx2
 
 from contract.vagusctl import vagusctl
 from vagus_lab.api_client import call_api
@@ -75,7 +75,7 @@ class ControllerProcess:
         assert self.process.poll() is None, self.log
         if not is_listening(self.port):
             return ""
-        response = httpx.get(f"http://127.0.0.1:{self.port}/healthz", timeout=DEFAULT_TIMEOUT_S)
+        response = httpx2.get(f"http://127.0.0.1:{self.port}/healthz", timeout=DEFAULT_TIMEOUT_S)
         assert response.status_code != 500, self.log
         return response.text
 

@@ -25,8 +25,8 @@ from vagus_controller.models.records import Refused
 from vagus_controller.models.service_checks import CheckTrialView, StoredCheck
 from vagus_protocol.checks import MAX_CHECKS, MAX_CHECKS_PER_NODE, CheckTarget, parse_target, validate
 
-# Seconds between two looks for the result of a trial.
 _INTERNATIONAL_HOST: Final = re.compile(r"^(\w+://|)([^/:?#]*[^\0-\x7f][^/:?#]*)")
+# Seconds between two looks for the result of a trial.
 _POLL_S: Final = 0.1
 
 

@@ -8,9 +8,9 @@ import socket
 import ssl
 import time
 from collections.abc import Iterator
-from typing import Any, Final, NamedTuple, TypeVar
+from typing import Any, Final, TypeVar
 
-import httpx
+import httpx2
 import msgspec
 
 from vagus_protocol.json_text import from_json
@@ -49,14 +49,6 @@ class CtlError(Exception):
         self.code = code
 
 
-class ServerSentEvent(NamedTuple):
-    """One server-sent event."""
-
-    topic: str
-    data: str
-    id: str
-
-
 class _ProblemDetail(msgspec.Struct):
     detail: str
 
@@ -71,7 +63,7 @@ class ApiClient:
         if not token or not token.isascii() or not token.isprintable() or " " in token:
             raise CtlError("the token contains spaces or non-ASCII characters: is it the right file?", EXIT_FORBIDDEN)
         try:
-            self._http = httpx.Client(
+            self._http = httpx2.Client(
                 base_url=url,
                 headers={"Authorization": f"Bearer {token}", "X-Vagus-Who": _local_actor()},
                 timeout=timeout_s,
@@ -82,11 +74,11 @@ class ApiClient:
                 # This is safe because the client does not follow redirects.
                 verify=not url.startswith("http://"),
             )
-        except httpx.InvalidURL as error:
+        except httpx2.InvalidURL as error:
             raise CtlError(f"{url}: {error}; --url should look like http://127.0.0.1:8118", 2) from None
 
     def set_timeout(self, timeout_s: float) -> None:
-        self._http.timeout = httpx.Timeout(timeout_s)
+        self._http.timeout = httpx2.Timeout(timeout_s)
 
     def request(self, method: str, path: str, body: dict[str, Any] | None = None, **params: Any) -> bytes:
         """Send a request and return the response body, which is JSON or empty. Raise `CtlError` on failure."""
@@ -98,46 +90,47 @@ class ApiClient:
                 for chunk in response.iter_bytes():
                     content += chunk
                     if time.monotonic() > deadline:
-                        raise httpx.ReadTimeout("")
-        except httpx.HTTPError as error:
+                        raise httpx2.ReadTimeout("")
+        except httpx2.HTTPError as error:
             raise self._connection_error(error) from None
         except UnicodeEncodeError:
             # An argument is not valid text, which `main` reports.
             raise
-        except (httpx.InvalidURL, ValueError) as error:
+        except (httpx2.InvalidURL, ValueError) as error:
             raise CtlError(f"{self._url}: {error}; --url should look like http://127.0.0.1:8118", 2) from None
         self._raise_for_status(response, bytes(content))
         if content and not _is_json(content):
             raise CtlError(f"{self._url} returned {_content_type(response)} instead of JSON: {_WRONG_SERVER_HINT}")
         return bytes(content)
 
-    def stream(self, last_id: str) -> Iterator[ServerSentEvent]:
+    def stream(self, last_id: str) -> Iterator[httpx2.ServerSentEvent]:
         """Yield server-sent events until the connection ends. Raise `CtlError` on failure."""
-        headers = {"Accept": "text/event-stream"} | ({"Last-Event-ID": last_id} if last_id else {})
-        timeout = httpx.Timeout(_TIMEOUT_S, read=_STREAM_READ_TIMEOUT_S)
+        headers = {"Last-Event-ID": last_id} if last_id else {}
+        timeout = httpx2.Timeout(_TIMEOUT_S, read=_STREAM_READ_TIMEOUT_S)
         try:
-            with self._http.stream("GET", "/api/v1/stream", headers=headers, timeout=timeout) as response:
+            with self._http.sse("/api/v1/stream", headers=headers, timeout=timeout, max_event_size=None) as events:
+                response = events.response
                 self._raise_for_status(response, b"" if response.is_success else response.read())
                 if _content_type(response) != "text/event-stream":
                     raise CtlError(
                         f"{self._url} returned {_content_type(response)} instead of an event stream: "
                         f"{_WRONG_SERVER_HINT}"
                     )
-                yield from _parse_events(response.iter_lines())
-        except httpx.HTTPError as error:
+                yield from (event for event in events if event.data)
+        except httpx2.HTTPError as error:
             raise self._connection_error(error) from None
 
-    def _connection_error(self, error: httpx.HTTPError) -> CtlError:
-        if isinstance(error, httpx.UnsupportedProtocol):
+    def _connection_error(self, error: httpx2.HTTPError) -> CtlError:
+        if isinstance(error, httpx2.UnsupportedProtocol):
             return CtlError(f"{self._url} is not a valid URL; --url should look like http://127.0.0.1:8118", 2)
         cause: BaseException | None = error
         while cause is not None and not isinstance(cause, ssl.SSLError):
             cause = cause.__cause__ or cause.__context__
         if cause is not None and (clock_problem := tls.clock_hint(cause)):
             return CtlError(f"the controller at {self._url} cannot be reached: {clock_problem}", EXIT_UNREACHABLE)
-        if isinstance(error, httpx.TimeoutException):
+        if isinstance(error, httpx2.TimeoutException):
             message = "did not respond in time"
-        elif isinstance(error, httpx.RemoteProtocolError | httpx.ReadError | httpx.DecodingError):
+        elif isinstance(error, httpx2.RemoteProtocolError | httpx2.ReadError | httpx2.DecodingError):
             message = f"closed the connection during the response ({str(error) or type(error).__name__})"
         else:
             message = f"cannot be reached ({str(error) or type(error).__name__})"
@@ -147,7 +140,7 @@ class ApiClient:
             EXIT_UNREACHABLE,
         )
 
-    def _raise_for_status(self, response: httpx.Response, content: bytes) -> None:
+    def _raise_for_status(self, response: httpx2.Response, content: bytes) -> None:
         if response.status_code == 401:
             raise CtlError(
                 "the token is invalid or has expired. Use an API token (create one on the page under Account) or the "
@@ -185,7 +178,7 @@ def _is_json(content: bytes | bytearray) -> bool:
     return True
 
 
-def _content_type(response: httpx.Response) -> str:
+def _content_type(response: httpx2.Response) -> str:
     header: str = response.headers.get("content-type", "unknown content")
     return header.partition(";")[0]
 
@@ -198,25 +191,7 @@ def decode(data: bytes | str, kind: type[T]) -> T:
         raise CtlError(f"unexpected response ({error}): is this a vagus controller of the same version?") from None
 
 
-def _parse_events(lines: Iterator[str]) -> Iterator[ServerSentEvent]:
-    topic, last_id = "message", ""
-    data: list[str] = []
-    for line in lines:
-        field, _, value = line.partition(":")
-        value = value.removeprefix(" ")
-        if line == "":
-            if data:
-                yield ServerSentEvent(topic, "\n".join(data), last_id)
-            topic, data = "message", []
-        elif field == "event":
-            topic = value
-        elif field == "data":
-            data.append(value)
-        elif field == "id":
-            last_id = value
-
-
-def _adopt_overlay_name(response: httpx.Response) -> None:
+def _adopt_overlay_name(response: httpx2.Response) -> None:
     name_overlay(tailscale=response.headers.get(OVERLAY_HEADER) == TAILSCALE)
 
 

@@ -12,12 +12,13 @@ from queue import Empty, Queue
 from typing import Final
 
 import typer
+from httpx2 import ServerSentEvent
 from msgspec.structs import replace
 from rich.console import Console
 from rich.live import Live
 
 from vagus_controller.ctl import incident_tables, styles, tables
-from vagus_controller.ctl.client import EXIT_FORBIDDEN, ApiClient, CtlError, ServerSentEvent, UnknownRoute, decode
+from vagus_controller.ctl.client import EXIT_FORBIDDEN, ApiClient, CtlError, UnknownRoute, decode
 from vagus_controller.ctl.screen import draw
 from vagus_controller.ctl.symbols import ASCII_SYMBOLS, UNICODE_SYMBOLS
 from vagus_controller.ctl.watch_state import HistoryEntry, WatchState, apply_message, with_entries
@@ -80,18 +81,18 @@ def watch_lines(client: ApiClient, console: Console, *, json: bool) -> None:
             continue
         error_reported = False
         if json:
-            typer.echo(f'{{"topic":"{message.topic}","data":{message.data}}}')
-        elif message.topic in ("fleet", "change"):
-            is_snapshot = message.topic == "fleet"
+            typer.echo(f'{{"topic":"{message.event}","data":{message.data}}}')
+        elif message.event in ("fleet", "change"):
+            is_snapshot = message.event == "fleet"
             fleet = decode(message.data, FleetView) if is_snapshot else decode(message.data, FleetChange).head
             if fleet.summary != summary:
                 console.print(tables.fleet_line(fleet))
             summary = fleet.summary
-        elif message.topic == "event":
+        elif message.event == "event":
             console.print(tables.event_line(decode(message.data, EventEntry)))
-        elif message.topic == "incident":
+        elif message.event == "incident":
             console.print(incident_tables.incident_line(decode(message.data, IncidentView)))
-        elif message.topic == "ledger":
+        elif message.event == "ledger":
             console.print(tables.ledger_line(decode(message.data, LedgerEntry)))
 
 
@@ -136,7 +137,7 @@ def _read_stream(client: ApiClient, last_id: str, history_changed: threading.Eve
     try:
         for message in stream_messages(client, last_id, has_connected=True):
             queue.put(message)
-            if isinstance(message, ServerSentEvent) and message.topic in ("event", "ledger"):
+            if isinstance(message, ServerSentEvent) and message.event in ("event", "ledger"):
                 history_changed.set()
     except BaseException as error:
         queue.put(error)
@@ -168,7 +169,7 @@ def _apply_queued(queue: Queue[_Update], state: WatchState) -> WatchState:
             return state
         wait = None
         if isinstance(message, ServerSentEvent):
-            kind = _MESSAGE_TYPES.get(message.topic)
+            kind = _MESSAGE_TYPES.get(message.event)
             payload = decode(message.data, kind) if kind is not None else None
             state = apply_message(state, payload, time.monotonic())
         elif isinstance(message, tuple):

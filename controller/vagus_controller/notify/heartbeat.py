@@ -155,23 +155,23 @@ def _look_up_early(settings: HeartbeatConfig) -> None:
 @cache
 def _load_http_client() -> ssl.SSLContext:
     """Import the HTTP client and load the system's CA certificates. Both are slow, so call this in a thread."""
-    import httpx
+    import httpx2
 
-    # httpx and httpcore log request URLs, and the heartbeat URL is a secret.
-    for name in ("httpx", "httpcore"):
+    # httpx2 and httpcore2 log request URLs, and the heartbeat URL is a secret.
+    for name in ("httpx2", "httpcore2"):
         logging.getLogger(name).setLevel(logging.WARNING)
     tls = allow_plain_cas(ssl.create_default_context())
-    httpx.AsyncHTTPTransport(verify=tls)
+    httpx2.AsyncHTTPTransport(verify=tls)
     return tls
 
 
 async def _ping(url: str, tls: ssl.SSLContext) -> str:
     """Send one heartbeat. Return why it was rejected, or "" if it was accepted."""
-    import httpx
+    import httpx2
 
     headers = {"User-Agent": "vagus", "Accept-Encoding": "identity"}
     async with (
-        httpx.AsyncClient(verify=tls, timeout=None, headers=headers) as client,
+        httpx2.AsyncClient(verify=tls, timeout=None, headers=headers) as client,
         client.stream("GET", url) as response,
     ):
         if response.is_redirect:

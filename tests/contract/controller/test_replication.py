@@ -10,7 +10,7 @@ from collections.abc import Iterator, Mapping
 from pathlib import Path
 from typing import Any
 
-import httpx
+import httpx2
 import pytest
 
 import previous_release
@@ -36,9 +36,9 @@ class Peer(ControllerProcess):
         self.start(environ)
         until(self.health, lambda: self.log, every_s=0.1)
 
-    def ask(self, method: str, path: str, token: str = TOKEN, **body: object) -> httpx.Response:
+    def ask(self, method: str, path: str, token: str = TOKEN, **body: object) -> httpx2.Response:
         headers = {"Authorization": f"Bearer {token}"}
-        return httpx.request(method, f"{self.url}/api/v1{path}", headers=headers, json=body or None, timeout=30)
+        return httpx2.request(method, f"{self.url}/api/v1{path}", headers=headers, json=body or None, timeout=30)
 
     def api(self, method: str, path: str, **body: object) -> Any:
         response = self.ask(method, path, **body)
@@ -55,11 +55,11 @@ class Peer(ControllerProcess):
         self.api("POST", "/users", name=name, role=role, password=PASSWORD)
 
     def sign_in(self, user: str, password: str = PASSWORD) -> dict[str, str]:
-        return dict(httpx.post(f"{self.url}/login", data={"user": user, "password": password}, timeout=30).cookies)
+        return dict(httpx2.post(f"{self.url}/login", data={"user": user, "password": password}, timeout=30).cookies)
 
     def accepts(self, cookies: dict[str, str]) -> bool:
         headers = {"Cookie": "; ".join(map("=".join, cookies.items()))}
-        return httpx.get(f"{self.url}/api/v1/fleet", headers=headers, timeout=30).is_success
+        return httpx2.get(f"{self.url}/api/v1/fleet", headers=headers, timeout=30).is_success
 
     def console(self, *arguments: str, environ: Mapping[str, str] | None = None) -> None:
         command = [sys.executable, "-m", "vagus_controller", "users", *arguments]

@@ -6,7 +6,7 @@ import re
 from collections.abc import Iterator
 from typing import Any
 
-import httpx
+import httpx2
 
 from contract.controller_process import TOKEN, ControllerProcess
 from vagus_lab.polling import DEFAULT_TIMEOUT_S, until
@@ -29,8 +29,8 @@ class ApiRecorder:
 
         def is_answered() -> bool:
             url = self.url + _PREFIX + path
-            responses.append(httpx.request(method, url, json=body or None, headers=headers, timeout=DEFAULT_TIMEOUT_S))
-            return responses[-1].status_code != httpx.codes.CONFLICT
+            responses.append(httpx2.request(method, url, json=body or None, headers=headers, timeout=DEFAULT_TIMEOUT_S))
+            return responses[-1].status_code != httpx2.codes.CONFLICT
 
         until(is_answered, lambda: f"{method} {path}: {responses[-1].text}", every_s=0.1)
         response = responses[-1]

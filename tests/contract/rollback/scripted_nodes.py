@@ -10,7 +10,7 @@ import threading
 import time
 from typing import Any, Final
 
-import httpx
+import httpx2
 
 from contract.controller_process import ControllerProcess
 from vagus_lab.mosquitto import MqttRecorder
@@ -64,7 +64,7 @@ class ScriptedNodes:
 
     def _post(self, path: str, **body: Any) -> None:
         tls = ssl.create_default_context(cafile=self._folder / "ca.pem")
-        with httpx.Client(verify=tls, timeout=DEFAULT_TIMEOUT_S) as client:
+        with httpx2.Client(verify=tls, timeout=DEFAULT_TIMEOUT_S) as client:
             response = client.post(f"{self._join_url}/{path}", **body)
         assert response.is_success, response.text
 

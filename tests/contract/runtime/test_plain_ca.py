@@ -9,7 +9,7 @@ import threading
 from contextlib import contextmanager, suppress
 from itertools import takewhile
 
-import httpx
+import httpx2
 import pytest
 
 from vagus_agent.config import BrokerConfig, MqttConfig
@@ -92,7 +92,7 @@ def send_mail(address):
 
 
 def send_heartbeat(address):
-    with suppress(httpx.ConnectError):
+    with suppress(httpx2.ConnectError):
         return asyncio.run(heartbeat._ping(f"https://{address}", heartbeat._load_http_client.__wrapped__())) == ""
     return False
 

@@ -6,7 +6,6 @@ import socket
 import ssl
 from pathlib import Path
 
-import certifi
 import pytest
 
 from contract.tls_server import tls_server
@@ -48,6 +47,7 @@ def test_vagusctl_mentions_the_clock_for_an_expired_certificate(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     with tls_server(tmp_path, -1, "IP:127.0.0.1") as port:
-        monkeypatch.setattr(certifi, "where", lambda: str(tmp_path / "c.pem"))
+        system_cas = ssl.get_default_verify_paths()._replace(openssl_cafile=str(tmp_path / "c.pem"))
+        monkeypatch.setattr(ssl, "get_default_verify_paths", lambda: system_cas)
         with pytest.raises(CtlError, match=r"has expired according to this machine's clock \(20"):
             ApiClient(f"https://127.0.0.1:{port}", "a-token").request("GET", "/fleet")

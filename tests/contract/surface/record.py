@@ -288,7 +288,7 @@ def describe_api() -> tuple[dict[str, Any], dict[str, list[str]]]:
 
     The metrics are collected from a sample fleet that produces every one of them.
     """
-    import httpx
+    import httpx2
     from prometheus_client.core import GaugeMetricFamily
 
     from browser import samples
@@ -306,7 +306,7 @@ def describe_api() -> tuple[dict[str, Any], dict[str, list[str]]]:
         status = PublicStatusConfig(title="Harbour")
         api_server = ApiServer(Path(folder) / "vagus.db", MemoryOperator(samples.troubled()), public_status=status)
         bearer = {"Authorization": f"Bearer {TOKEN}"}
-        with api_server, httpx.Client(base_url=api_server.url, headers=bearer, timeout=20) as client:
+        with api_server, httpx2.Client(base_url=api_server.url, headers=bearer, timeout=20) as client:
             document = client.get("/api/v1/openapi.json").json()
             with mock.patch.object(GaugeMetricFamily, "__init__", record_family):
                 text = client.get("/metrics").text

@@ -218,7 +218,7 @@ BANS: list[tuple[str, tuple[str, ...], str, tuple[str, ...]]] = [
     ),
     (
         AGENT,
-        ("sqlite3", "sqlalchemy", "litestar", "uvicorn", "httpx", "typer", "rich", "requests", "urllib.request"),
+        ("sqlite3", "sqlalchemy", "litestar", "uvicorn", "httpx2", "typer", "rich", "requests", "urllib.request"),
         "the agent must stay small enough for a Pi",
         (),
     ),
@@ -253,7 +253,7 @@ BANS: list[tuple[str, tuple[str, ...], str, tuple[str, ...]]] = [
     (CONTROLLER, ("litestar", "uvicorn"), "only the API depends on the web framework", within(CONTROLLER, "api")),
     (
         CONTROLLER,
-        ("authlib", "joserfc", "httpx2"),
+        ("authlib", "joserfc"),
         "they are an extra, which only users of OpenID Connect install",
         within(CONTROLLER, "api.oidc"),
     ),
@@ -267,10 +267,11 @@ BANS: list[tuple[str, tuple[str, ...], str, tuple[str, ...]]] = [
     (CONTROLLER, ("typer", "rich"), "only vagusctl needs them", within(CONTROLLER, "ctl")),
     (
         CONTROLLER,
-        ("httpx",),
+        ("httpx2",),
         "no other module waits for a web server",
-        within(CONTROLLER, "ctl notify.heartbeat"),
+        within(CONTROLLER, "ctl notify.heartbeat api.oidc"),
     ),
+    (CONTROLLER, ("httpx",), "vagus uses httpx2; httpx is installed only because Litestar requires it", ()),
     (CONTROLLER, ("apprise",), "one module wraps the notification library", within(CONTROLLER, "notify.sender")),
     (
         f"{CONTROLLER}.ctl",

@@ -13,7 +13,7 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
 
-import httpx
+import httpx2
 import pytest
 
 import wording
@@ -53,11 +53,11 @@ def api_server(tmp_path: Path) -> Iterator[ApiServer]:
 
 
 @pytest.fixture
-def new_browser(api_server: ApiServer) -> Iterator[Callable[[], httpx.Client]]:
+def new_browser(api_server: ApiServer) -> Iterator[Callable[[], httpx2.Client]]:
     """Provide a factory for HTTP clients that each have their own cookie jar."""
     clients = []
 
-    def create() -> httpx.Client:
+    def create() -> httpx2.Client:
         clients.append(anonymous_client(api_server))
         return clients[-1]
 
@@ -66,11 +66,11 @@ def new_browser(api_server: ApiServer) -> Iterator[Callable[[], httpx.Client]]:
         client.close()
 
 
-def cookie_header(client: httpx.Client) -> dict[str, str]:
+def cookie_header(client: httpx2.Client) -> dict[str, str]:
     return {"Cookie": f"{SESSION_COOKIE}={client.cookies[SESSION_COOKIE]}"}
 
 
-ClientFactory = Callable[[], httpx.Client]
+ClientFactory = Callable[[], httpx2.Client]
 
 # --- Signing in and out ----------------------------------------------------------------------------------------------
 
@@ -215,7 +215,7 @@ def test_password_checks_run_off_the_event_loop_with_limited_concurrency(
         return proceed.wait(20) and password == PASSWORD
 
     monkeypatch.setattr(passwords, "verify_password", slow)
-    responses: list[httpx.Response] = []
+    responses: list[httpx2.Response] = []
     first = threading.Thread(target=lambda: responses.append(sign_in(new_browser())))
     first.start()
     assert entered.wait(20)
@@ -229,7 +229,7 @@ def test_password_checks_run_off_the_event_loop_with_limited_concurrency(
 # --- Roles -----------------------------------------------------------------------------------------------------------
 
 
-def list_routes(client: httpx.Client) -> list[tuple[str, str]]:
+def list_routes(client: httpx2.Client) -> list[tuple[str, str]]:
     """Return every (method, path) in the served OpenAPI document."""
     paths = client.get("/api/v1/openapi.json", headers=BEARER).json()["paths"]
     return [(method, path) for path, methods in paths.items() for method in methods]
@@ -446,7 +446,7 @@ def test_session_survives_restart_and_expires_at_maximum_age(
     assert stat.S_IMODE((tmp_path / "sessions.json").stat().st_mode) == 0o600
     with (
         ApiServer(tmp_path / "vagus.db") as restarted,
-        httpx.Client(base_url=restarted.url, headers=cookie, timeout=DEFAULT_TIMEOUT_S) as returning,
+        httpx2.Client(base_url=restarted.url, headers=cookie, timeout=DEFAULT_TIMEOUT_S) as returning,
     ):
         assert returning.get("/api/v1/me").json()["name"] == "operator"
         for day in range(8):

@@ -8,7 +8,7 @@ from argparse import Namespace
 from collections.abc import Iterator
 from pathlib import Path
 
-import httpx
+import httpx2
 import pytest
 
 from accounts_under_test import PASSWORD, VIEWER, VIEWER_PASSWORD, make_access
@@ -47,7 +47,7 @@ def saved_session(server: ApiServer, disk: Path) -> tuple[str, dict[str, str]]:
 
 
 def works(server: ApiServer, headers: dict[str, str]) -> bool:
-    return httpx.get(f"{server.url}/api/v1/me", headers=headers).is_success
+    return httpx2.get(f"{server.url}/api/v1/me", headers=headers).is_success
 
 
 @pytest.mark.parametrize("by", ["another device", "itself"])

@@ -5,7 +5,7 @@ from __future__ import annotations
 import time
 from pathlib import Path
 
-import httpx
+import httpx2
 import pytest
 
 from contract.controller_process import ControllerProcess
@@ -53,7 +53,7 @@ def test_owner_is_notified_before_a_token_in_use_expires(broker: Mosquitto, tmp_
     try:
         until(controller.health, lambda: controller.log, every_s=0.1)
         api = f"http://127.0.0.1:{controller.port}/api/v1"
-        httpx.get(f"{api}/me", headers={"Authorization": "Bearer secret"}).raise_for_status()
+        httpx2.get(f"{api}/me", headers={"Authorization": "Bearer secret"}).raise_for_status()
         until(lambda: "will soon refuse the API token 0a1b2c" in str(inbox.received), lambda: controller.log)
         assert "vagusctl tokens create" in str(inbox.received)
         assert "prometheus" not in str(inbox.received), "viewers see incidents, but not other users' tokens"

@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import Any
 from urllib.parse import parse_qs, urlsplit
 
-import httpx
+import httpx2
 import msgspec
 import pytest
 from prometheus_client.parser import text_string_to_metric_families
@@ -40,13 +40,13 @@ BEARER = {"Authorization": f"Bearer {TOKEN}"}
 
 
 @pytest.fixture
-def anonymous(api_server: ApiServer) -> Iterator[httpx.Client]:
-    with httpx.Client(base_url=api_server.url, timeout=DEFAULT_TIMEOUT_S) as client:
+def anonymous(api_server: ApiServer) -> Iterator[httpx2.Client]:
+    with httpx2.Client(base_url=api_server.url, timeout=DEFAULT_TIMEOUT_S) as client:
         yield client
 
 
 def test_get_routes_also_answer_head_requests(
-    api_server: ApiServer, client: httpx.Client, anonymous: httpx.Client
+    api_server: ApiServer, client: httpx2.Client, anonymous: httpx2.Client
 ) -> None:
     """Uptime monitors use HEAD. For the event stream, HEAD must return at once and leave the connection usable."""
     routes = client.get("/api/v1/openapi.json").json()["paths"]
@@ -69,13 +69,13 @@ def test_get_routes_also_answer_head_requests(
 # --- Read-only endpoints ---------------------------------------------------------------------------------------------
 
 
-def test_fleet_endpoint_returns_the_fleets_state_unchanged(api_server: ApiServer, client: httpx.Client) -> None:
+def test_fleet_endpoint_returns_the_fleets_state_unchanged(api_server: ApiServer, client: httpx2.Client) -> None:
     response = client.get("/api/v1/fleet")
     assert msgspec.json.decode(response.content, type=FleetView) == api_server.operator.view
 
 
 def test_node_link_and_quorum_endpoints_agree_with_the_fleet_endpoint(
-    api_server: ApiServer, client: httpx.Client
+    api_server: ApiServer, client: httpx2.Client
 ) -> None:
     view = api_server.operator.view
     document = json.loads(msgspec.json.encode(view))
@@ -105,11 +105,11 @@ def test_node_link_and_quorum_endpoints_agree_with_the_fleet_endpoint(
         (f"why/{PAIR}/carrier-pigeon", "no path 'carrier-pigeon'; available: backup, overlay"),
     ],
 )
-def test_unknown_names_return_404_with_suggestions(client: httpx.Client, path: str, expected: str) -> None:
+def test_unknown_names_return_404_with_suggestions(client: httpx2.Client, path: str, expected: str) -> None:
     assert expected in assert_problem(client.get(f"/api/v1/{path}"), 404)
 
 
-def test_events_can_be_paginated_and_filtered_by_subject(api_server: ApiServer, client: httpx.Client) -> None:
+def test_events_can_be_paginated_and_filtered_by_subject(api_server: ApiServer, client: httpx2.Client) -> None:
     entries = [api_server.record_event(f"pi-{number % 2}", f"event {number}") for number in range(7)]
     first = client.get("/api/v1/events", params={"limit": 3}).json()
     assert [entry["id"] for entry in first] == [entry.id for entry in entries[:-4:-1]]
@@ -130,7 +130,7 @@ def test_events_can_be_paginated_and_filtered_by_subject(api_server: ApiServer, 
 
 
 @pytest.mark.parametrize(("path", "part"), [("nodes", "nodes"), ("links", "pairs")])
-def test_node_and_link_lists_are_paginated(api_server: ApiServer, client: httpx.Client, path: str, part: str) -> None:
+def test_node_and_link_lists_are_paginated(api_server: ApiServer, client: httpx2.Client, path: str, part: str) -> None:
     document = json.loads(msgspec.json.encode(api_server.operator.view))[part]
     pages, url = [], f"/api/v1/{path}?limit=3"
     while url:
@@ -148,7 +148,7 @@ def test_node_and_link_lists_are_paginated(api_server: ApiServer, client: httpx.
 
 
 def test_why_endpoint_returns_the_current_state_with_related_decisions_and_events(
-    api_server: ApiServer, client: httpx.Client
+    api_server: ApiServer, client: httpx2.Client
 ) -> None:
     api_server.record_decision(PAIR)
     api_server.record_event(f"{PAIR}/overlay", "the overlay is down")
@@ -177,11 +177,11 @@ def test_why_endpoint_returns_the_current_state_with_related_decisions_and_event
 @pytest.mark.parametrize(
     "query", ["limit=0", "limit=1001", "limit=x", "limit=nan", "before=-1", "before=1.5", "limit="]
 )
-def test_invalid_query_error_names_the_parameter(client: httpx.Client, query: str) -> None:
+def test_invalid_query_error_names_the_parameter(client: httpx2.Client, query: str) -> None:
     assert query.partition("=")[0] in assert_problem(client.get(f"/api/v1/events?{query}"), 400)
 
 
-def test_openapi_document_lists_routes_and_no_external_urls(client: httpx.Client) -> None:
+def test_openapi_document_lists_routes_and_no_external_urls(client: httpx2.Client) -> None:
     response = client.get("/api/v1/openapi.json")
     paths = response.json()["paths"]
     expected = "fleet nodes nodes/{name} links links/{pair} quorum events ledger pauses pauses/{pause_id} switchover"
@@ -206,7 +206,7 @@ def test_openapi_document_lists_routes_and_no_external_urls(client: httpx.Client
 
 
 def test_requests_to_move_traffic_and_move_it_back_reach_the_controller(
-    api_server: ApiServer, client: httpx.Client
+    api_server: ApiServer, client: httpx2.Client
 ) -> None:
     body = {"pair": PAIR, "path": "backup", "reason": "new router", "force": True}
     response = client.post("/api/v1/switchover", json=body, headers={"X-Vagus-Who": "ines@desk\x1b[31m" + "x" * 99})
@@ -221,7 +221,7 @@ def test_requests_to_move_traffic_and_move_it_back_reach_the_controller(
     assert failback == ("failback", PAIR, "the API", "")
 
 
-def test_move_of_many_pairs_can_be_started_or_previewed(api_server: ApiServer, client: httpx.Client) -> None:
+def test_move_of_many_pairs_can_be_started_or_previewed(api_server: ApiServer, client: httpx2.Client) -> None:
     reversed_pair = "--".join(reversed(PAIR.split("--")))
     body = {"path": "backup", "pairs": [reversed_pair], "reason": "router", "dry_run": True}
     response = client.post("/api/v1/plans", json=body)
@@ -242,7 +242,7 @@ def test_move_of_many_pairs_can_be_started_or_previewed(api_server: ApiServer, c
     assert "path" in assert_problem(client.post("/api/v1/plans", json={"scope": "fleet"}), 400)
 
 
-def test_drill_can_target_a_pair_a_site_or_the_fleet(api_server: ApiServer, client: httpx.Client) -> None:
+def test_drill_can_target_a_pair_a_site_or_the_fleet(api_server: ApiServer, client: httpx2.Client) -> None:
     reversed_pair = "--".join(reversed(PAIR.split("--")))
     response = client.post("/api/v1/drills", json={"scope": "pair", "target": reversed_pair, "reason": "to know"})
     assert response.status_code == 202
@@ -264,14 +264,14 @@ def test_drill_can_target_a_pair_a_site_or_the_fleet(api_server: ApiServer, clie
     assert "an incident" in assert_problem(client.post("/api/v1/drills", json={"scope": "fleet"}), 409)
 
 
-def test_approve_endpoint_approves_a_recommended_move(api_server: ApiServer, client: httpx.Client) -> None:
+def test_approve_endpoint_approves_a_recommended_move(api_server: ApiServer, client: httpx2.Client) -> None:
     reversed_pair = "--".join(reversed(PAIR.split("--")))
     response = client.post(f"/api/v1/pairs/{reversed_pair}/approve", json={"reason": "seen"})
     assert response.status_code == 202
     assert api_server.operator.calls == [("approve", PAIR, "the API", "seen")]
 
 
-def test_pause_can_be_created_listed_and_deleted(api_server: ApiServer, client: httpx.Client) -> None:
+def test_pause_can_be_created_listed_and_deleted(api_server: ApiServer, client: httpx2.Client) -> None:
     created = client.post("/api/v1/pauses", json={"scope": "node", "target": "pi-osaka", "reason": "disk", "for_s": 60})
     assert created.status_code == 201
     assert api_server.operator.calls == [("pause", "node", "pi-osaka", "the API", "disk", 60.0)]
@@ -287,7 +287,7 @@ def test_pause_can_be_created_listed_and_deleted(api_server: ApiServer, client: 
     )
 
 
-def test_refused_command_returns_409_with_the_reason(api_server: ApiServer, client: httpx.Client) -> None:
+def test_refused_command_returns_409_with_the_reason(api_server: ApiServer, client: httpx2.Client) -> None:
     api_server.operator.refusal = "the backup of this pair is not proven; fix it, or force the move"
     response = client.post("/api/v1/switchover", json={"pair": PAIR, "path": "backup"})
     assert assert_problem(response, 409) == api_server.operator.refusal
@@ -321,7 +321,7 @@ def test_refused_command_returns_409_with_the_reason(api_server: ApiServer, clie
     ],
 )
 def test_validation_error_shows_allowed_and_given_values(
-    client: httpx.Client, path: str, body: dict[str, Any] | None, expected: str
+    client: httpx2.Client, path: str, body: dict[str, Any] | None, expected: str
 ) -> None:
     response = client.get(f"/api/v1/{path}") if body is None else client.post(f"/api/v1/{path}", json=body)
     assert expected in assert_problem(response, 400)
@@ -356,7 +356,7 @@ def test_validation_error_shows_allowed_and_given_values(
     ],
 )
 def test_invalid_request_body_returns_400_naming_the_problem(
-    api_server: ApiServer, client: httpx.Client, path: str, body: str | bytes, field: str
+    api_server: ApiServer, client: httpx2.Client, path: str, body: str | bytes, field: str
 ) -> None:
     response = client.post(f"/api/v1/{path}", content=body, headers={"Content-Type": "application/json"})
     detail = assert_problem(response, 400)
@@ -364,12 +364,12 @@ def test_invalid_request_body_returns_400_naming_the_problem(
     assert api_server.operator.calls == []
 
 
-def test_a_large_body_is_refused(client: httpx.Client) -> None:
+def test_a_large_body_is_refused(client: httpx2.Client) -> None:
     response = client.post("/api/v1/failback", content=b'{"pair":"' + b"x" * 20_000 + b'"}')
     assert "limited to 16384 bytes" in assert_problem(response, 413)
 
 
-def test_request_to_move_many_pairs_accepts_up_to_1000_names(api_server: ApiServer, client: httpx.Client) -> None:
+def test_request_to_move_many_pairs_accepts_up_to_1000_names(api_server: ApiServer, client: httpx2.Client) -> None:
     long = f"{'x' * 63}--{'y' * 63}"
     response = client.post("/api/v1/plans", json={"path": "backup", "pairs": [PAIR] * 500 + [long] * 500})
     assert "no pair 'xxx" in assert_problem(response, 404)
@@ -378,7 +378,7 @@ def test_request_to_move_many_pairs_accepts_up_to_1000_names(api_server: ApiServ
     assert api_server.operator.calls == []
 
 
-def test_unsupported_http_method_returns_405_and_lists_the_allowed_methods(client: httpx.Client) -> None:
+def test_unsupported_http_method_returns_405_and_lists_the_allowed_methods(client: httpx2.Client) -> None:
     response = client.put("/api/v1/pauses")
     assert "openapi.json" in assert_problem(response, 405)
     assert set(response.headers["allow"].split(", ")) == {"GET", "POST", "OPTIONS"}
@@ -386,7 +386,7 @@ def test_unsupported_http_method_returns_405_and_lists_the_allowed_methods(clien
 
 
 def test_internal_error_is_logged_but_hidden_from_the_client(
-    api_server: ApiServer, client: httpx.Client, caplog: pytest.LogCaptureFixture
+    api_server: ApiServer, client: httpx2.Client, caplog: pytest.LogCaptureFixture
 ) -> None:
     api_server.operator.fleet = lambda: 1 / 0  # type: ignore[assignment, method-assign, return-value]
     assert assert_problem(client.get("/api/v1/fleet"), 500) == "internal error; see the controller's log"
@@ -412,7 +412,7 @@ def test_internal_error_is_logged_but_hidden_from_the_client(
     ],
 )
 def test_requests_without_valid_credentials_are_rejected(
-    api_server: ApiServer, anonymous: httpx.Client, headers: dict[str, Any]
+    api_server: ApiServer, anonymous: httpx2.Client, headers: dict[str, Any]
 ) -> None:
     for method, path in (
         *(
@@ -439,7 +439,7 @@ def test_requests_without_valid_credentials_are_rejected(
     assert api_server.operator.calls == []
 
 
-def test_healthz_needs_no_token_and_reports_problems(api_server: ApiServer, anonymous: httpx.Client) -> None:
+def test_healthz_needs_no_token_and_reports_problems(api_server: ApiServer, anonymous: httpx2.Client) -> None:
     response = anonymous.get("/healthz")
     assert (response.status_code, response.json()) == (200, {"status": "ok", "problems": [], "notes": []})
     api_server.notes.append("charts are kept elsewhere")
@@ -450,7 +450,7 @@ def test_healthz_needs_no_token_and_reports_problems(api_server: ApiServer, anon
     assert (response.status_code, response.json()) == (503, expected)
 
 
-def test_every_response_has_strict_security_headers(client: httpx.Client) -> None:
+def test_every_response_has_strict_security_headers(client: httpx2.Client) -> None:
     for path in (
         "/",
         "/login",
@@ -493,7 +493,7 @@ def test_token_file_is_created_once_and_refused_if_it_is_insecure(tmp_path: Path
 # --- Metrics ---------------------------------------------------------------------------------------------------------
 
 
-def test_metrics_parse_with_the_official_prometheus_parser(api_server: ApiServer, client: httpx.Client) -> None:
+def test_metrics_parse_with_the_official_prometheus_parser(api_server: ApiServer, client: httpx2.Client) -> None:
     api_server.operator.view = samples.hostile()
     assert list(text_string_to_metric_families(client.get("/metrics").text))
     api_server.operator.view = samples.troubled()
@@ -520,7 +520,7 @@ def test_prometheus_metrics_of_a_large_fleet_leave_out_the_series_for_each_pair(
 # --- Event stream ----------------------------------------------------------------------------------------------------
 
 
-def test_stream_sends_full_fleet_first_and_then_changes(api_server: ApiServer, client: httpx.Client) -> None:
+def test_stream_sends_full_fleet_first_and_then_changes(api_server: ApiServer, client: httpx2.Client) -> None:
     api_server.record_event("pi-1", "before")
     with client.stream("GET", "/api/v1/stream") as response:
         assert response.headers["content-type"].startswith("text/event-stream")
@@ -544,7 +544,7 @@ def test_stream_sends_full_fleet_first_and_then_changes(api_server: ApiServer, c
     assert [node["name"] for node in change["nodes"]] == [samples.OSAKA]
 
 
-def test_responses_are_gzipped_only_if_the_client_accepts_gzip(client: httpx.Client) -> None:
+def test_responses_are_gzipped_only_if_the_client_accepts_gzip(client: httpx2.Client) -> None:
     compressed = client.get("/api/v1/fleet", headers={"Accept-Encoding": "gzip"})
     assert compressed.headers["content-encoding"] == "gzip"
     plain = client.get("/api/v1/fleet", headers={"Accept-Encoding": "identity"})
@@ -552,7 +552,7 @@ def test_responses_are_gzipped_only_if_the_client_accepts_gzip(client: httpx.Cli
     assert compressed.json() == plain.json()
 
 
-def test_stream_is_gzipped_only_if_the_client_accepts_gzip(api_server: ApiServer, client: httpx.Client) -> None:
+def test_stream_is_gzipped_only_if_the_client_accepts_gzip(api_server: ApiServer, client: httpx2.Client) -> None:
     """Each message is compressed once for all clients; together the messages form one gzip stream."""
     for encoding in ("gzip, deflate", "identity"):
         with client.stream("GET", "/api/v1/stream", headers={"Accept-Encoding": encoding}) as response:
@@ -571,7 +571,7 @@ def test_stream_is_gzipped_only_if_the_client_accepts_gzip(api_server: ApiServer
             assert read_events(lines, 1)[0][0] == "change"
 
 
-def test_reconnecting_client_receives_missed_events_once_in_order(api_server: ApiServer, client: httpx.Client) -> None:
+def test_reconnecting_client_receives_missed_events_once_in_order(api_server: ApiServer, client: httpx2.Client) -> None:
     message = api_server.record_event("pi-1", "seen")
     missed = [api_server.record_event("pi-1", "missed 1"), api_server.record_event("pi-1", "missed 2")]
     decision = api_server.record_decision(PAIR)
@@ -595,7 +595,7 @@ def test_malformed_last_event_id_is_ignored(mark: str) -> None:
 
 
 def test_idle_event_stream_sends_pings(
-    api_server: ApiServer, client: httpx.Client, monkeypatch: pytest.MonkeyPatch
+    api_server: ApiServer, client: httpx2.Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(stream, "PING_AFTER_S", 0.05)
     with client.stream("GET", "/api/v1/stream") as response:
@@ -605,7 +605,7 @@ def test_idle_event_stream_sends_pings(
 
 
 def test_number_of_open_event_streams_is_limited(
-    api_server: ApiServer, client: httpx.Client, monkeypatch: pytest.MonkeyPatch
+    api_server: ApiServer, client: httpx2.Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(stream, "MAX_SUBSCRIBERS", 1)
     with client.stream("GET", "/api/v1/stream") as response:
@@ -617,7 +617,7 @@ def test_number_of_open_event_streams_is_limited(
 
 
 def test_stalled_stream_client_is_dropped_without_blocking_others(
-    api_server: ApiServer, client: httpx.Client, monkeypatch: pytest.MonkeyPatch
+    api_server: ApiServer, client: httpx2.Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(stream, "SEND_TIMEOUT_S", 0.5)
     api_server.operator.view = samples.large()
@@ -635,7 +635,7 @@ def test_stalled_stream_client_is_dropped_without_blocking_others(
             assert read_events(lines, 1)[0][2]["text"] == "still here"
 
 
-def test_stopping_the_server_closes_open_streams(api_server: ApiServer, client: httpx.Client) -> None:
+def test_stopping_the_server_closes_open_streams(api_server: ApiServer, client: httpx2.Client) -> None:
     with client.stream("GET", "/api/v1/stream") as response:
         lines = response.iter_lines()
         read_events(lines, 1)
@@ -903,7 +903,9 @@ def test_http_server_installs_no_signal_handlers(api_server: ApiServer) -> None:
     async def run() -> None:
         serving = asyncio.ensure_future(serve(app, HttpConfig(host="127.0.0.2", port=api_server.port)))
         handlers["before"] = [signal.getsignal(signum) for signum in signals]
-        async with httpx.AsyncClient(base_url=f"http://127.0.0.2:{api_server.port}", timeout=DEFAULT_TIMEOUT_S) as http:
+        async with httpx2.AsyncClient(
+            base_url=f"http://127.0.0.2:{api_server.port}", timeout=DEFAULT_TIMEOUT_S
+        ) as http:
             # The server starts listening as soon as its task first runs, so the request waits until it is served.
             await asyncio.sleep(0)
             assert (await http.get("/healthz")).status_code == 200

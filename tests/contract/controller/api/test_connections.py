@@ -8,7 +8,7 @@ from email.utils import parsedate_to_datetime
 from ipaddress import ip_network
 from pathlib import Path
 
-import httpx
+import httpx2
 import pytest
 from msgspec.structs import replace
 
@@ -29,7 +29,7 @@ UNFINISHED = {
 
 @pytest.mark.parametrize("sent", UNFINISHED)
 def test_idle_connections_do_not_lock_out_other_clients(
-    api_server: ApiServer, client: httpx.Client, sent: str, caplog: pytest.LogCaptureFixture
+    api_server: ApiServer, client: httpx2.Client, sent: str, caplog: pytest.LogCaptureFixture
 ) -> None:
     with (
         client.stream("GET", "/api/v1/stream") as stream,
@@ -45,7 +45,7 @@ def test_idle_connections_do_not_lock_out_other_clients(
     assert not [record.message for record in caplog.records if record.levelname == "ERROR"]
 
 
-def test_responses_on_a_kept_connection_are_dated_and_do_not_wait_for_an_acknowledgement(client: httpx.Client) -> None:
+def test_responses_on_a_kept_connection_are_dated_and_do_not_wait_for_an_acknowledgement(client: httpx2.Client) -> None:
     client.get("/healthz")
     started = time.time()
     responses = [client.get("/healthz") for _ in range(20)]
@@ -63,14 +63,14 @@ def test_tailnet_listener_serves_only_clients_in_the_tailnet(tmp_path: Path, mon
     server._http = replace(server._http, url=url)
 
     def get(base: str, source: str) -> int:
-        with httpx.Client(transport=httpx.HTTPTransport(local_address=source), trust_env=False) as client:
+        with httpx2.Client(transport=httpx2.HTTPTransport(local_address=source), trust_env=False) as client:
             return client.get(f"{base}/login").status_code
 
     with server:
         assert get(server.url, "127.0.0.1") == get(url, "127.0.0.10") == 200
-        with pytest.raises(httpx.TransportError):
+        with pytest.raises(httpx2.TransportError):
             get(url, "127.0.0.2")
-        with pytest.raises(httpx.ConnectError):
+        with pytest.raises(httpx2.ConnectError):
             get(f"http://127.0.0.11:{server.port}", "127.0.0.10")
 
 
@@ -81,7 +81,7 @@ def test_tailnet_listener_needs_no_address_and_survives_a_taken_port(caplog: pyt
     assert "check http.url" in caplog.text
 
 
-def test_idle_authenticated_connections_do_not_block_new_requests(api_server: ApiServer, client: httpx.Client) -> None:
+def test_idle_authenticated_connections_do_not_block_new_requests(api_server: ApiServer, client: httpx2.Client) -> None:
     request = f"GET /api/v1/me HTTP/1.1\r\nHost: x\r\nAuthorization: Bearer {TOKEN}\r\n\r\n".encode()
     with idle_clients(api_server.port, 350, request):
         assert client.get("/api/v1/fleet").status_code == 200
@@ -96,7 +96,7 @@ def test_only_a_limited_number_of_large_unfinished_requests_are_kept_open(api_se
 
 
 def test_unfinished_requests_time_out_but_event_streams_do_not(
-    api_server: ApiServer, client: httpx.Client, monkeypatch: pytest.MonkeyPatch
+    api_server: ApiServer, client: httpx2.Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     with client.stream("GET", "/api/v1/stream") as stream, ExitStack() as stack:
         idle = [stack.enter_context(idle_clients(api_server.port, 1, sent))[0] for sent in UNFINISHED.values()]

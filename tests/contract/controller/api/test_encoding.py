@@ -8,7 +8,7 @@ from contextlib import closing
 from http.client import HTTPConnection
 from pathlib import Path
 
-import httpx
+import httpx2
 import pytest
 
 from contract.api_harness import TOKEN, ApiServer
@@ -38,7 +38,7 @@ def with_parameters(template: str, text: str = "a") -> str:
 
 
 def send(server: ApiServer, method: str, target: str, body: bytes = b"", media_type: str = JSON) -> tuple[int, str]:
-    """Send a request unchanged. httpx would repair its URL."""
+    """Send a request unchanged. httpx2 would repair its URL."""
     with closing(HTTPConnection("127.0.0.1", server.port, timeout=DEFAULT_TIMEOUT_S)) as connection:
         connection.request(method, target, body, {"Authorization": f"Bearer {TOKEN}", "Content-Type": media_type})
         response = connection.getresponse()
@@ -63,7 +63,7 @@ def test_every_route_refuses_bad_percent_encoding(api_server: ApiServer) -> None
             assert (status, "the URL's" in answer) == (400, True), (method, target, answer)
 
 
-def test_every_body_refuses_an_escaped_lone_surrogate(api_server: ApiServer, client: httpx.Client) -> None:
+def test_every_body_refuses_an_escaped_lone_surrogate(api_server: ApiServer, client: httpx2.Client) -> None:
     for template, operations in client.get("/api/v1/openapi.json").json()["paths"].items():
         for method in (method for method, operation in operations.items() if "requestBody" in operation):
             for body in (rb'{"reason": "\ud800"}', rb'{"name": "\udc00 "}', rb'{"\ud800x": 1}'):

@@ -10,7 +10,7 @@ from datetime import datetime
 from pathlib import Path
 from typing import Any
 
-import httpx
+import httpx2
 import pytest
 
 import wording
@@ -41,13 +41,13 @@ def archive_reports(api_server: ApiServer, started_at: float, seconds: int) -> N
     until(lambda: not api_server.archive._queue, "the writer has taken all in")
 
 
-def get_json(client: httpx.Client, path: str, **params: Any) -> Any:
+def get_json(client: httpx2.Client, path: str, **params: Any) -> Any:
     response = client.get(f"/api/v1/{path}", params=params)
     assert response.status_code == 200, response.text
     return response.json()
 
 
-def test_node_history_returns_reported_metrics_and_links(api_server: ApiServer, client: httpx.Client) -> None:
+def test_node_history_returns_reported_metrics_and_links(api_server: ApiServer, client: httpx2.Client) -> None:
     started_at = time.time() - 300
     archive_reports(api_server, started_at, 300)
     body = get_json(client, f"nodes/{A}/history", range="1h")
@@ -70,14 +70,14 @@ def test_node_history_returns_reported_metrics_and_links(api_server: ApiServer, 
         assert (filtered["links"], filtered["columns"]) == (expected, full["columns"])
 
 
-def get_csv(client: httpx.Client, path: str, **params: Any) -> list[dict[str, str]]:
+def get_csv(client: httpx2.Client, path: str, **params: Any) -> list[dict[str, str]]:
     response = client.get(f"/api/v1/{path}", params=params)
     assert response.status_code == 200, response.text
     assert response.headers["content-type"].startswith("text/csv")
     return list(csv.DictReader(response.text.splitlines()))
 
 
-def test_history_can_be_exported_as_csv(api_server: ApiServer, client: httpx.Client) -> None:
+def test_history_can_be_exported_as_csv(api_server: ApiServer, client: httpx2.Client) -> None:
     started_at = time.time() - 300
     archive_reports(api_server, started_at, 300)
     params = {"since": started_at, "until": started_at + 300, "step": 60}
@@ -91,7 +91,7 @@ def test_history_can_be_exported_as_csv(api_server: ApiServer, client: httpx.Cli
     assert rows[1][f"direct {A}"] == "1.0"
 
 
-def test_pair_history_accepts_node_names_in_either_order(api_server: ApiServer, client: httpx.Client) -> None:
+def test_pair_history_accepts_node_names_in_either_order(api_server: ApiServer, client: httpx2.Client) -> None:
     archive_reports(api_server, time.time() - 120, 120)
     body = get_json(client, f"links/{PAIR}/history", range="1h")
     assert body["pair"] == PAIR
@@ -103,14 +103,14 @@ def test_pair_history_accepts_node_names_in_either_order(api_server: ApiServer, 
     assert reversed_body["ends"] == body["ends"]
 
 
-def test_a_node_without_history_has_an_empty_chart(client: httpx.Client) -> None:
+def test_a_node_without_history_has_an_empty_chart(client: httpx2.Client) -> None:
     body = get_json(client, f"nodes/{A}/history", range="30d")
     assert (body["at"], body["columns"]) == ([], [])
     assert get_json(client, f"links/{PAIR}/history")["ends"][0]["shares"]["direct"] is None
 
 
 def test_sparklines_endpoint_returns_data_for_every_node_that_sends_reports(
-    api_server: ApiServer, client: httpx.Client
+    api_server: ApiServer, client: httpx2.Client
 ) -> None:
     assert get_json(client, "sparklines")["nodes"] == {}
     last = time.time()
@@ -141,25 +141,25 @@ def test_sparklines_endpoint_returns_data_for_every_node_that_sends_reports(
 )
 @pytest.mark.parametrize("path", [f"nodes/{A}/history", f"links/{PAIR}/history"])
 def test_invalid_history_query_returns_400_with_explanation(
-    client: httpx.Client, path: str, params: dict[str, Any], expected: str
+    client: httpx2.Client, path: str, params: dict[str, Any], expected: str
 ) -> None:
     assert expected in assert_problem(client.get(f"/api/v1/{path}", params=params), 400)
 
 
-def test_history_query_since_time_zero_is_accepted(client: httpx.Client) -> None:
+def test_history_query_since_time_zero_is_accepted(client: httpx2.Client) -> None:
     assert get_json(client, f"nodes/{A}/history", since=0)["at"] == []
 
 
-def test_history_rejects_unknown_names_and_anonymous_clients(api_server: ApiServer, client: httpx.Client) -> None:
+def test_history_rejects_unknown_names_and_anonymous_clients(api_server: ApiServer, client: httpx2.Client) -> None:
     assert wording.SUGGESTION in assert_problem(client.get(f"/api/v1/nodes/{A}x/history"), 404)
     assert "no pair" in assert_problem(client.get("/api/v1/links/a--b/history"), 404)
-    with httpx.Client(base_url=api_server.url, timeout=DEFAULT_TIMEOUT_S) as anonymous:
+    with httpx2.Client(base_url=api_server.url, timeout=DEFAULT_TIMEOUT_S) as anonymous:
         for path in (f"nodes/{A}/history", f"links/{PAIR}/history", "sparklines"):
             assert_problem(anonymous.get(f"/api/v1/{path}"), 401)
     assert TOKEN
 
 
-def test_events_and_decisions_can_be_filtered_by_time(api_server: ApiServer, client: httpx.Client) -> None:
+def test_events_and_decisions_can_be_filtered_by_time(api_server: ApiServer, client: httpx2.Client) -> None:
     first, second = api_server.record_event(A, "one"), api_server.record_event(A, "two")
     decision = api_server.record_decision(PAIR)
     at = second.at
@@ -176,9 +176,9 @@ def test_events_and_decisions_can_be_filtered_by_time(api_server: ApiServer, cli
 
 def test_chart_data_from_agents_reports_survives_a_controller_restart(tmp_path: Path) -> None:
     def chart() -> Any:
-        with contextlib.suppress(httpx.TransportError):
+        with contextlib.suppress(httpx2.TransportError):
             url = f"http://127.0.0.1:{controller.port}/api/v1/nodes/pi/history?range=1h"
-            response = httpx.get(url, headers={"Authorization": f"Bearer {PROCESS_TOKEN}"}, timeout=10)
+            response = httpx2.get(url, headers={"Authorization": f"Bearer {PROCESS_TOKEN}"}, timeout=10)
             if response.status_code == 200 and response.json()["at"]:
                 return response.json()
         return None

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-import httpx
+import httpx2
 import msgspec
 import pytest
 
@@ -20,18 +20,18 @@ OPEN_ID = 12
 
 
 @pytest.fixture
-def client(api_server: ApiServer) -> Iterator[httpx.Client]:
+def client(api_server: ApiServer) -> Iterator[httpx2.Client]:
     headers = {"Authorization": f"Bearer {TOKEN}", "X-Vagus-Who": "ines"}
-    with httpx.Client(base_url=api_server.url, headers=headers, timeout=DEFAULT_TIMEOUT_S) as client:
+    with httpx2.Client(base_url=api_server.url, headers=headers, timeout=DEFAULT_TIMEOUT_S) as client:
         yield client
 
 
-def incident_ids(response: httpx.Response) -> list[int]:
+def incident_ids(response: httpx2.Response) -> list[int]:
     assert response.status_code == 200, response.text
     return [incident["id"] for incident in response.json()]
 
 
-def test_incident_list_supports_filters_and_pagination(api_server: ApiServer, client: httpx.Client) -> None:
+def test_incident_list_supports_filters_and_pagination(api_server: ApiServer, client: httpx2.Client) -> None:
     for number in range(1, 8):
         api_server.store.record_incident(incident_samples.past_spike_incident(number))
     current = incident_samples.osaka_overlay_incident()
@@ -49,7 +49,7 @@ def test_incident_list_supports_filters_and_pagination(api_server: ApiServer, cl
     assert "limit" in assert_problem(client.get("/api/v1/incidents?limit=0"), 400)
 
 
-def test_incident_endpoint_returns_open_and_stored_incidents(api_server: ApiServer, client: httpx.Client) -> None:
+def test_incident_endpoint_returns_open_and_stored_incidents(api_server: ApiServer, client: httpx2.Client) -> None:
     api_server.store.record_incident(incident_samples.past_spike_incident())
     response = client.get(f"/api/v1/incidents/{OPEN_ID}")
     assert msgspec.json.decode(response.content, type=IncidentView) == incident_samples.osaka_overlay_incident()
@@ -60,7 +60,7 @@ def test_incident_endpoint_returns_open_and_stored_incidents(api_server: ApiServ
     assert_problem(client.get("/api/v1/incidents/x"), 404)
 
 
-def test_incident_can_be_acknowledged_annotated_and_resolved(api_server: ApiServer, client: httpx.Client) -> None:
+def test_incident_can_be_acknowledged_annotated_and_resolved(api_server: ApiServer, client: httpx2.Client) -> None:
     url = f"/api/v1/incidents/{OPEN_ID}"
     assert client.post(f"{url}/acknowledge").json()["acknowledged_by"] == "ines"
     assert client.post(f"{url}/note", json={"text": "the provider knows"}).status_code == 200
@@ -87,13 +87,13 @@ def test_incident_can_be_acknowledged_annotated_and_resolved(api_server: ApiServ
 
 def test_incident_endpoints_require_authentication(api_server: ApiServer) -> None:
     for path in ("", f"/{OPEN_ID}"):
-        assert_problem(httpx.get(f"{api_server.url}/api/v1/incidents{path}", timeout=DEFAULT_TIMEOUT_S), 401)
+        assert_problem(httpx2.get(f"{api_server.url}/api/v1/incidents{path}", timeout=DEFAULT_TIMEOUT_S), 401)
     assert_problem(
-        httpx.post(f"{api_server.url}/api/v1/incidents/{OPEN_ID}/acknowledge", timeout=DEFAULT_TIMEOUT_S), 401
+        httpx2.post(f"{api_server.url}/api/v1/incidents/{OPEN_ID}/acknowledge", timeout=DEFAULT_TIMEOUT_S), 401
     )
 
 
-def test_event_stream_delivers_incident_updates(api_server: ApiServer, client: httpx.Client) -> None:
+def test_event_stream_delivers_incident_updates(api_server: ApiServer, client: httpx2.Client) -> None:
     with client.stream("GET", "/api/v1/stream") as response:
         lines = response.iter_lines()
         assert next(line for line in lines if line.startswith("event:")) == "event: fleet"
@@ -103,7 +103,7 @@ def test_event_stream_delivers_incident_updates(api_server: ApiServer, client: h
         assert msgspec.json.decode(data, type=IncidentView) == incident_samples.osaka_overlay_incident()
 
 
-def test_metrics_count_open_incidents_by_severity(api_server: ApiServer, client: httpx.Client) -> None:
+def test_metrics_count_open_incidents_by_severity(api_server: ApiServer, client: httpx2.Client) -> None:
     briefs = (incident_samples.brief(incident_samples.osaka_overlay_incident()),)
     api_server.operator.view = msgspec.structs.replace(api_server.operator.view, incidents=briefs)
     text = client.get("/metrics").text
@@ -152,7 +152,7 @@ def test_store_keeps_only_the_latest_version_of_each_incident(api_server: ApiSer
 # --- Notifications ---------------------------------------------------------------------------------------------------
 
 
-def test_notification_channels_can_be_listed_and_tested(api_server: ApiServer, client: httpx.Client) -> None:
+def test_notification_channels_can_be_listed_and_tested(api_server: ApiServer, client: httpx2.Client) -> None:
     response = client.get("/api/v1/notifications")
     assert msgspec.json.decode(response.content, type=tuple[ChannelView, ...]) == incident_samples.channels()
     assert client.post("/api/v1/notifications/test", json={"channel": "ops"}).json()["delivered"] is True

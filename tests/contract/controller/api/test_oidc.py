@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
 
-import httpx
+import httpx2
 import pytest
 from joserfc import jwt
 from joserfc.jwk import OctKey
@@ -37,25 +37,25 @@ def api_server(provider: FakeOidcProvider, tmp_path: Path) -> Iterator[ApiServer
         yield api_server
 
 
-def follow_sign_in(api_server: ApiServer, client: httpx.Client, next_url: str = "") -> httpx.Response:
+def follow_sign_in(api_server: ApiServer, client: httpx2.Client, next_url: str = "") -> httpx2.Response:
     """Follow the sign-in redirects to the provider and back like a browser, and return the last response."""
     redirect = client.get("/login/oidc", params={"next": next_url} if next_url else None)
     if redirect.status_code != 303:
         return redirect
-    authorized = httpx.get(redirect.headers["location"], timeout=DEFAULT_TIMEOUT_S)
+    authorized = httpx2.get(redirect.headers["location"], timeout=DEFAULT_TIMEOUT_S)
     callback = authorized.headers["location"]
     assert callback.startswith(f"{PUBLIC_URL}/login/oidc/callback?")
     return client.get(callback.removeprefix(PUBLIC_URL))
 
 
 @pytest.fixture
-def client(api_server: ApiServer) -> Iterator[httpx.Client]:
+def client(api_server: ApiServer) -> Iterator[httpx2.Client]:
     with anonymous_client(api_server) as client:
         yield client
 
 
 def test_oidc_operator_can_sign_in_and_send_commands(
-    api_server: ApiServer, client: httpx.Client, provider: FakeOidcProvider
+    api_server: ApiServer, client: httpx2.Client, provider: FakeOidcProvider
 ) -> None:
     assert "Sign in with 127.0.0.1" in client.get("/login").text
     response = follow_sign_in(api_server, client, "/events?subject=a")
@@ -80,7 +80,7 @@ def test_oidc_operator_can_sign_in_and_send_commands(
 
 
 def test_oidc_viewer_cannot_send_commands(
-    api_server: ApiServer, client: httpx.Client, provider: FakeOidcProvider
+    api_server: ApiServer, client: httpx2.Client, provider: FakeOidcProvider
 ) -> None:
     provider.claims["email"] = "vera@example.org"
     assert follow_sign_in(api_server, client).headers["location"] == "/"
@@ -93,7 +93,7 @@ def test_oidc_viewer_cannot_send_commands(
     "claims", [{"email": "mallory@example.org"}, {"email_verified": False}, {"email": {"ines@example.org": 1}}]
 )
 def test_oidc_user_without_a_role_is_rejected(
-    api_server: ApiServer, client: httpx.Client, provider: FakeOidcProvider, claims: dict[str, Any]
+    api_server: ApiServer, client: httpx2.Client, provider: FakeOidcProvider, claims: dict[str, Any]
 ) -> None:
     provider.claims |= claims
     response = follow_sign_in(api_server, client)
@@ -103,7 +103,7 @@ def test_oidc_user_without_a_role_is_rejected(
 
 
 def test_reason_why_the_provider_refused_a_sign_in_is_shown_with_html_escaped(
-    api_server: ApiServer, client: httpx.Client, provider: FakeOidcProvider
+    api_server: ApiServer, client: httpx2.Client, provider: FakeOidcProvider
 ) -> None:
     provider.refusal = "not at <b>night</b>"
     response = follow_sign_in(api_server, client)
@@ -111,7 +111,7 @@ def test_reason_why_the_provider_refused_a_sign_in_is_shown_with_html_escaped(
     assert "not at &lt;b&gt;night&lt;/b&gt;" in response.text
 
 
-def test_oidc_callback_refuses_a_cookie_that_contains_deeply_nested_json(client: httpx.Client) -> None:
+def test_oidc_callback_refuses_a_cookie_that_contains_deeply_nested_json(client: httpx2.Client) -> None:
     cookie = (b'{"x":' + b"[" * 20_000).hex()
     response = client.get("/login/oidc/callback", headers={"Cookie": f"{STATE_COOKIE}={cookie}"})
     assert response.status_code == 403
@@ -185,7 +185,7 @@ def with_claims(**overrides: Any) -> Callable[[FakeOidcProvider, dict[str, Any]]
 @pytest.mark.filterwarnings("ignore::joserfc.errors.SecurityWarning")
 def test_forged_or_invalid_id_tokens_are_rejected(
     api_server: ApiServer,
-    client: httpx.Client,
+    client: httpx2.Client,
     provider: FakeOidcProvider,
     forge: Callable[[FakeOidcProvider, dict[str, Any]], str],
 ) -> None:
@@ -198,12 +198,12 @@ def test_forged_or_invalid_id_tokens_are_rejected(
 
 
 def test_callback_without_matching_sign_in_attempt_is_rejected(
-    api_server: ApiServer, client: httpx.Client, provider: FakeOidcProvider
+    api_server: ApiServer, client: httpx2.Client, provider: FakeOidcProvider
 ) -> None:
     """Covers a callback from another browser, a replayed callback and an expired one."""
     redirect = client.get("/login/oidc")
     callback = (
-        httpx.get(redirect.headers["location"], timeout=DEFAULT_TIMEOUT_S).headers["location"].removeprefix(PUBLIC_URL)
+        httpx2.get(redirect.headers["location"], timeout=DEFAULT_TIMEOUT_S).headers["location"].removeprefix(PUBLIC_URL)
     )
     with anonymous_client(api_server) as victim:
         assert "did not start in this browser" in victim.get(callback).text
@@ -223,7 +223,7 @@ def test_callback_without_matching_sign_in_attempt_is_rejected(
 
 
 def test_provider_keys_are_refetched_after_rotation(
-    api_server: ApiServer, client: httpx.Client, provider: FakeOidcProvider
+    api_server: ApiServer, client: httpx2.Client, provider: FakeOidcProvider
 ) -> None:
     assert follow_sign_in(api_server, client).status_code == 303
     provider.key = new_key()
@@ -347,17 +347,17 @@ def test_role_is_derived_from_the_configured_claim(claim: str, claims: dict[str,
     assert role_from_claims(oidc, claims) == role
 
 
-def new_token(client: httpx.Client, name: str = "ci") -> dict[str, str]:
+def new_token(client: httpx2.Client, name: str = "ci") -> dict[str, str]:
     made = client.post("/api/v1/tokens", json={"name": name, "role": "operator"}, headers=PAGE_HEADERS).json()
     assert made["token"]["needs_sign_in"]
     return {"Authorization": f"Bearer {made['secret']}"}
 
 
 def role_of(api_server: ApiServer, headers: dict[str, str]) -> str | None:
-    return httpx.get(f"{api_server.url}/api/v1/me", headers=headers).json().get("role")
+    return httpx2.get(f"{api_server.url}/api/v1/me", headers=headers).json().get("role")
 
 
-def test_token_lasts_no_longer_than_the_latest_sign_in(api_server: ApiServer, client: httpx.Client) -> None:
+def test_token_lasts_no_longer_than_the_latest_sign_in(api_server: ApiServer, client: httpx2.Client) -> None:
     follow_sign_in(api_server, client)
     token = new_token(client)
     for day, signs_in, role, warnings in (

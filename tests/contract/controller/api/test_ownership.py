@@ -9,7 +9,7 @@ import re
 from collections.abc import Iterator
 from itertools import count, product
 
-import httpx
+import httpx2
 import pytest
 
 from accounts_under_test import PASSWORD, VIEWER, VIEWER_PASSWORD
@@ -35,10 +35,10 @@ PUBLIC_ROUTES = {
 
 
 class Site:
-    def __init__(self, server: ApiServer, client: httpx.Client) -> None:
+    def __init__(self, server: ApiServer, client: httpx2.Client) -> None:
         self._server, self._client, self._numbers = server, client, count()
 
-    def send(self, caller: Headers, route: str, **body: object) -> httpx.Response:
+    def send(self, caller: Headers, route: str, **body: object) -> httpx2.Response:
         method, path = route.split()
         url = path if path.startswith("/") else f"/api/v1/{path}"
         self._client.cookies.clear()
@@ -83,7 +83,7 @@ def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Site]:
     settings = {"url": "https://vagus.example.org", "oidc": oidc, "public_status": PublicStatusConfig(title="Home")}
     with (
         ApiServer(database, **settings) as server,
-        httpx.Client(base_url=server.url, headers={"Connection": "close"}, timeout=DEFAULT_TIMEOUT_S) as client,
+        httpx2.Client(base_url=server.url, headers={"Connection": "close"}, timeout=DEFAULT_TIMEOUT_S) as client,
     ):
         site = Site(server, client)
         site.send(FILE_TOKEN, "POST users", name="ines", role="viewer", password=PASSWORD).raise_for_status()

@@ -7,7 +7,7 @@ import time
 from collections.abc import Iterator
 from contextlib import ExitStack
 
-import httpx
+import httpx2
 import pytest
 
 from accounts_under_test import PASSWORD, VIEWER, VIEWER_PASSWORD
@@ -15,7 +15,7 @@ from contract.api_harness import TOKEN, ApiServer
 from contract.webhook_receiver import WebhookReceiver
 from vagus_lab.polling import DEFAULT_TIMEOUT_S
 
-Callers = dict[str, httpx.Client]
+Callers = dict[str, httpx2.Client]
 PEOPLE = {"viewer", "operator", "file"}
 OPERATORS = {"operator token", "operator", "file"}
 MANAGERS = {"operator", "file"}
@@ -68,7 +68,7 @@ def callers(api_server: ApiServer) -> Iterator[Callers]:
             "headers": {"X-Vagus-Request": "page"},
             "timeout": DEFAULT_TIMEOUT_S,
         }
-        clients = {name: stack.enter_context(httpx.Client(**options)) for name in (*sorted(EVERYBODY), "nobody")}
+        clients = {name: stack.enter_context(httpx2.Client(**options)) for name in (*sorted(EVERYBODY), "nobody")}
         clients["file"].headers["Authorization"] = f"Bearer {TOKEN}"
         for role, user, password in (("operator", "operator", PASSWORD), ("viewer", VIEWER, VIEWER_PASSWORD)):
             clients[role].post(f"{api_server.url}/login", data={"user": user, "password": password})

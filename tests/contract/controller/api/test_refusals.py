@@ -9,7 +9,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any, NamedTuple
 
-import httpx
+import httpx2
 import pytest
 from typer.testing import CliRunner
 
@@ -44,7 +44,7 @@ class CtlResult(NamedTuple):
 class RefusalHarness:
     """A controller for the nodes a, b and c, with access through both `vagusctl` and the API."""
 
-    def __init__(self, api_server: ApiServer, operator: EngineOperator, client: httpx.Client) -> None:
+    def __init__(self, api_server: ApiServer, operator: EngineOperator, client: httpx2.Client) -> None:
         self.api_server, self.client = api_server, client
         self.controller = operator.harness
 
@@ -83,7 +83,7 @@ def harness(tmp_path: Path) -> Iterator[RefusalHarness]:
     operator.harness.answer()
     with (
         api_server,
-        httpx.Client(
+        httpx2.Client(
             base_url=f"{api_server.url}/api/v1", headers={"authorization": f"Bearer {TOKEN}"}, timeout=60
         ) as client,
     ):

@@ -10,7 +10,7 @@ from datetime import date, timedelta
 from pathlib import Path
 from typing import Any
 
-import httpx
+import httpx2
 import msgspec
 import pytest
 from msgspec.structs import replace
@@ -31,9 +31,9 @@ WINDOW = {"at": "Sun 02:00-04:00", "reason": "router firmware", "scope": "site",
 
 
 @pytest.fixture
-def api(api_server: ApiServer) -> Iterator[httpx.Client]:
+def api(api_server: ApiServer) -> Iterator[httpx2.Client]:
     headers = {"Authorization": f"Bearer {TOKEN}", "X-Vagus-Who": "ines"}
-    with httpx.Client(base_url=f"{api_server.url}/api/v1", headers=headers, timeout=DEFAULT_TIMEOUT_S) as client:
+    with httpx2.Client(base_url=f"{api_server.url}/api/v1", headers=headers, timeout=DEFAULT_TIMEOUT_S) as client:
         yield client
 
 
@@ -43,7 +43,7 @@ def ctl(api_server: ApiServer) -> Callable[..., subprocess.CompletedProcess[str]
     return lambda *arguments: vagusctl(*arguments, env=environment)
 
 
-def test_maintenance_window_can_be_added_and_removed(api_server: ApiServer, api: httpx.Client) -> None:
+def test_maintenance_window_can_be_added_and_removed(api_server: ApiServer, api: httpx2.Client) -> None:
     created = api.post("/windows", json=WINDOW)
     assert created.status_code == 201
     minutes = {"weekly": True, "spans": [[8760, 8880]]}
@@ -80,7 +80,7 @@ def test_maintenance_window_can_be_added_and_removed(api_server: ApiServer, api:
     ],
 )
 def test_invalid_maintenance_window_is_rejected_with_a_specific_error(
-    api: httpx.Client, change: dict[str, str], status: int, expected: str
+    api: httpx2.Client, change: dict[str, str], status: int, expected: str
 ) -> None:
     refused = api.post("/windows", json=WINDOW | change)
     assert refused.status_code == status
@@ -120,7 +120,7 @@ def test_vagusctl_adds_removes_and_restores_maintenance_windows(
 CHANNEL = {"name": "ops", "severities": ["critical"], "quiet": ["* 22:00-06:00"]}
 
 
-def test_wait_and_reminders_are_stored_only_while_they_are_explicit(api_server: ApiServer, api: httpx.Client) -> None:
+def test_wait_and_reminders_are_stored_only_while_they_are_explicit(api_server: ApiServer, api: httpx2.Client) -> None:
     def stored() -> dict[str, float]:
         [channel] = json.loads(msgspec.json.encode(api_server.settings.config.notify.channel))
         return {key: value for key, value in channel.items() if key in explicit}
@@ -135,7 +135,7 @@ def test_wait_and_reminders_are_stored_only_while_they_are_explicit(api_server: 
 
 
 def test_url_of_a_notification_channel_is_stored_privately_and_never_returned(
-    api_server: ApiServer, api: httpx.Client, tmp_path: Path
+    api_server: ApiServer, api: httpx2.Client, tmp_path: Path
 ) -> None:
     url = f"json://127.0.0.1:9/{SECRET}"
     assert api.post("/notifications", json=CHANNEL | {"url": url}).status_code == 204
@@ -169,7 +169,7 @@ def test_url_of_a_notification_channel_is_stored_privately_and_never_returned(
     ],
 )
 def test_invalid_channel_is_rejected_with_a_specific_error(
-    api_server: ApiServer, api: httpx.Client, change: dict[str, Any], expected: str
+    api_server: ApiServer, api: httpx2.Client, change: dict[str, Any], expected: str
 ) -> None:
     refused = api.post("/notifications", json=CHANNEL | {"url": "json://127.0.0.1:9/x"} | change)
     assert refused.status_code == 409
@@ -178,7 +178,7 @@ def test_invalid_channel_is_rejected_with_a_specific_error(
     assert api_server.settings.versions == ()
 
 
-def test_channels_from_settings_file_cannot_be_changed_by_api(api_server: ApiServer, api: httpx.Client) -> None:
+def test_channels_from_settings_file_cannot_be_changed_by_api(api_server: ApiServer, api: httpx2.Client) -> None:
     from_file = Channel(name="ops", url="json://127.0.0.1:9/x")
     api_server.settings.reload(replace(FILE_CONFIG, notify=NotifyConfig(channel=(from_file,))))
     assert [(notification["name"], notification["in_file"]) for notification in api.get("/notifications").json()] == [
@@ -194,10 +194,10 @@ def test_channels_from_settings_file_cannot_be_changed_by_api(api_server: ApiSer
         assert "in the settings file" in response.json()["detail"]
 
 
-def test_api_token_cannot_add_a_notification_channel(api_server: ApiServer, api: httpx.Client) -> None:
+def test_api_token_cannot_add_a_notification_channel(api_server: ApiServer, api: httpx2.Client) -> None:
     """Otherwise, anyone with a leaked token could keep receiving notifications after it is revoked."""
     secret = api.post("/tokens", json={"name": "ci", "role": "operator"}).json()["secret"]
-    response = httpx.post(
+    response = httpx2.post(
         f"{api_server.url}/api/v1/notifications",
         json=CHANNEL | {"url": "json://127.0.0.1:9/x"},
         headers={"Authorization": f"Bearer {secret}"},
@@ -207,7 +207,7 @@ def test_api_token_cannot_add_a_notification_channel(api_server: ApiServer, api:
 
 
 def test_health_rules_can_be_set_exported_and_removed(
-    api_server: ApiServer, api: httpx.Client, ctl: Callable[..., subprocess.CompletedProcess[str]]
+    api_server: ApiServer, api: httpx2.Client, ctl: Callable[..., subprocess.CompletedProcess[str]]
 ) -> None:
     assert "ignored" in ctl("health", "ignore", "/mnt/usb", "--node", "pi-osaka").stdout
     assert "such as k3s.service" in ctl("health", "require", "k3s").stderr
@@ -240,7 +240,7 @@ def test_mute_replaces_the_earlier_one_and_outlasts_a_restored_version(
 
 
 def test_thresholds_can_be_set_exported_and_removed(
-    api_server: ApiServer, api: httpx.Client, ctl: Callable[..., subprocess.CompletedProcess[str]]
+    api_server: ApiServer, api: httpx2.Client, ctl: Callable[..., subprocess.CompletedProcess[str]]
 ) -> None:
     assert "no thresholds" in ctl("thresholds").stdout
     created = ctl(
@@ -268,7 +268,7 @@ def test_thresholds_can_be_set_exported_and_removed(
 
 
 def test_change_keeps_the_other_thresholds_and_set_names_those_it_removes(
-    api_server: ApiServer, api: httpx.Client, ctl: Callable[..., subprocess.CompletedProcess[str]]
+    api_server: ApiServer, api: httpx2.Client, ctl: Callable[..., subprocess.CompletedProcess[str]]
 ) -> None:
     for options in ("--disk 80 --memory 70", "--load 14", "--memory default"):
         assert ctl("thresholds", "change", "--node", "PI-Osaka", *options.split()).returncode == 0
@@ -284,7 +284,7 @@ def test_change_keeps_the_other_thresholds_and_set_names_those_it_removes(
 
 def test_api_accepts_names_in_any_case_and_informally_written_times_and_numbers(
     api_server: ApiServer,
-    api: httpx.Client,
+    api: httpx2.Client,
     ctl: Callable[..., subprocess.CompletedProcess[str]],
     webhook: WebhookReceiver,
 ) -> None:

@@ -6,7 +6,7 @@ import time
 from functools import partial
 from pathlib import Path
 
-import httpx
+import httpx2
 import pytest
 
 from contract.controller_process import TOKEN, ControllerProcess
@@ -16,7 +16,7 @@ from vagus_lab import polling
 from vagus_lab.mosquitto import Mosquitto
 from vagus_lab.polling import DEFAULT_TIMEOUT_S
 
-until = partial(polling.until, every_s=0.2, ignoring=(httpx.TransportError,))
+until = partial(polling.until, every_s=0.2, ignoring=(httpx2.TransportError,))
 
 
 @pytest.mark.parametrize("offset", ["+43y", "+5h"])
@@ -25,7 +25,7 @@ def test_history_tokens_and_sessions_survive_a_wrong_clock(tmp_path: Path, offse
     clock.write_text("+0\n")
     with (
         Mosquitto() as broker,
-        httpx.Client(headers={"Authorization": f"Bearer {TOKEN}"}, timeout=DEFAULT_TIMEOUT_S) as client,
+        httpx2.Client(headers={"Authorization": f"Bearer {TOKEN}"}, timeout=DEFAULT_TIMEOUT_S) as client,
     ):
         controller = ControllerProcess(broker, tmp_path)
         controller.write_settings("")
@@ -63,7 +63,7 @@ def test_history_tokens_and_sessions_survive_a_wrong_clock(tmp_path: Path, offse
                 {"Authorization": f"Bearer {token['secret']}"},
                 {"Cookie": f"{SESSION_COOKIE}={session}"},
             ):
-                response = httpx.get(f"{client.base_url}/api/v1/me", headers=credentials, timeout=DEFAULT_TIMEOUT_S)
+                response = httpx2.get(f"{client.base_url}/api/v1/me", headers=credentials, timeout=DEFAULT_TIMEOUT_S)
                 assert response.status_code == 200, response.text
         finally:
             controller.stop()

@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 import subprocess
 
-import httpx
+import httpx2
 
 import wording
 from contract.api_harness import ApiServer
@@ -34,14 +34,14 @@ def test_a_user_is_added_promoted_and_removed(api_server: ApiServer, ctl: CtlRun
 def test_a_token_works_until_it_is_revoked(api_server: ApiServer, ctl: CtlRunner) -> None:
     secret = ctl("tokens", "create", "grafana", "--expires", "90d").stdout.strip()
     headers = {"Authorization": f"Bearer {secret}"}
-    assert httpx.get(f"{api_server.url}/api/v1/fleet", headers=headers, timeout=DEFAULT_TIMEOUT_S).status_code == 200
+    assert httpx2.get(f"{api_server.url}/api/v1/fleet", headers=headers, timeout=DEFAULT_TIMEOUT_S).status_code == 200
     (token,) = json.loads(ctl("tokens", "list", "--json").stdout)
     assert (token["name"], token["role"]) == ("grafana", "viewer")
     assert secret not in ctl("tokens", "list").stdout
     # A leaked API token must not be able to create more tokens.
     assert wording.TOKEN_FORBIDDEN in assert_ctl_error(ctl("tokens", "create", "more", VAGUS_TOKEN=secret), 4)
     assert ctl("tokens", "revoke", token["id"]).stdout == f"token {token['id']} revoked\n"
-    assert httpx.get(f"{api_server.url}/api/v1/fleet", headers=headers, timeout=DEFAULT_TIMEOUT_S).status_code == 401
+    assert httpx2.get(f"{api_server.url}/api/v1/fleet", headers=headers, timeout=DEFAULT_TIMEOUT_S).status_code == 401
     assert "--expires: expected a duration such as" in assert_ctl_error(
         ctl("tokens", "create", "x", "--expires", "soon"), 2
     )

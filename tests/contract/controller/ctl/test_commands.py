@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterator
 from http.server import BaseHTTPRequestHandler, HTTPServer
 from pathlib import Path
 
-import httpx
+import httpx2
 import msgspec
 import pytest
 from msgspec.structs import replace
@@ -575,7 +575,7 @@ def test_completion_script_is_printed_for_each_shell(ctl: CtlRunner, shell: str)
 
 def test_viewer_token_can_read_but_not_send_commands(api_server: ApiServer, ctl: CtlRunner) -> None:
     body = {"name": "board", "role": "viewer"}
-    created = httpx.post(
+    created = httpx2.post(
         f"{api_server.url}/api/v1/tokens",
         json=body,
         headers={"Authorization": f"Bearer {TOKEN}"},
@@ -667,6 +667,13 @@ def test_watch_reconnects_after_the_controller_restarts(
     assert watcher.process.wait(10) != 0
     assert watcher.process.stdout is not None
     assert "Traceback" not in watcher.process.stdout.read()
+
+
+def test_watch_survives_a_unicode_line_separator(api_server: ApiServer, watch: Callable[..., WatchProcess]) -> None:
+    watcher = watch()
+    watcher.expect(samples.healthy().summary)
+    api_server.publish("event", api_server.record_event("pi-1", "new disk\u2028back at noon"))
+    watcher.expect("back at noon")
 
 
 def test_watch_json_prints_one_message_per_line(api_server: ApiServer, watch: Callable[..., WatchProcess]) -> None:

@@ -6,7 +6,7 @@ import json
 from collections.abc import Iterator
 from pathlib import Path
 
-import httpx
+import httpx2
 import pytest
 
 from contract.api_harness import ApiServer
@@ -40,7 +40,7 @@ def test_line_is_created_listed_with_its_use_and_revoked(controller: Controller,
     assert controller.states() == [("revoked", 1)]
 
 
-def test_values_beyond_the_limits_create_no_line(controller: Controller, ctl: CtlRunner, client: httpx.Client) -> None:
+def test_values_beyond_the_limits_create_no_line(controller: Controller, ctl: CtlRunner, client: httpx2.Client) -> None:
     for option, value in (("--count", "501"), ("--expires", "366d"), ("--expires", "0s")):
         assert ctl("nodes", "lines", "create", option, value).returncode == 2
     for body in ({"count": 0}, {"count": 501}, {"expires_in_s": 366 * DAY_S}, {"monitored": False}, {"site": "a\nb"}):

@@ -6,7 +6,7 @@ import subprocess
 import sys
 from pathlib import Path
 
-import httpx
+import httpx2
 
 from contract.controller_process import TOKEN, CtlController
 from vagus_lab.mosquitto import Mosquitto, MqttRecorder
@@ -39,9 +39,9 @@ def test_step_is_shown_until_it_is_dismissed(broker: Mosquitto, tmp_path: Path) 
         # Setup ends with this call. A node that is offline keeps it from waiting for reports.
         argv = [sys.executable, "-c", END_OF_SETUP, tmp_path / "controller.toml"]
         assert COMMAND in subprocess.run(argv, check=True, capture_output=True, text=True).stdout
-        [step] = httpx.get(url, headers=headers, timeout=DEFAULT_TIMEOUT_S).json()["steps"]
+        [step] = httpx2.get(url, headers=headers, timeout=DEFAULT_TIMEOUT_S).json()["steps"]
         assert (step["code"], step["nodes"]) == ("reinstall-nodes", ["a"])
-        assert httpx.delete(f"{url}/nodes", headers=headers, timeout=DEFAULT_TIMEOUT_S).status_code == 409
+        assert httpx2.delete(f"{url}/nodes", headers=headers, timeout=DEFAULT_TIMEOUT_S).status_code == 409
 
         assert COMMAND not in controller.ctl("upgrade", "--dismiss", step["code"])
         controller.stop()

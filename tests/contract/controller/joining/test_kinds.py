@@ -13,7 +13,7 @@ from ipaddress import ip_address, ip_network
 from pathlib import Path
 from typing import Any
 
-import httpx
+import httpx2
 import pytest
 from msgspec.structs import replace
 
@@ -169,7 +169,7 @@ def test_vagusctl_adds_a_monitored_node_and_changes_it_in_both_directions(fleet:
 
 
 def test_full_fleet_refuses_the_line_and_the_change_until_a_place_is_free(
-    fleet: JoiningFleet, client: httpx.Client
+    fleet: JoiningFleet, client: httpx2.Client
 ) -> None:
     fleet.join(*numbered(MAX_FAILOVER_NODES - 2))
     assert "nodes add kiosk --monitor" in assert_problem(client.post("/api/v1/joining", json={"name": "kiosk"}), 409)

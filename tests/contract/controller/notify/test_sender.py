@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import Any
 
 import apprise
-import httpx
+import httpx2
 import pytest
 from markdown_it import MarkdownIt
 
@@ -141,7 +141,7 @@ def test_list_of_apprise_plugins_that_read_local_files_is_complete() -> None:
 
 
 def test_api_rejects_channel_urls_that_reference_local_files(
-    client: httpx.Client, webhook: WebhookReceiver, tmp_path: Path
+    client: httpx2.Client, webhook: WebhookReceiver, tmp_path: Path
 ) -> None:
     client.post("/api/v1/notifications", json={"name": "old", "url": webhook.url}).raise_for_status()
     file = tmp_path / "named"
