@@ -5,30 +5,18 @@ from __future__ import annotations
 from collections.abc import Iterable
 from datetime import datetime
 
-from cryptography import x509
-from cryptography.exceptions import InvalidSignature, UnsupportedAlgorithm
+from cryptography.exceptions import UnsupportedAlgorithm
 from cryptography.hazmat.primitives.serialization import load_pem_private_key
 
-from vagus_install.authority import canonical
-
-
-def certificate_hosts(certificate: str) -> list[str]:
-    """Return the host names and addresses in a certificate, or an empty list if it cannot be parsed."""
-    try:
-        parsed = x509.load_pem_x509_certificate(certificate.encode())
-        names = parsed.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
-    except (ValueError, x509.ExtensionNotFound):
-        return []
-    return sorted_hosts(str(name.value) for name in names)
+from vagus_install.authority import canonical, certificate_hosts, has_issued, load_certificates
 
 
 def validate(certificate: str, key: str, ca: str, hosts: Iterable[str], now: datetime) -> list[str]:
     """Return the problems with a user-supplied broker certificate for `hosts`. Each names the variable to fix."""
     errors = []
-    chain, authorities = _load_certificates(certificate), _load_certificates(ca)
-    if not chain:
+    if not (chain := load_certificates(certificate)):
         errors.append("vagus_broker_certificate_file: contains no PEM certificate")
-    if not authorities:
+    if not load_certificates(ca):
         errors.append("vagus_broker_ca_file: contains no PEM certificate")
     try:
         private_key = load_pem_private_key(key.encode(), None)
@@ -43,32 +31,17 @@ def validate(certificate: str, key: str, ca: str, hosts: Iterable[str], now: dat
         errors.append("vagus_broker_key_file: does not match vagus_broker_certificate_file")
     if leaf.not_valid_after_utc <= now:
         errors.append(f"vagus_broker_certificate_file: expired on {leaf.not_valid_after_utc:%Y-%m-%d}")
-    if not any(chain[-1] == issuer or _is_issued_by(chain[-1], issuer) for issuer in authorities):
+    if not has_issued(ca, certificate, -1):
         errors.append(
             "vagus_broker_ca_file: did not sign vagus_broker_certificate_file or the last certificate of its chain"
         )
-    names = certificate_hosts(certificate)
+    names = sorted_hosts(certificate_hosts(certificate))
     if missing := [host for host in sorted_hosts(hosts) if not any(_matches_host(name, host) for name in names)]:
         errors.append(
             f"vagus_broker_certificate_file: does not cover {', '.join(missing)}, where agents or controllers reach "
             f"the broker; it covers {', '.join(names) or 'nothing'}"
         )
     return errors
-
-
-def _load_certificates(text: str) -> list[x509.Certificate]:
-    try:
-        return x509.load_pem_x509_certificates(text.encode())
-    except ValueError:
-        return []
-
-
-def _is_issued_by(certificate: x509.Certificate, issuer: x509.Certificate) -> bool:
-    try:
-        certificate.verify_directly_issued_by(issuer)
-    except (ValueError, TypeError, InvalidSignature):
-        return False
-    return True
 
 
 def _matches_host(name: str, host: str) -> bool:

@@ -106,11 +106,10 @@ def generate_missing(
             updated["ca"] = authority.create_ca()
             generated.append("the broker's CA")
             updated.pop("broker", None)
-        if "broker" not in updated or certificates.certificate_hosts(
-            updated["broker"]["certificate"]
-        ) != certificates.sorted_hosts(hosts):
-            updated["broker"] = authority.issue_server_certificate(updated["ca"], certificates.sorted_hosts(hosts))
-            generated.append(f"certificate of the broker for {', '.join(certificates.sorted_hosts(hosts))}")
+        wanted = certificates.sorted_hosts(hosts)
+        if "broker" not in updated or set(authority.certificate_hosts(updated["broker"]["certificate"])) != set(wanted):
+            updated["broker"] = authority.issue_server_certificate(updated["ca"], wanted)
+            generated.append(f"certificate of the broker for {', '.join(wanted)}")
     return updated, generated
 
 

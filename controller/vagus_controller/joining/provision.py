@@ -162,9 +162,8 @@ def _needs_certificate(certificate: str, host: str, broker: Path) -> bool:
     """
     if not certificate:
         return True
-    authority.require()
     covers_host = authority.canonical(host) in authority.certificate_hosts(certificate)
-    return not covers_host and authority.has_issued(broker / "ca.pem", certificate)
+    return not covers_host and authority.has_issued(_read_text(broker / "ca.pem"), certificate)
 
 
 def _add_users(broker: Path, names: Sequence[str], known: Registry, key: bytes, echo: Printer) -> None:

@@ -225,9 +225,8 @@ def _check_machine(plan: RestorePlan, release: Path) -> None:
     system = LocalSystem()
     system.require_root_and_systemd()
     system.shipped()
-    needed = ("mosquitto", "openssl") if plan.has_file("broker/mosquitto.conf") else ()
-    if missing := " ".join(name for name in needed if not system.has(name)):
-        raise Refused(f"install what the broker needs: sudo apt-get install -y {missing}")
+    if plan.has_file("broker/mosquitto.conf") and not system.has("mosquitto"):
+        raise Refused("install what the broker needs: sudo apt-get install -y mosquitto")
     join = plan.config.join
     if (
         join is not None

@@ -7,7 +7,6 @@ import os
 import shutil
 from collections.abc import Iterable, Sequence
 from pathlib import Path
-from typing import Final
 
 from vagus_controller.config import Config
 from vagus_controller.joining import tailnet_only
@@ -26,8 +25,6 @@ from vagus_install.machine import (
     InstallError,
 )
 from vagus_install.system import LocalSystem
-
-_PACKAGES: Final = ("mosquitto", "openssl")
 
 
 def create_settings(run: InstallRun, text: str, settings: Path) -> None:
@@ -104,8 +101,8 @@ def _open_firewall(run: InstallRun, config: Config, broker_port: int, confirm: c
 
 def check_machine(system: LocalSystem, settings: Path) -> None:
     system.require_root_and_systemd()
-    if missing := [name for name in _PACKAGES if not system.has(name)]:
-        raise InstallError(f"not installed: {', '.join(missing)}; sudo apt-get install -y {' '.join(missing)}")
+    if not system.has("mosquitto"):
+        raise InstallError("not installed: mosquitto; sudo apt-get install -y mosquitto")
     if is_managed_by_ansible(settings.parent):
         raise InstallError("nothing was changed: Ansible set this machine up: change the inventory and run site.yml")
 

@@ -117,7 +117,7 @@ def test_malformed_secret_is_reported_by_its_key(invalid: dict[str, Any], expect
 
 def test_broker_certificate_is_signed_by_ca_and_lists_all_hosts() -> None:
     generated, _ = generate_secrets()
-    assert certificates.certificate_hosts(generated["broker"]["certificate"]) == certificates.sorted_hosts(HOSTS)
+    assert authority.certificate_hosts(generated["broker"]["certificate"]) == certificates.sorted_hosts(HOSTS)
     context = ssl.create_default_context(cadata=generated["ca"]["certificate"])
     context.check_hostname = True
     ca = x509.load_pem_x509_certificate(generated["ca"]["certificate"].encode())
@@ -133,7 +133,7 @@ def test_certificates_are_valid_even_if_the_clock_is_years_behind() -> None:
 
 
 def test_invalid_certificate_covers_no_hosts() -> None:
-    assert certificates.certificate_hosts("rubbish") == []
+    assert authority.certificate_hosts("rubbish") == []
 
 
 NOW = datetime.datetime(2027, 1, 1, tzinfo=datetime.UTC)

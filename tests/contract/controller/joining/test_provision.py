@@ -189,13 +189,25 @@ def test_invalid_input_is_reported_before_any_file_is_written(
     assert set(read_tree(tmp_path)) == {"controller.toml"}
 
 
-def test_provision_without_openssl_fails_and_writes_nothing(
-    run_provision: ProvisionRunner, tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+@pytest.mark.parametrize(
+    ("file", "content", "expected"),
+    [
+        ("ca.key", "", "the CA's key is damaged"),
+        ("ca.pem", "rubbish", "the CA's certificate is damaged"),
+        ("key.pem", "rubbish", "the certificate's key is damaged"),
+        ("ca.key", authority.create_ca()["key"], "the CA's key and certificate do not match"),
+    ],
+    ids=["empty CA key", "damaged CA", "damaged key", "key of another CA"],
+)
+def test_provision_with_an_unusable_key_or_ca_keeps_the_certificate(
+    run_provision: ProvisionRunner, tmp_path: Path, capsys: pytest.CaptureFixture[str], file, content, expected
 ) -> None:
-    monkeypatch.setenv("PATH", str(tmp_path))
-    assert run_provision("10.88.0.2") == 1
-    assert "openssl is not installed: sudo apt-get install openssl" in capsys.readouterr().err
-    assert set(read_tree(tmp_path)) == {"controller.toml"}
+    assert run_provision("10.88.0.2") == 0
+    (tmp_path / "broker" / file).write_text(content)
+    before = read_tree(tmp_path)
+    assert run_provision("10.88.0.3") == 1
+    assert expected in capsys.readouterr().err
+    assert read_tree(tmp_path) == before
 
 
 def test_provision_refuses_to_overwrite_broker_files_that_ansible_manages(
