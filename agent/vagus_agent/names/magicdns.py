@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import socket
 from collections.abc import Collection, Mapping
+from contextlib import closing
 from enum import Enum, auto
+from http.client import HTTPConnection, HTTPException
 from typing import Final
 
 import msgspec
@@ -68,7 +70,7 @@ def read_names(
         if status.backend_state != "Running":
             return dict(known), MagicDnsState.WITHOUT_NAMES
         accepts_dns = from_json(_get(config, "prefs"), _DnsPrefs).accepts_dns
-    except (OSError, msgspec.MsgspecError):
+    except (OSError, HTTPException, msgspec.MsgspecError):
         return dict(known), MagicDnsState.UNKNOWN
     if not accepts_dns:
         return {}, MagicDnsState.WORKING
@@ -91,13 +93,12 @@ def read_names(
 
 
 def _get(config: TailscaleConfig, resource: str) -> bytes:
-    with socket.socket(socket.AF_UNIX) as connection:
-        connection.settimeout(config.timeout_s)
-        connection.connect(config.socket)
-        # An HTTP/1.0 response is not chunked, and ends when the server closes the connection.
-        connection.sendall(f"GET /localapi/v0/{resource} HTTP/1.0\r\nHost: local-tailscaled.sock\r\n\r\n".encode())
-        with connection.makefile("rb") as response:
-            head, _, body = response.read(_MAX_RESPONSE_BYTES).partition(b"\r\n\r\n")
-    if head.split()[1:2] != [b"200"]:
-        raise OSError(0, "tailscaled refused the request")
-    return body
+    with closing(HTTPConnection("local-tailscaled.sock")) as connection:
+        connection.sock = socket.socket(socket.AF_UNIX)
+        connection.sock.settimeout(config.timeout_s)
+        connection.sock.connect(config.socket)
+        connection.request("GET", f"/localapi/v0/{resource}")
+        with connection.getresponse() as response:
+            if response.status != 200:
+                raise HTTPException("tailscaled refused the request")
+            return response.read(_MAX_RESPONSE_BYTES)

@@ -14,6 +14,8 @@ import re
 import socket
 import sys
 import time
+from contextlib import closing
+from http.client import HTTPConnection, HTTPException
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -32,7 +34,7 @@ _PROPERTIES = "Id,ActiveState,SubState,NRestarts,Result,ExecMainCode,FragmentPat
 _STOCK_UNIT = re.compile(r"/(usr/)?(lib|share)/|.*/(snap\.|app-|dbus-)[^/]*$|.*/generator\.late/|$")
 _SHARED_UNITS = ("/etc/systemd/user", "/usr/lib/systemd/user")
 # What reading an unexpected response can raise.
-_MALFORMED = (ValueError, LookupError, TypeError, AttributeError, RecursionError)
+_MALFORMED = (HTTPException, ValueError, LookupError, TypeError, AttributeError, RecursionError)
 _SWARM_SERVICE = "com.docker.swarm.service.name"
 # The exit codes of a container that has finished, or that SIGKILL or SIGTERM has stopped.
 _STOP_CODES = (0, 137, 143)
@@ -154,24 +156,25 @@ def _enabled_for_all_users() -> set[str]:
     return {os.path.basename(path) for path in (*links, *map(os.readlink, links))}
 
 
-def _get(path: str, target: str) -> tuple[bytes, Any]:
-    """Return the headers and the JSON of a response. The JSON is None for a container that has just been removed."""
-    with socket.socket(socket.AF_UNIX) as connection:
-        connection.settimeout(_TIMEOUT_S)
-        connection.connect(path)
-        connection.sendall(f"GET {target} HTTP/1.0\r\nHost: localhost\r\n\r\n".encode())
-        with connection.makefile("rb") as stream:
-            head, _, body = stream.read(_MAX_RESPONSE_BYTES).partition(b"\r\n\r\n")
-    if (status := int(head[9:12])) not in (200, 404):
-        raise ValueError(f"HTTP status {status}")
-    return head, json.loads(body) if status == 200 else None
+def _get(path: str, target: str) -> tuple[str, Any]:
+    """Return Podman's API version, if any, and the JSON of a response. The JSON is None for a removed container."""
+    with closing(HTTPConnection("localhost")) as connection:
+        connection.sock = socket.socket(socket.AF_UNIX)
+        connection.sock.settimeout(_TIMEOUT_S)
+        connection.sock.connect(path)
+        connection.request("GET", target)
+        with connection.getresponse() as response:
+            if response.status not in (200, 404):
+                raise ValueError(f"HTTP status {response.status}")
+            body = json.loads(response.read(_MAX_RESPONSE_BYTES)) if response.status == 200 else None
+            return response.getheader("Libpod-Api-Version", ""), body
 
 
 def _list_containers(runtime: str, directory: str) -> dict[str, object]:
     file, prefix = _APIS[runtime]
     path = f"{directory}/{file}"
-    head, listed = _get(path, f"{prefix}/containers/json?all=true")
-    version = re.search(rb"(?i)\nLibpod-Api-Version: (\d+)", head)
+    api_version, listed = _get(path, f"{prefix}/containers/json?all=true")
+    version = re.match(r"\d+", api_version)
     # Kubernetes replaces its own containers, and a pod's infra container runs nothing.
     listed = [each for each in listed if not each.get("IsInfra") and "".join(each["Names"] or ())[:5] != "/k8s_"]
     found: list[dict[str, object]] = []
@@ -199,7 +202,7 @@ def _list_containers(runtime: str, directory: str) -> dict[str, object]:
     idle = _idle_swarm_services(path) if tasks else set()
     for name, own in tasks.items():
         found.append({"name": name, **read_swarm_service(own, runs_nowhere=name in idle, now=time.time())})
-    return _limited(found, len(listed)) | {"shows_stops": bool(version and int(version[1]) >= _PODMAN_SHOWS_STOPS)}
+    return _limited(found, len(listed)) | {"shows_stops": bool(version and int(version[0]) >= _PODMAN_SHOWS_STOPS)}
 
 
 def _limited(found: list[dict[str, object]], total: int) -> dict[str, object]:
@@ -251,7 +254,9 @@ def answer(runtime: str, directory: str) -> dict[str, object]:
     except (FileNotFoundError, ConnectionRefusedError):
         return {"cause": "no-socket"}
     except (OSError, *_MALFORMED) as error:
-        sys.stderr.write(f"cannot query {runtime} in {directory}: {type(error).__name__}: {error}\n")
+        # An HTTPException can quote the response.
+        detail = "invalid response" if isinstance(error, HTTPException) else error
+        sys.stderr.write(f"cannot query {runtime} in {directory}: {type(error).__name__}: {detail}\n")
         return {"cause": "error"}
 
 

@@ -133,7 +133,7 @@ def test_one_stuck_container_is_no_hanging_runtime(monkeypatch, stuck, cause):
     def get(_path, target):
         if target.split("/")[2] in stuck.split():
             raise TimeoutError
-        return b"", listing(aa="/old", bb="/web") if "?" in target else details("running")
+        return "", listing(aa="/old", bb="/web") if "?" in target else details("running")
 
     monkeypatch.setattr(helper, "_get", get)
     assert helper.answer("docker", ".")["cause"] == cause
