@@ -14,6 +14,7 @@ from typing import Final, NamedTuple
 
 from rich.cells import cell_len
 from rich.console import Console
+from rich.table import Table
 from rich.text import Text
 
 _GAP: Final = 2
@@ -122,7 +123,7 @@ def _table_lines(
     yield from _row_lines(console, titles, layout.widths, indent)
     for row in rows:
         if layout.above and row[0]:
-            yield from _wrap_name(console, row[0], console.width)
+            yield from _wrap_name(console, row[0], console.width).split()
         yield from _row_lines(console, [row[index] for index in layout.columns], layout.widths, indent)
         if layout.beneath is not None and row[layout.beneath]:
             wrap_width = max(console.width - 2 * _INDENT, _MIN_COLUMN_WIDTH)
@@ -131,30 +132,23 @@ def _table_lines(
 
 
 def _row_lines(console: Console, cells: Sequence[Text], widths: Sequence[int], indent: str) -> Iterator[Text]:
-    """Yield the lines of one table row, as many as its tallest cell needs."""
-    columns = [
-        (_wrap_name if _PAIR_NAME.match(cell.plain) else _wrap_text)(console, cell, width)
-        for cell, width in zip(cells, widths, strict=True)
-    ]
-    for number in range(max(map(len, columns), default=0)):
-        line = Text(indent)
-        for lines, width in zip(columns, widths, strict=True):
-            part = lines[number].copy() if number < len(lines) else Text()
-            part.rstrip()
-            line.append_text(part).append(" " * (width - part.cell_len + _GAP))
-        yield line
+    grid = Table.grid(padding=(0, _GAP, 0, 0), pad_edge=True)
+    row = []
+    for cell, width in zip(cells, widths, strict=True):
+        grid.add_column(width=width, overflow="fold")
+        row.append(_wrap_name(console, cell, width) if _PAIR_NAME.match(cell.plain) else cell)
+    grid.add_row(*row)
+    # The gap after the last column is stripped, so it needs no room on the screen.
+    for line in console.render_lines(grid, console.options.update_width(console.width + _GAP), pad=False):
+        yield Text.assemble(indent, *((segment.text, segment.style or "") for segment in line))
 
 
-def _wrap_text(console: Console, sentence: Text, width: int) -> list[Text]:
-    return list(sentence.wrap(console, width, overflow="fold"))
-
-
-def _wrap_name(console: Console, name: Text, width: int) -> list[Text]:
+def _wrap_name(console: Console, name: Text, width: int) -> Text:
     """Wrap a name at its separators. A part between two separators is split only if it is wider than `width`."""
     lines: list[Text] = []
     for part in name.divide([match.start() for match in _BREAK_POINT.finditer(name.plain) if match.start()]):
         if lines and lines[-1].cell_len + part.cell_len <= width:
             lines[-1].append_text(part)
         else:
-            lines += _wrap_text(console, part, width)
-    return lines
+            lines += part.wrap(console, width, overflow="fold")
+    return Text("\n").join(lines)
