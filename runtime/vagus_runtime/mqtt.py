@@ -22,7 +22,7 @@ from paho.mqtt.reasoncodes import ReasonCode
 from vagus_protocol.brokers import CONNECT_S, KEEPALIVE_S, SEND_TIMEOUT_S, BrokerWatchdog
 from vagus_runtime import names, tls
 from vagus_runtime.config import BrokerSettings, MqttSettings
-from vagus_runtime.settings import ConfigError, read_line, typography_hint
+from vagus_runtime.settings import ConfigError, read_line
 from vagus_runtime.text import UnusableFile
 
 # paho's names for the CONNACK codes with which a broker refuses a user's credentials or permissions.
@@ -157,8 +157,7 @@ def _no_connack_error(label: str, settings: MqttSettings, *, closed_by_broker: b
 def _rejection_error(label: str, settings: MqttSettings, reason: str) -> BrokerUnreachable:
     if reason not in _NOT_AUTHORIZED:
         return BrokerUnreachable(f"{label} refused the connection: {reason}")
-    file = settings.password_file
-    file_hint = f" ({file}{typography_hint(Path(file))})" if file else ""
+    file_hint = f" ({settings.password_file})" if settings.password_file else ""
     return BrokerUnreachable(
         f"{label} rejected user {settings.username!r} ({reason}); check mqtt.username and "
         f"mqtt.password_file{file_hint}",

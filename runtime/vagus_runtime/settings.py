@@ -172,18 +172,6 @@ def read_line(file: Path, *, secret: bool = False) -> str:
         raise ConfigError([f"{redaction.file_name(file)}: {error}"]) from None
 
 
-def typography_hint(file: Path) -> str:
-    """Return a hint if the password in `file` has typographic characters such as curly quotes, or "" otherwise.
-
-    The hint does not reveal the password.
-    """
-    try:
-        line = read_line(file)
-    except ConfigError:
-        return ""
-    return "" if text.normalize_typography(line) == line else ": it contains a typographic quote, dash or space"
-
-
 def read_secret(file: Path, max_bytes: int = text.MAX_BYTES) -> bytes:
     """Read a key file. Raises ConfigError if the file is unreadable or its permissions are too open."""
     try:

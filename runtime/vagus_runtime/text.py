@@ -11,11 +11,9 @@ import errno
 import json
 import os
 import re
-import select
 import stat
 from contextlib import suppress
 from pathlib import Path
-from time import monotonic
 from typing import Final
 
 from vagus_runtime.service_user import permission_hint
@@ -23,11 +21,6 @@ from vagus_runtime.service_user import permission_hint
 MAX_BYTES: Final = 1 << 20
 # The size limit for certificate files. A complete system CA bundle is about 250 KB.
 MAX_BUNDLE_BYTES: Final = 8 << 20
-# Timeouts in seconds for reading from a pipe. Another program must open the pipe for writing within
-# `_WRITER_TIMEOUT_S`, and finish writing within `_PIPE_TIMEOUT_S`. The second timeout is long, because the program may
-# first prompt the user for a secret.
-_WRITER_TIMEOUT_S: Final = 1.0
-_PIPE_TIMEOUT_S: Final = 20.0
 
 _NOT_UTF8: Final = "is not valid UTF-8: save the file as UTF-8, or convert it with `iconv -f WINDOWS-1252 -t UTF-8`"
 _HAS_NUL: Final = "contains NUL bytes: the file is corrupt (a power cut can do that) or not UTF-8; recreate it"
@@ -59,25 +52,25 @@ class MissingFile(UnusableFile):
 
 
 def read(file: str | Path, max_bytes: int = MAX_BYTES) -> tuple[bytes, int]:
-    """Return the content and mode of `file`. Raises UnusableFile, and never waits long for a pipe or device."""
+    """Return the content and mode of `file`. Raises UnusableFile."""
     try:
         kind = os.stat(file).st_mode
         for is_kind, message in _NON_FILE_ERRORS:
             if is_kind(kind):
                 raise UnusableFile(message)
         # Without O_NONBLOCK, opening a named pipe that has no writer would block forever.
-        descriptor = os.open(file, os.O_RDONLY | os.O_CLOEXEC | os.O_NONBLOCK)
-        try:
-            mode = os.fstat(descriptor).st_mode
-            _reject_foreign_symlink(file, descriptor)
-            data = _read_pipe(descriptor, max_bytes) if stat.S_ISFIFO(mode) else _read_all(descriptor, max_bytes)
-        finally:
-            os.close(descriptor)
+        with open(os.open(file, os.O_RDONLY | os.O_NONBLOCK), "rb") as stream:
+            os.set_blocking(stream.fileno(), True)
+            mode = os.fstat(stream.fileno()).st_mode
+            _reject_foreign_symlink(file, stream.fileno())
+            data = stream.read(max_bytes + 1)
     except OSError as error:
         missing = isinstance(error, FileNotFoundError) and not os.path.islink(file)
         raise (MissingFile if missing else UnusableFile)(_describe_read_error(error, file)) from None
     if len(data) > max_bytes:
         raise UnusableFile(f"is larger than {max_bytes} bytes: is it the right file?")
+    if stat.S_ISFIFO(mode) and not data:
+        raise UnusableFile("is a pipe with no writer")
     return data, stat.S_IMODE(mode)
 
 
@@ -105,42 +98,8 @@ def _describe_read_error(error: OSError, file: str | Path) -> str:
         return f"is a symlink to {os.readlink(file)}, which does not exist"
     if isinstance(error, PermissionError):
         return permission_hint(str(file))
-    remedy = {
-        FileNotFoundError: "does not exist",
-        IsADirectoryError: "is a directory, not a file",
-    }
-    if error.errno == errno.ELOOP:
-        return "is a symlink loop"
-    return remedy.get(type(error), f"cannot be read: {error.strerror or error}")
-
-
-def _read_all(descriptor: int, max_bytes: int) -> bytes:
-    data = b""
-    while len(data) <= max_bytes and (chunk := os.read(descriptor, max_bytes + 1 - len(data))):
-        data += chunk
-    return data
-
-
-def _read_pipe(descriptor: int, max_bytes: int) -> bytes:
-    """Read a pipe, such as the shell's <(command), until its writer closes it."""
-    data, deadline = b"", monotonic() + _PIPE_TIMEOUT_S
-    poll = select.poll()
-    poll.register(descriptor, select.POLLIN)
-    # Wait for a writer first. Until a writer has opened the pipe, a read returns end of file instead of waiting.
-    poll.poll(_WRITER_TIMEOUT_S * 1000)
-    while len(data) <= max_bytes:
-        try:
-            chunk = os.read(descriptor, max_bytes + 1 - len(data))
-        except BlockingIOError:
-            if not poll.poll(max(0.0, deadline - monotonic()) * 1000):
-                raise UnusableFile(f"is a pipe whose writer did not finish within {_PIPE_TIMEOUT_S:g} s") from None
-            continue
-        if not chunk:
-            break
-        data += chunk
-    if not data:
-        raise UnusableFile("is a pipe with no writer")
-    return data
+    known: dict[int | None, str] = {errno.ENOENT: "does not exist", errno.ELOOP: "is a symlink loop"}
+    return known.get(error.errno, f"cannot be read: {error.strerror or error}")
 
 
 # --- text ------------------------------------------------------------------------------------------------------------

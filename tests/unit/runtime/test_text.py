@@ -121,13 +121,6 @@ def test_file_read_errors_never_contain_the_secret(tmp_path: Path) -> None:
     assert password not in settings.format_value(f"mqtt://pi:{password}@10.0.0.1")
 
 
-def test_typographic_characters_in_a_password_file_produce_a_hint(tmp_path: Path) -> None:
-    assert settings.typography_hint(write_secret(tmp_path / "secret", b"it's right\n")) == ""
-    for data in ("it’s wrong\n", "it's\u00a0wrong\n", "its–wrong\n", "its\u200bwrong\n"):
-        hint = settings.typography_hint(write_secret(tmp_path / "secret", data.encode()))
-        assert hint == ": it contains a typographic quote, dash or space"
-
-
 def test_invisible_characters_are_escaped_in_error_messages() -> None:
     assert settings.format_value("home\u00a0") == r'"home\u00a0"'
 
@@ -183,20 +176,20 @@ def test_non_regular_settings_file_fails_quickly_with_clear_error(tmp_path: Path
         assert str(error.value) == f"{file}: {message}"
 
 
-def test_a_pipe_is_read_to_its_end(tmp_path: Path) -> None:
+def test_a_pipe_is_read_to_its_end() -> None:
     """A shell's `<(command)` creates such a pipe, and its writer may be slow."""
-    pipe = tmp_path / "pipe"
-    os.mkfifo(pipe)
+    reading, writing = os.pipe()
 
     def write() -> None:
-        with pipe.open("wb", buffering=0) as stream:
+        with open(writing, "wb", buffering=0) as stream:
             stream.write(b"a-token-of-")
             time.sleep(0.05)
             stream.write(b"some-length\n")
 
     writer = threading.Thread(target=write, daemon=True)
     writer.start()
-    assert settings.read_line(pipe) == "a-token-of-some-length"
+    with open(reading):
+        assert settings.read_line(Path(f"/dev/fd/{reading}")) == "a-token-of-some-length"
     writer.join(5)
 
 

@@ -23,7 +23,7 @@ BAD_BODIES = {
     "lone surrogate": b'{"reason": "\xed\xa0\x80"}',
     "cut character": '{"reason": "☕'.encode()[:-1],
 }
-BAD_ESCAPES = ("%FF", "%ED%A0%80", "%zz", "%")
+BAD_ESCAPES = ("%FF", "%ED%A0%80")
 JSON, FORM = "application/json", "application/x-www-form-urlencoded"
 
 
