@@ -135,7 +135,7 @@ class SimController:
         self.process.start()
         session = f"{self._rng.getrandbits(32):08x}"
         now = self.process.now
-        self._schedule = DrillSchedule(self._config.drill.schedule)
+        self._schedule = DrillSchedule(self._config.drill.schedule) if self._config.drill.schedule else None
         self.engine = Engine(self._config, settings.FLEET_KEY, session, self._make_outbox(), now, version="sim")
         self.unsent = []
         self._incident_id = self._incident_id_at_save = self.disk.incident_id
@@ -271,7 +271,7 @@ class SimController:
         self.engine.tick(now, wall)
         if self.checks_internet and self.engine.liveness.contact.wants_internet_check:
             self._check_internet()
-        if self._schedule.due(wall):
+        if self._schedule is not None and self._schedule.due(wall):
             self._observer.drill_requested()
             Commands(self.engine).scheduled_drill(now)
         self.process.after(self.tick_s, self._tick)

@@ -63,9 +63,10 @@ class StormFleet(Faults):
         is_fast: bool = False,
         show_trace: bool = False,
         keep_awake: bool = False,
+        rng: random.Random | None = None,
     ) -> None:
         super().__init__()
-        rng = random.Random(seed)
+        rng = rng or random.Random(seed)
         self.layout = layout = layout or layouts.choose(seed)
         self.warm_up_s = _ASLEEP_S + rng.uniform(0.0, 54.0) if layout.sleeps else _WARM_UP_S
         self.scheduler = Scheduler()

@@ -106,7 +106,7 @@ def describe_commands(tree: Path) -> dict[str, Any]:
     programs = {"install-release": tree / "packaging/release/install_release.py"}
     for script in sorted((tree / "scripts").iterdir()):
         # These are not commands for users: a shell library, and two launchers for code in tests/.
-        if script.name in ("lib", "gallery", "update-reference"):
+        if script.name in ("lib", "gallery", "update-reference", "update-stories"):
             continue
         text = script.read_text()
         if match := re.search(r'"\$ROOT/(\S+\.py)" "\$@"', text):

@@ -1,0 +1,129 @@
+"""Plays stories of hours or days on the fleet of `vagus_lab.offline.days`, whose machines can have faults."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from pathlib import Path
+from tempfile import TemporaryDirectory
+from unittest.mock import patch
+
+from msgspec.structs import replace
+
+from sim.layouts import Layout
+from sim.stories.story import DAY, HOUR, START, Story
+from vagus_agent.config import Config
+from vagus_controller.core.engine import Engine
+from vagus_controller.core.notifications.notification import Notification
+from vagus_controller.history import saved_state
+from vagus_controller.models.records import IncidentView
+from vagus_lab.offline import modelled_fleet
+from vagus_lab.offline.days import schedule
+from vagus_lab.offline.days.fleet import _ScheduledFleet
+from vagus_lab.offline.days.node import ScheduledNode
+from vagus_lab.offline.modelled_agent import ModelledAgent
+from vagus_lab.soak.schedule import TimedFault
+from vagus_protocol.messages import Link, Transport
+
+# The controller has this long to learn the usual load of the nodes.
+_WARM_UP_S = 2 * HOUR
+_KINDS = {*schedule.FAULTS, *schedule.PLANNED, *schedule.CONTROLLER_DOWN}
+
+
+class LongStory(Story):
+    """The kinds of fault are those of `vagus_lab.offline.days.schedule`.
+
+    Time passes in long steps while nothing happens, so a message that is due long after an event can be five minutes
+    late. The controller's own machine stays up and online, and the agents move no traffic by themselves.
+    """
+
+    def __init__(self, layout: Layout, folder: Path) -> None:
+        super().__init__(layout)
+        self.fleet = _StoryFleet(folder, self)
+        self.fleet.run(_WARM_UP_S)
+        self._read_page()
+
+    @classmethod
+    @contextmanager
+    def started(cls, layout: Layout) -> Iterator[LongStory]:
+        with (
+            TemporaryDirectory() as folder,
+            patch.object(saved_state, "monotonic"),
+            patch.object(modelled_fleet, "HUB", layout.host),
+        ):
+            yield cls(layout, Path(folder))
+
+    def wait(self, seconds: float) -> None:
+        self.fleet.run(seconds)
+
+    def acknowledge(self) -> None:
+        self.tell("The owner acknowledges the open incidents.")
+        self.fleet._begin(TimedFault(schedule.ACKNOWLEDGE, (), 0, 0))
+
+    @property
+    def elapsed_s(self) -> float:
+        return self.fleet.now - _WARM_UP_S
+
+    @property
+    def engine(self) -> Engine | None:
+        return self.fleet.engine if self.fleet._is_running else None
+
+    @property
+    def clocks(self) -> tuple[float, float]:
+        return self.fleet.now, self.fleet.wall
+
+    def _begin(self, fault: TimedFault) -> None:
+        assert fault.kind in _KINDS, f"The kinds of fault are {sorted(_KINDS)}."
+        self.fleet._wake(fault)
+        self.fleet._active.append(fault)
+        self.fleet._apply(fault)
+
+    def _end(self, fault: TimedFault) -> None:
+        self.fleet._end(fault)
+
+    def _wait_for_next_day(self) -> None:
+        self.wait(DAY)
+
+
+class _StoryFleet(_ScheduledFleet):
+    def __init__(self, folder: Path, story: LongStory) -> None:
+        self._story = story
+        self.layout = layout = story.layout
+        others = {"": [node for node in layout.nodes if node != layout.host]}
+        super().__init__(folder, schedule.Scenario(others, (), 0, fails_over=True, etcd=layout.etcd))
+
+    @property
+    def wall(self) -> float:
+        return START - _WARM_UP_S + self.now
+
+    def join(self, name: str, site: str, *, monitor_only: bool = True) -> ModelledAgent:
+        return super().join(name, self.layout.sites[name] * self.layout.is_named, monitor_only=monitor_only)
+
+    def _new_agent(self, config: Config, key: bytes) -> ScheduledNode:
+        return _StoryNode(self, config, key)
+
+    def _run_controller(self, period_s: float) -> None:
+        super()._run_controller(period_s)
+        if self.now > _WARM_UP_S:
+            self._story._read_page()
+
+    def notify(self, notifications: Sequence[Notification]) -> list[Notification]:
+        for each in notifications:
+            self._story._read_message(each)
+        return super().notify(notifications)
+
+    def incident(self, incident: IncidentView) -> None:
+        self._story.incidents[incident.id] = incident
+        super().incident(incident)
+
+
+class _StoryNode(ScheduledNode):
+    """A node that reaches its neighbours over their LAN."""
+
+    _world: _StoryFleet
+
+    def _describe(self, peer: str, path: str) -> Link:
+        link, sites = super()._describe(peer, path), self._world.layout.sites
+        if link.rtt_s is None or sites[peer] != sites[self.name]:
+            return link
+        return replace(link, transport=Transport.LAN, rtt_s=link.rtt_s / 50)

@@ -1,0 +1,162 @@
+"""Plays stories of minutes on the fleet of `sim.storms`, whose agents probe and move traffic with their real code."""
+
+from __future__ import annotations
+
+import random
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from functools import partial
+from pathlib import Path
+from tempfile import TemporaryDirectory
+from typing import Final
+
+from msgspec.structs import replace
+
+from sim import settings
+from sim.controller import SimController
+from sim.layouts import Layout
+from sim.stories.story import DAY, MINUTE, START, Story
+from sim.storms import StormFleet
+from vagus_controller.config import Channel, Config
+from vagus_controller.core.engine import Engine
+from vagus_controller.core.notifications.notification import Notification
+from vagus_controller.maintenance.fleet_settings import FleetOptions, new_settings
+from vagus_controller.models.records import IncidentView
+from vagus_controller.settings.loader import load
+from vagus_lab.offline import messages as build
+from vagus_lab.soak.schedule import LINE_DOWN, POWERED_OFF, TimedFault, nodes_with
+from vagus_protocol.messages import Report
+
+# A clean stop of the controller. The other kinds are those of the storms.
+CONTROLLER_STOP: Final = "controller-stop"
+_KINDS: Final = {CONTROLLER_STOP, LINE_DOWN}
+# A machine's uptime when its agent starts.
+_BOOT_S: Final = 15.0
+# The fleet runs on until its incidents are closed, but only for so long. The rest of the day is skipped.
+_AFTERMATH_S: Final = (2 * MINUTE, 20 * MINUTE)
+_SKIP_S: Final = 5 * MINUTE
+
+
+class NetworkStory(Story):
+    """`fleet` has the methods of `sim.faults.Faults`. A story costs about a second of CPU time for five minutes.
+
+    The kinds of fault are `CONTROLLER_STOP` and those of `Layout.fault_choices`.
+    """
+
+    def __init__(self, layout: Layout) -> None:
+        super().__init__(layout)
+        self.fleet = fleet = _StoryFleet(layout, self)
+        self._kinds = _KINDS | {choice.kind for choice in layout.fault_choices()}
+        self._skipped_s = 0.0
+        fleet.controller._config = _config_from_setup(layout.host)
+        fleet.controller.set_clock(START - fleet.warm_up_s - fleet.controller.clocks[1])
+        fleet._apply_faults()
+        fleet.scheduler.run(fleet.warm_up_s)
+        self._read_page()
+
+    @classmethod
+    @contextmanager
+    def started(cls, layout: Layout) -> Iterator[NetworkStory]:
+        yield cls(layout)
+
+    def wait(self, seconds: float) -> None:
+        scheduler = self.fleet.scheduler
+        until = scheduler.now + seconds
+        while scheduler.now < until:
+            scheduler.run(min(scheduler.now + 1, until))
+            self._read_page()
+
+    @property
+    def elapsed_s(self) -> float:
+        return self.fleet._now + self._skipped_s
+
+    @property
+    def engine(self) -> Engine | None:
+        return self.fleet.controller.engine
+
+    @property
+    def clocks(self) -> tuple[float, float]:
+        now, wall = self.fleet.controller.clocks
+        return now + self._skipped_s, wall + self._skipped_s
+
+    def _begin(self, fault: TimedFault) -> None:
+        assert fault.kind in self._kinds, f"The kinds of fault are {sorted(self._kinds)}."
+        if fault.kind == CONTROLLER_STOP or (fault.kind == "power-shutdown" and self.layout.host in fault.nodes):
+            self._stop_controller()
+        self.fleet._inject(_as_in_storms(fault))
+
+    def _end(self, fault: TimedFault) -> None:
+        self.fleet._repair(_as_in_storms(fault))
+
+    def _stop_controller(self) -> None:
+        """Save what the daemon saves when it stops."""
+        if self.engine is not None:
+            self.engine.shut_down(self.clocks[0])
+            self.fleet.controller.save()
+            self.engine.incidents.save(self.clocks[0], final=True)
+
+    def _wait_for_next_day(self) -> None:
+        shortest_s, longest_s = _AFTERMATH_S
+        until = self.elapsed_s + longest_s
+        self.wait(shortest_s)
+        while self.elapsed_s < until and any(each.state == "open" for each in self.incidents.values()):
+            self.wait(10)
+        while self._skipped_s < DAY:
+            self._skipped_s += _SKIP_S
+            self.fleet.controller.advance_incidents(self._skipped_s)
+
+
+class _StoryFleet(StormFleet):
+    def __init__(self, layout: Layout, story: Story) -> None:
+        self._story = story
+        self._booted_at = dict.fromkeys(layout.nodes, -9.0 * DAY)
+        super().__init__(0, layout, rng=_SteadyRandom())
+        for agent in self.agents.values():
+            agent.complete_report = partial(self._with_machine, agent.complete_report)
+
+    def _with_machine(self, complete: Callable[[Report], Report], report: Report) -> Report:
+        return replace(complete(report), system=build.system(uptime_s=self._now - self._booted_at[report.node]))
+
+    def _repair(self, fault: TimedFault) -> None:
+        self._booted_at |= dict.fromkeys(nodes_with([fault], POWERED_OFF), self._now - _BOOT_S)
+        super()._repair(fault)
+
+    def _record_incident(self, _: SimController, view: IncidentView) -> None:
+        self._story.incidents[view.id] = view
+
+    def _record_notification(self, _: SimController, sent: Notification, *, is_delivered: bool = True) -> None:
+        if is_delivered:
+            self._story._read_message(sent)
+
+
+class _SteadyRandom(random.Random):
+    """Keeps the times in a transcript as they are when a change to the product adds or removes an MQTT message.
+
+    With one stream of numbers, that would shift every later delay. Here, short delays have their mean, and each range
+    of longer delays has its own stream.
+    """
+
+    def __init__(self) -> None:
+        super().__init__(0)
+        self._streams: dict[tuple[float, float], random.Random] = {}
+
+    def random(self) -> float:
+        return 0.5
+
+    def uniform(self, a: float, b: float) -> float:
+        if b - a < 1:
+            return (a + b) / 2
+        return self._streams.setdefault((a, b), random.Random(f"{a} {b}")).uniform(a, b)
+
+
+def _as_in_storms(fault: TimedFault) -> TimedFault:
+    return fault._replace(kind="controller-kill") if fault.kind == CONTROLLER_STOP else fault
+
+
+def _config_from_setup(host: str) -> Config:
+    """Return the settings that `vagus-controller setup` writes, with one channel."""
+    with TemporaryDirectory() as folder:
+        file = Path(folder, "controller.toml")
+        file.write_text(new_settings(FleetOptions(settings.FLEET, "203.0.113.7", keep_addresses=True), [], set(), host))
+        config = load(file)
+    return replace(config, notify=replace(config.notify, channel=(Channel(name="owner"),)))
