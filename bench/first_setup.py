@@ -1,7 +1,7 @@
-"""Measure the two slow steps of the first `scripts/set-up-controller`, for this clone and for release 0.5.
+"""Measure the two slow steps of the first `scripts/set-up-controller`.
 
-Each round builds a release for both 64-bit platforms with empty caches, and installs it in a temporary folder. The two
-versions take turns, so that both meet the same network. Nothing on this machine is changed.
+Each round builds a release for both 64-bit platforms with empty caches, and installs it in a temporary folder. Nothing
+on this machine is changed.
 """
 
 from __future__ import annotations
@@ -20,7 +20,6 @@ from typing import Final, NamedTuple
 import table
 
 _REPOSITORY: Final = Path(__file__).parents[1]
-_RELEASE_0_5: Final = "69275031a091"
 
 
 class Timing(NamedTuple):
@@ -36,27 +35,15 @@ def main() -> None:
     parser = argparse.ArgumentParser(
         prog="bench/first-setup", description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )
-    parser.add_argument("--rounds", type=int, default=3, help="how often to measure each version (default 3)")
+    parser.add_argument("--rounds", type=int, default=3, help="how often to measure (default 3)")
     parser.add_argument("--json", type=Path, metavar="FILE")
     options = parser.parse_args()
     if options.rounds < 1:
         parser.error("--rounds must be at least 1")
-    with tempfile.TemporaryDirectory(prefix="vagus-first-setup-") as old:
-        _run("git", "clone", "--quiet", "--no-checkout", _REPOSITORY, old)
-        _run("git", "-C", old, "checkout", "--quiet", _RELEASE_0_5)
-        sources = {"release 0.5": Path(old), "this clone": _REPOSITORY}
-        rounds = [{name: _measure(source) for name, source in sources.items()} for _ in range(options.rounds)]
-    medians = {
-        name: Timing(*map(statistics.median, zip(*(each[name] for each in rounds), strict=True))) for name in sources
-    }
-    ratios = [new / old for old, new in zip(*medians.values(), strict=True)]
-    rows = [[name, *(f"{seconds:.1f} s" for seconds in timing)] for name, timing in medians.items()]
-    table.show(
-        f"first setup, median of {options.rounds}",
-        ["version", "build", "install", "both", "CPU time"],
-        [*rows, ["ratio", *(f"{ratio:.2f}" for ratio in ratios)]],
-    )
-    table.write(options.json, {name: [each[name]._asdict() for each in rounds] for name in sources})
+    rounds = [_measure(_REPOSITORY) for _ in range(options.rounds)]
+    medians = [f"{statistics.median(seconds):.1f} s" for seconds in zip(*rounds, strict=True)]
+    table.show(f"first setup, median of {options.rounds}", ["build", "install", "both", "CPU time"], [medians])
+    table.write(options.json, {"rounds": [each._asdict() for each in rounds]})
 
 
 def _measure(source: Path) -> Timing:

@@ -1,4 +1,4 @@
-"""Count the notifications of ordinary fleets on release 0.7 and on this tree, or their words, in virtual time."""
+"""Count the notifications of ordinary fleets, or their words, in virtual time."""
 
 from __future__ import annotations
 
@@ -8,13 +8,12 @@ from pathlib import Path
 import notification_counts
 import notification_words
 import table
-from notification_counts import FLEETS, RELEASES
+from notification_counts import FLEETS
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(prog="bench/incidents", description=__doc__)
     parser.add_argument("--fleet", choices=FLEETS, action="append", help="play only this fleet")
-    parser.add_argument("--release", choices=RELEASES, action="append", help="play only this release")
     parser.add_argument("--seed", type=int, default=1, help="decides when the faults happen")
     parser.add_argument("--words", action="store_true", help="count the words of each kind of notification instead")
     parser.add_argument("--show", action="store_true", help="print every notification")
@@ -24,7 +23,7 @@ def main() -> None:
         figures = notification_words.measure(show=options.show)
     else:
         figures = {
-            fleet: notification_counts.measure(fleet, options.release or RELEASES, options.seed, show=options.show)
+            fleet: notification_counts.measure(fleet, options.seed, show=options.show)
             for fleet in options.fleet or FLEETS
         }
     table.write(options.json, figures)

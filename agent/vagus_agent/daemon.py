@@ -25,7 +25,6 @@ from time import monotonic
 from typing import Any
 
 from vagus_agent.access.service import AccessService
-from vagus_agent.cluster.changes import clear_after_rollback
 from vagus_agent.cluster.lent_address import AddressLender
 from vagus_agent.cluster.service import ClusterService
 from vagus_agent.collectors.check_orders import CheckOrders
@@ -194,7 +193,6 @@ class Agent:
         finally:
             self._sockets.close()
             await self._copies.stop()
-            await threads.run("copies", clear_after_rollback)
             await self._steering.close()
 
     async def _wait_for_addresses(self) -> bool:

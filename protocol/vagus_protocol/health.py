@@ -119,7 +119,7 @@ def mount_point(unit: str) -> str:
 
 
 def raid_remedy(command: str, *, is_rebuilding: bool) -> str:
-    """Older agents and ZFS do not show a rebuild, during which removing the wrong disk loses all data."""
+    """ZFS does not show a rebuild, during which removing the wrong disk loses all data."""
     if is_rebuilding:
         return f"leave all disks connected until the rebuild ends. `{command}` shows its progress"
     return f"run `{command}`. Unless it shows a rebuild, check the lost disk's cable and power, or replace that disk"

@@ -239,7 +239,7 @@ class Link(Message, frozen=True, kw_only=True):
     # the agent answers, or if the pings get no answer either.
     pinged_s: Seconds | None = None
     # For a failing link of a monitored pair: whether the pair has had application traffic since shortly before the
-    # failure. A working link of such a pair says only True. None otherwise, and from agents before release 0.8.
+    # failure. A working link of such a pair says only True. None otherwise.
     has_traffic: bool | None = None
     # True if the pair is idle and this link is checked only every `every_s`. The other fields describe the last check,
     # whose age is `proven_s`. A link that is waking up counts as asleep until it has answered.
@@ -538,7 +538,7 @@ class Etcd(Message, frozen=True, kw_only=True):
     # agent has no way to query the member. Release 0.1 sends "".
     absence: Text = ""
     # How the query failed. "refused" means that the member refused the connection. "late" means that the connection or
-    # the reply timed out. The value is "" for other failures, and from agents of release 0.1.
+    # the reply timed out. The value is "" for other failures.
     fault: Text = ""
     # The age of this data in seconds. If the member freezes, the agent keeps reporting the last answer, and the age
     # grows.
@@ -565,8 +565,7 @@ class Etcd(Message, frozen=True, kw_only=True):
     # The member's heartbeat interval and election timeout, or None if the agent cannot find them.
     heartbeat_s: Seconds | None = None
     election_s: Seconds | None = None
-    # How long every read has been failing, in seconds. None if the last read succeeded, or if the agent is older than
-    # release 0.4.
+    # How long every read has been failing, in seconds. None if the last read succeeded.
     reads_failing_s: Seconds | None = None
     # The limit for `db_bytes`. None if the agent found no limit, in which case etcd's default probably applies.
     quota_bytes: Count | None = None
@@ -581,7 +580,7 @@ class Tailscale(Message, frozen=True, kw_only=True):
     exit_node: bool = False
     # True if Tailscale is running, but is not connected to its control server. Agents before release 0.5 send False.
     offline: bool = False
-    # The name of the path that Tailscale provides. Agents before release 0.5 do not send it.
+    # The name of the path that Tailscale provides.
     path: Text = "overlay"
     # The `TailscaleGap` values that the agent found when Tailscale last ran, or None if it could not check.
     gaps: Annotated[tuple[Text, ...], Meta(max_length=16)] | None = ()
@@ -634,7 +633,7 @@ class Repair(Message, frozen=True, kw_only=True):
     attempts_left: Count = 0
     last: RestartResult | None = None
     # True if no peer answers inside Tailscale's tunnels, although some answer `tailscale ping`. This is not a value of
-    # `symptom`, because release 0.8 would reject the report.
+    # `symptom`, because release 0.9 would reject the report.
     carries_nothing: bool = False
 
 
@@ -743,7 +742,7 @@ class Units(Message, frozen=True, kw_only=True):
     revision: Count = 0
     active: ActiveServices | None = None
     error: Text = ""
-    # Release 0.6 accepts only `MAX_BROKEN_UNITS` names in each of the first two lists, so they continue here.
+    # Release 0.9 accepts only `MAX_BROKEN_UNITS` names in each of the first two lists, so they continue here.
     more_failed: tuple[Text, ...] = ()
     more_restarting: tuple[Text, ...] = ()
     # Patterns for the failed or restarting units that did not fit into the report: "name@*.service", or "*".
@@ -834,7 +833,7 @@ class Kubernetes(Message, frozen=True, kw_only=True):
 
     nodes: Annotated[tuple[KubernetesNode, ...], Meta(max_length=MAX_KUBERNETES_NODES)] = ()
     error: Text = ""
-    # None if the Services were not read, as in releases before 0.8.
+    # None if the Services were not read.
     unready: Annotated[tuple[UnreadyService, ...], Meta(max_length=MAX_UNREADY_SERVICES)] | None = None
     # Why `unready` is missing or incomplete.
     services_error: Text = ""
@@ -944,7 +943,7 @@ class CopyState(StrEnum):
     READY = "ready"
     # The controller has not allowed copies, for example during a pause, or this node has `automatic = false`.
     NOT_ALLOWED = "not-allowed"
-    # The peer runs a release before 0.4, or its `CopySupport` is not ON.
+    # The peer's `CopySupport` is not ON.
     PEER_UNSUPPORTED = "peer-unsupported"
     # No other path to the peer is known to work.
     NO_STANDBY = "no-standby"
@@ -1061,25 +1060,24 @@ class Report(Payload, frozen=True, kw_only=True):
     # The Kubernetes Nodes. The agent includes the list when it changes, and repeats it every `KUBERNETES_REPEAT_S`
     # seconds. Other reports have None.
     kubernetes: Kubernetes | None = None
-    # Traffic that would not survive a move. None if the agent has not checked, as in releases before 0.4.
+    # Traffic that would not survive a move. None if the agent has not checked.
     unprotected: Annotated[tuple[Unprotected, ...], Meta(max_length=MAX_UNPROTECTED)] | None = None
-    # None if the agent's release is older than 0.4.
     copies: Copies | None = None
-    # None on a node without Tailscale, and if the agent's release is older than 0.5.
+    # None on a node without Tailscale.
     access: Access | None = None
     # The part of `interval_s` that applies only while the node stays calm. After a change, the node reports at once.
     hold_s: Seconds = 0.0
     # The load samples that the node has held back since its previous report, oldest first.
     samples: Annotated[tuple[LoadSample, ...], Meta(max_length=MAX_LOAD_SAMPLES)] = ()
-    # None on a node without systemd, and if the agent's release is older than 0.6.
+    # None on a node without systemd.
     units: Units | None = None
-    # None on a node without containers and user services, and if the agent's release is older than 0.8.
+    # None on a node without containers and user services.
     workloads: Workloads | None = None
     # The node's wall clock as a Unix timestamp. Its only use is to find a clock that is wrong.
     clock: Count | None = None
     # Whether the node can look up public names. None if that is unknown, or if it never could.
     dns: bool | None = None
-    # None on a node without Tailscale, and if the agent's release is older than 0.7.
+    # None on a node without Tailscale.
     repair: Repair | None = None
     # The `UpgradeStepCode` values of the steps that only the node's own files show.
     steps: Annotated[tuple[Text, ...], Meta(max_length=32)] = ()
@@ -1314,8 +1312,7 @@ class Tunnel(Message, frozen=True, kw_only=True):
 
     key: Text
     endpoint: Text = ""
-    # The node's WireGuard listen port. 0 means an agent of release 0.2, which supports neither endpoint discovery nor
-    # relays.
+    # The node's WireGuard listen port. With 0, the node supports neither endpoint discovery nor relays.
     port: Annotated[int, Meta(ge=0, le=65535)] = 0
     # True if the node relays traffic between other nodes.
     relay: bool = False
@@ -1345,7 +1342,7 @@ class Member(Message, frozen=True, kw_only=True):
     addresses: tuple[str, ...]
     paths: dict[Name, tuple[str, ...]]
     tunnels: dict[Name, Tunnel] = {}
-    # The Tailscale device that the node says it is. None without Tailscale, and in releases before 0.5.
+    # The Tailscale device that the node says it is. None without Tailscale.
     tailscale: TailscaleLogin | None = None
     # The node's approved subnet routes that may fail over with it.
     subnets: Annotated[tuple[Text, ...], Meta(max_length=MAX_SUBNETS)] = ()
@@ -1416,9 +1413,9 @@ class NodeList(Payload, frozen=True, kw_only=True):
 
     fleet: Name
     content: str
-    # A copy of `join-lines.json`. It is "" if there are no shared join lines, and in releases before 0.7.
+    # A copy of `join-lines.json`. It is "" if there are no shared join lines.
     lines: str = ""
-    # A copy of `node-profiles.json`. It is "" if there are no profiles, and in releases before 0.8.
+    # A copy of `node-profiles.json`. It is "" if there are no profiles.
     profiles: str = ""
     # A copy of `checks.json`. It is "" if there is no such file, and in releases before 0.9.
     checks: str = ""
@@ -1570,7 +1567,6 @@ class Orders(Payload, frozen=True, kw_only=True):
     members: tuple[Member, ...] = ()
     # The maintenance windows, or None if the sender's release does not support them.
     windows: tuple[WindowOrder, ...] | None = None
-    # None if the sender's release is older than 0.7.
     peering: Peering | None = None
     mutes: tuple[Mute, ...] = ()
     restarts: tuple[OrderedRestart, ...] = ()

@@ -30,14 +30,10 @@ agent subtracts this time from the round trip, so that a busy peer is not mistak
 more views than its probe, so a reply is never larger than the request.
 
 A wide probe tests whether full-size packets pass in one direction. It has padding before the tag, and gets an echo of
-normal size. An agent shows that it answers wide probes by setting `hold_us` to at least `ANSWERS_WIDE` in its own
-probes. A wide probe without views may carry a message in place of the padding (see `ports.py`).
+normal size. An agent of release 0.9 sends wide probes only to a peer whose own probes have `hold_us` of at least
+`ANSWERS_WIDE`. A wide probe without views may carry a message in place of the padding (see `ports.py`).
 
 A probe whose `hold_us` is `ASKS_FOR_BURST` asks the peer to test the path that carries the pair's traffic at once.
-Release 0.4 treats it as an ordinary probe. Older releases accept no packet copies, and so are never asked.
-
-A beat is a probe that gets no echo. Only release 0.3 sends beats, and only to a peer whose `boot` field starts with
-0xBEA703. A few can still arrive just after an upgrade, until the peer has learned the new `boot`.
 """
 
 from __future__ import annotations
@@ -73,11 +69,10 @@ class Kind(IntEnum):
     PROBE = 1
     ECHO = 2
     WIDE = 3
-    BEAT = 4
 
 
 # Maps the `kind` byte to the enum member. Calling `Kind(byte)` would take as long as parsing the rest of the header.
-_KINDS: Final = {1: Kind.PROBE, 2: Kind.ECHO, 3: Kind.WIDE, 4: Kind.BEAT}
+_KINDS: Final = {1: Kind.PROBE, 2: Kind.ECHO, 3: Kind.WIDE}
 
 
 # The sender's view of its links to the receiver, as (hash of the path's name, link state) tuples.

@@ -132,25 +132,6 @@ def test_node_that_reports_rarely_may_reconnect_between_its_reports(fleet: Model
     assert (fleet.engine.liveness.verdicts["kiosk"].state, sent(fleet)) == ("fresh", [])
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize(("every_s", "is_reported"), [(8, True), (30, False)])
-def test_old_agent_that_another_login_keeps_displacing_is_reported(
-    fleet: ModelledFleet, every_s: int, is_reported: bool
-) -> None:
-    tokyo = fleet.agents["tokyo"]
-    tokyo.version = "0.7.0"
-    login = Event(v=1, node="tokyo", session=tokyo.session, seq=0, kind=EventKind.UPLINK, text="connected")
-    for _ in range(200 // every_s):
-        disconnect(fleet, "tokyo")
-        tokyo._publish = lambda *_, **__: None
-        fleet.run(4)
-        del tokyo._publish
-        tokyo._announce()
-        tokyo._publish("event", encode(login))
-        fleet.run(every_s - 4)
-    assert any("displaced-session" in each.faults.values() for _, each in fleet.delivered) == is_reported
-
-
 def test_new_controller_waits_for_a_node_that_reports_rarely(fleet: ModelledFleet) -> None:
     fleet.agents["kiosk"].report_s = 1800.0
     fleet.resume("kiosk")

@@ -177,8 +177,6 @@ def test_schedules_have_every_code_that_needs_more_than_one_reading() -> None:
     left_out |= {"failed-workload", "unresponsive-runtime"}
     # Nobody upgrades them, as upgrade/test_batches.py does.
     left_out |= {"lost-upgrade", "failed-upgrade"}
-    # They have no agents of earlier releases, as test_bystanders.py has.
-    left_out |= {"displaced-session"}
     # None is frugal, as those in test_frugal.py are.
     left_out |= {"stopped-tailscale"}
     # Their checks use no HTTPS, as those in test_engine_checks.py do.

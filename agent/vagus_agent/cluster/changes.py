@@ -10,13 +10,10 @@ calls block briefly.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
-from pathlib import Path
 from typing import Final, Literal
 
-from vagus_agent.access import table as access_table
 from vagus_agent.cluster import containers, firewall, flannel, plan, snat
 from vagus_agent.cluster.plan import HostChanges
 from vagus_agent.cluster.pods import FlannelNetwork
@@ -110,19 +107,6 @@ def clear(config: Config) -> list[str]:
     lines = [*_describe_changes(before), *_describe_container_rules(containers.installed_rules())]
     containers.reconcile(config, [], adopt=False)
     return [line.change for line in (*lines, *copies)]
-
-
-def clear_after_rollback(active_release: Path = Path("/opt/vagus/current")) -> None:
-    """Remove the nftables tables that the active release is too old to know. Call this when the agent stops.
-
-    A rollback switches the release first and restarts the agent afterwards. The stopping agent is therefore the last
-    program that can remove them.
-    """
-    for subpackage, remove_table in (("copies", copies_table.remove), ("access", access_table.remove)):
-        with suppress(OSError):
-            packages = list(active_release.glob("lib/python*/site-packages/vagus_agent"))
-            if packages and not any((package / subpackage).is_dir() for package in packages):
-                remove_table()
 
 
 def list_changes(config: Config) -> list[HostChange]:

@@ -31,6 +31,7 @@ class ProbedPeer(Struct):
     boot: int | None = None
     last_seq: int | None = None
     views: Views = ()
+    # True once a probe has arrived from the peer.
     answers_wide: bool = False
     delay: AnswerDelay = msgspec.field(default_factory=AnswerDelay)
 

@@ -214,7 +214,7 @@ class Prober:
 
     def set_pace(
         self,
-        watched: Collection[str] | None,
+        watched: Collection[str],
         carriers: Mapping[str, str],
         now: float,
         busy: Collection[str] = (),
@@ -222,9 +222,8 @@ class Prober:
     ) -> None:
         """Set the probe interval of each link; see links/pace.py.
 
-        `watched` names the peers to probe at full rate, and `busy` the other peers with traffic. If `watched` is None,
-        all links are probed at full rate, as they are before the first call. `carriers` maps each peer to its current
-        path. `protected` names the peers whose packets are copied while that path does not answer.
+        `watched` names the peers to probe at full rate, and `busy` the other peers with traffic. `carriers` maps each
+        peer to its current path. `protected` names the peers whose packets are copied while that path does not answer.
         """
         self._intervals.set_groups(watched, carriers, busy, protected)
         for link in self.links:
@@ -510,8 +509,8 @@ class Prober:
         if packet.kind is Kind.WIDE:
             peer.links[path].wide.total_bytes += len(data)
             return [self._packets.echo(peer, path, packet, hold)]
-        if packet.kind is not Kind.ECHO:
-            sends = [self._packets.echo(peer, path, packet, hold)] if packet.kind is Kind.PROBE else []
+        if packet.kind is Kind.PROBE:
+            sends = [self._packets.echo(peer, path, packet, hold)]
             self._on_probe(peer, path, packet, now)
             return sends
         self._on_echo(peer, path, packet, arrived, now)
@@ -525,13 +524,12 @@ class Prober:
         # Probes that test the kernel's route carry no interval, and must not change the link's state.
         if packet.interval_ms:
             self.stale |= peer.on_link_probe(peer.links[path], packet, self._intervals.base[path], now)
-        answers_wide = packet.hold_us >= ANSWERS_WIDE
-        if answers_wide and not peer.answers_wide:
+        if not peer.answers_wide:
             peer.answers_wide = self.stale = True
             for link in peer.links.values():
                 link.probe_soon(now)
         if packet.boot == peer.boot and is_newer(packet.seq, peer.last_seq):
-            peer.answers_wide, peer.last_seq = answers_wide, packet.seq
+            peer.last_seq = packet.seq
             self._apply_peer_views(peer, packet, now)
             self._on_fresh_probe(peer, peer.links[path], packet, now)
 
@@ -562,7 +560,7 @@ class Prober:
     def enclose(self, peer: str, path: str, message: bytes) -> list[ProbeDatagram]:
         """Return a packet that carries `message` to the peer's agent.
 
-        Return an empty list if the peer runs release 0.1, which would reject the packet.
+        Return an empty list until a probe has arrived from the peer.
         """
         if peer not in self._peers or not self._peers[peer].answers_wide:
             return []

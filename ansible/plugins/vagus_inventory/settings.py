@@ -84,10 +84,7 @@ def _without(addresses: Iterable[Address], networks: Iterable[str]) -> list[Addr
 
 
 def _copies(host: InventoryHost) -> dict[str, Any]:
-    """Return the `[copies]` settings that differ from their defaults.
-
-    Release 0.3 rejects the table, so a file without it keeps working after a rollback.
-    """
+    """Return the `[copies]` settings that differ from their defaults."""
     table: dict[str, Any] = {} if host["copies"] else {"enabled": False}
     return table | {key: value for key in ("always_ports", "always_etcd") if (value := host[f"copies_{key}"])}
 

@@ -64,7 +64,6 @@ from vagus_controller.core.failover.policy import Decision, FailoverPolicy, Inte
 from vagus_controller.core.failover.wakefulness import Wakefulness
 from vagus_controller.core.fleet import monitoring, restricted
 from vagus_controller.core.fleet.cards import public_ports
-from vagus_controller.core.fleet.displaced_sessions import DisplacedSessions
 from vagus_controller.core.fleet.event_limits import CLUSTER_RATE, MONITORED_RATE, EventLimits
 from vagus_controller.core.fleet.fleet import Fleet
 from vagus_controller.core.fleet.local_health import LocalHealth
@@ -283,7 +282,6 @@ class Engine:
         # session ID of the agent that reported the state.
         self._recorded_link_states: dict[tuple[str, str, str], tuple[str, LinkState]] = {}
         self._event_limits = EventLimits()
-        self.displaced = DisplacedSessions(self.fleet)
         # For this many more ticks, the leader publishes its status to show newly connected clients that it is alive.
         self._announcements_left = 0
         # True if another client has overwritten this controller's presence (its retained status message) on the broker.
@@ -505,7 +503,6 @@ class Engine:
             repair=self.restarts.note_for(node, now),
             lost_upgrade=self.lost_upgrades.get(node, ""),
             failed_upgrade=self.failed_upgrades.get(node, ""),
-            is_displaced=self.displaced.includes(node, now),
             checks=self.checks.context(report, self.assessment, self._is_in_cluster, now),
         )
 
@@ -522,7 +519,6 @@ class Engine:
             self._reject(node, "event", event)
             return
         notices = self.fleet.on_event(event, now)
-        self.displaced.on_event(event, now)
         if event.kind is EventKind.LINK and event.peer:
             pair = ordered(node, event.peer)
             for link in event.links:

@@ -17,6 +17,7 @@ from vagus_controller.core.detect.machine.checks import CHECKS
 from vagus_controller.core.detect.machine.checks.service_checks import ExpiringHttpsCertificate
 from vagus_controller.core.detect.machine.detector import MachineDetector
 from vagus_controller.core.detect.machine.tracker import FaultRecord
+from vagus_controller.core.incidents import migrations
 from vagus_controller.models.records import Severity
 from vagus_protocol.checks import without_secrets
 from vagus_protocol.json_text import from_json
@@ -24,29 +25,10 @@ from vagus_protocol.messages import Certificate
 from vagus_protocol.schemas import prepared
 
 _CHECKS: Final = {(check.code, check.facts.__name__): check for check in CHECKS}
-# Release 0.6 rejects the whole list `machines` if it has a fault other than these.
-_KNOWN_TO_0_6: Final = {
-    "full-disk": ("LowSpace", "LowInodes", "FullDisk"),
-    "low-disk-space": ("LowSpace", "LowInodes"),
-    "read-only-disk": ("ReadOnlyDisk",),
-    "missing-mount": ("MissingMount",),
-    "disk-errors": ("DiskErrors",),
-    "degraded-raid": ("DegradedRaid",),
-    "full-conntrack-table": ("FullConntrack",),
-    "dns-failure": ("DnsFailure",),
-    "failed-service": ("FailedUnit", "RestartingUnit", "StoppedUnit"),
-    "failing-check": ("FailingCheck",),
-    "unknown-service-state": ("UnknownUnit",),
-    "kubernetes-api-failure": ("ApiServerDown",),
-    "kubernetes-pressure": ("NodePressure",),
-    "busy-cpu": ("BusyCpu",),
-    "wrong-clock": ("WrongClock",),
-    "no-coordination-server": ("NoCoordination",),
-}
 
 
 class _SavedFault(msgspec.Struct, frozen=True):
-    """`problem` holds the facts, and `kind` is the name of their class. Only 0.6 reads `severity` and `clear_s`."""
+    """`problem` holds the facts, and `kind` is the name of their class. Only 0.9 needs `severity` and `clear_s`."""
 
     node: str
     code: str
@@ -58,22 +40,18 @@ class _SavedFault(msgspec.Struct, frozen=True):
     problem: object
     at_joining: bool = False
     ignored_count: int | None = None
-    # Release 0.8 rejects the whole state if a `FailingCheck` has more than three fields, so the others continue here.
-    more_facts: list[object] = []
 
     @classmethod
     def of(cls, node: str, fault: FaultRecord, now: float) -> _SavedFault:
         check, facts = fault.check, fault.facts
-        facts, more = (facts[:3], list[object](facts[3:])) if isinstance(facts, FailingCheck) else (facts, [])
         return cls(
             *(node, check.code, fault.subject, check.severity, check.timing.clear_s, now - fault.began_at),
-            *(check.facts.__name__, facts, fault.at_joining, fault.ignored_count, more),
+            *(check.facts.__name__, facts, fault.at_joining, fault.ignored_count),
         )
 
     def record(self, now: float) -> FaultRecord:
         check: Check[Any] = _CHECKS[self.code, self.kind]
-        problem = [*self.problem, *self.more_facts] if isinstance(self.problem, list) else self.problem
-        facts = msgspec.convert(problem, prepared(check.facts))
+        facts = msgspec.convert(self.problem, prepared(check.facts))
         if isinstance(facts, FailingCheck | ExpiringHttpsCertificate):
             # Release 0.9 saves a URL's path, so the check would seem to have changed.
             facts = facts._replace(target=without_secrets(facts.target))
@@ -97,7 +75,6 @@ class _SavedCertificates(msgspec.Struct, frozen=True):
 class _Saved(msgspec.Struct, frozen=True):
     machines: list[_SavedFault]
     certificates: list[_SavedCertificates]
-    more_machines: list[_SavedFault] = []
     ignored: list[_SavedFault] = []
 
 
@@ -113,21 +90,17 @@ class OpenFaults:
 
     def dump_state(self, now: float) -> bytes:
         self._saved_keys = self._keys()
-        older: list[_SavedFault] = []
-        newer: list[_SavedFault] = []
-        for node, fault in self._machines.open_faults():
-            saved = _SavedFault.of(node, fault, now)
-            (older if saved.kind in _KNOWN_TO_0_6.get(saved.code, ()) else newer).append(saved)
+        faults = [_SavedFault.of(node, fault, now) for node, fault in self._machines.open_faults()]
         expiring = [_SavedCertificates(node, tuple(each), now - at) for node, each, at in self._certificates.reports()]
         ignored = [_SavedFault.of(node, fault, now) for node, fault in self._machines.open_faults(ignored=True)]
-        return msgspec.json.encode(_Saved(older, expiring, newer, ignored))
+        return msgspec.json.encode(_Saved(faults, expiring, ignored))
 
     def restore(self, state: bytes, now: float) -> str:
         """Restore the result of `dump_state`. If it is corrupt, restore nothing and return the error."""
         try:
-            saved = from_json(state, _Saved)
+            saved = from_json(migrations.open_faults(state), _Saved)
             # Skip a fault that only a newer release knows.
-            known = (each for each in (*saved.machines, *saved.more_machines) if (each.code, each.kind) in _CHECKS)
+            known = (each for each in saved.machines if (each.code, each.kind) in _CHECKS)
             faults = [(each.node, each.record(now)) for each in known]
             ignored = [(each.node, each.record(now)) for each in saved.ignored if (each.code, each.kind) in _CHECKS]
         except msgspec.MsgspecError as error:

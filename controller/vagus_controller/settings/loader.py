@@ -79,6 +79,8 @@ _MAX_PREFIX_LENGTH = 200
 _MAX_REPORT_ENTRIES, _MAX_REPORT_ENTRY_LENGTH = 32, 200
 _SERVICE_NAME = re.compile(r"[\w:@][\w:.@\\-]*\.service", re.ASCII)
 _WORKLOAD_NAME = re.compile(r"container:([\w.@$-]+/)?\w[\w.-]*|user:[\w.@$-]+/[\w:.@\\-]+\.service", re.ASCII)
+# Stored rules may name this fault, which vagus does not look for.
+_RETIRED_RULES = ("broker", "displaced-session:broker")
 _NAMED_SUBJECTS = sorted({check.fixed_subject for check in CHECKS} - {""})
 _HEALTH_SUBJECT = re.compile(
     r"/.*|(check|container|k8s|runtime|zfs):.+|\S*(\*|\.(service|socket|timer|path|swap|automount|target))"
@@ -358,6 +360,8 @@ def _check_health_rule(rule: HealthRule, report_error: ErrorSink) -> None:
             f"must be the full name of one service, such as k3s.service, not {format_value(rule.name)}. "
             "Write a container as container:NAME, and a user service as user:USER/NAME.service",
         )
+    elif rule.name in _RETIRED_RULES:
+        return
     elif variant and "" not in subjects and subject not in subjects:
         report_error("name", f"must be {variant}:{min(subjects)} for this fault, not {format_value(rule.name)}")
     elif subject not in _NAMED_SUBJECTS and not _HEALTH_SUBJECT.fullmatch(subject):

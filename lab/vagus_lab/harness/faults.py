@@ -116,21 +116,9 @@ ROUTER_FAULTS: Mapping[str, LabFault] = {
 }
 
 
-# The demo of releases up to 0.3 uses these names. They are accepted, but not listed in the help.
-ALIASES: Mapping[str, str] = {
-    "overlay-mend": "overlay-restore",
-    "overlay-narrow": "overlay-mtu",
-    "overlay-gone": "overlay-kill",
-    "overlay-back": "overlay-start",
-    "backup-mend": "backup-restore",
-    "controller-mend": "controller-restore",
-    "direct-mend": "direct-restore",
-}
-
-
 def inject_fault(lab: Lab, name: str, *args: str, available: Mapping[str, LabFault] = FAULTS) -> object:
     """Inject the fault `name`. Raise `LabError` with a usage hint if the name or an argument is invalid."""
-    fault = available.get(ALIASES.get(name, name))
+    fault = available.get(name)
     if fault is None:
         raise LabError(f"no fault {name!r}; there are:\n{fault_help(available)}")
     try:

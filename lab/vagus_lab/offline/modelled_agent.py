@@ -122,8 +122,7 @@ class ModelledAgent:
         assert isinstance(received, m.Roster), received
         before, self.roster = self.config, received
         self.config, self.refused = roster.merge(self._file_config, received)
-        # The model also runs with release 0.7, which has no frugal nodes.
-        if (frugal := getattr(received, "frugal", False)) != self.is_frugal:
+        if (frugal := received.frugal) != self.is_frugal:
             self.is_frugal, self._batcher = frugal, batching.FrugalBatcher() if frugal else ReportBatcher()
         if self.config != before:
             self._announce()
@@ -254,8 +253,7 @@ class ModelledAgent:
         now, link = self._world.now, self._links[peer, path]
         is_up, is_primary = link.state is m.LinkState.UP, path == self.config.paths[0].name
         is_current = path == self._paths.get(peer, self.config.paths[0].name)
-        # The model also runs with release 0.7, which lacks this field.
-        reports_traffic = link.state is m.LinkState.DOWN and self._monitors(peer) and hasattr(m.Link, "has_traffic")
+        reports_traffic = link.state is m.LinkState.DOWN and self._monitors(peer)
         return m.Link(
             peer=peer,
             path=path,

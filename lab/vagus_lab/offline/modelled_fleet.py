@@ -12,7 +12,7 @@ from collections import Counter
 from collections.abc import Callable, Iterable, Sequence
 from cProfile import Profile
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from msgspec.structs import replace
 
@@ -22,6 +22,7 @@ from vagus_controller.core.detect.verdict import Verdict
 from vagus_controller.core.engine import TICK_S, Engine
 from vagus_controller.core.fleet.facts import JoinRecord
 from vagus_controller.core.fleet.fleet import Notice
+from vagus_controller.core.notifications.notification import Notification
 from vagus_controller.joining.registry import RegistryEntry
 from vagus_controller.joining.settings import agent_toml
 from vagus_controller.maintenance.fleet_settings import FleetOptions, new_settings
@@ -33,10 +34,6 @@ from vagus_controller.views.snapshot import EngineSnapshot
 from vagus_lab.offline.modelled_agent import ModelledAgent
 from vagus_protocol import topics
 from vagus_protocol.signing import node_key
-
-if TYPE_CHECKING:
-    # `bench/incidents` also runs this module on release 0.7, which has the class elsewhere.
-    from vagus_controller.core.notifications.notification import Notification
 
 HUB: Final = "hub"
 _FLEET: Final = "home"

@@ -63,7 +63,7 @@ from vagus_controller.core.incidents.peripheral import is_peripheral, monitored_
 from vagus_controller.core.incidents.recurrence import Recurrences
 from vagus_controller.core.incidents.report import Ending, IncidentEvent, IncidentReport, ResponseCounts
 from vagus_controller.core.incidents.rescues import RescueCounter
-from vagus_controller.core.incidents.saved import SavedIncident, from_saved, restored_record, split_machines, to_saved
+from vagus_controller.core.incidents.saved import SavedIncident, from_saved, to_saved
 from vagus_controller.core.incidents.scopes import IncidentCause, Trouble, grade, own_cause
 from vagus_controller.models.records import (
     SEVERITY_ORDER,
@@ -898,15 +898,15 @@ class Incidents:
         self._last_id = max((entry.kept.id for entry in entries), default=0)
         for entry in entries:
             incident = Incident(entry.kept.cause, now - entry.age_s, entry.kept.at)
-            incident.record = restored_record(entry)
+            incident.record = entry.kept
             incident.moved, incident.acted, incident.severity = set(entry.moved), entry.acted, entry.severity
             incident.since = now - (entry.age_s if entry.lasted_s is None else entry.lasted_s)
             incident.quiet_since = None if entry.quiet_s is None else now - entry.quiet_s
             incident.is_dormant, incident.is_planned = entry.dormant, entry.planned
             incident.series = self.occurrences.get(entry.kept.series, now)
             incident.ended = None if entry.ended_s is None else now - entry.ended_s
-            for saved_trouble in split_machines(entry.troubles):
-                trouble = from_saved(saved_trouble, entry.severity, now)
+            for saved_trouble in entry.troubles:
+                trouble = from_saved(saved_trouble, now)
                 trouble.limits = self._limits(trouble) if saved_trouble.limits is None else saved_trouble.limits
                 incident.add_trouble(trouble)
                 if trouble.ended_at is None:

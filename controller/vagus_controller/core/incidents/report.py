@@ -6,7 +6,7 @@ from enum import Enum, auto
 from typing import Literal, NamedTuple
 
 from msgspec import Struct, field
-from msgspec.structs import force_setattr, replace
+from msgspec.structs import replace
 
 from vagus_controller.core.assessment.problem import PairTraffic
 from vagus_controller.core.detect.verdict import Facts
@@ -46,14 +46,6 @@ class IncidentFault(Struct, frozen=True, gc=False):
     isolated: tuple[str, ...] = ()
     is_evidence: bool = False
     traffic: PairTraffic | None = field(default=None, name="pair_traffic")
-    # The same value under the key that release 0.7 saves and requires. That release rejects `IDLE`.
-    legacy_traffic: Literal[1, 2, 3, 4, 5] | None = field(default=None, name="traffic")
-
-    def __post_init__(self) -> None:
-        if self.traffic is None and self.legacy_traffic is not None:
-            force_setattr(self, "traffic", PairTraffic(self.legacy_traffic))
-        elif self.traffic is not None and self.traffic is not PairTraffic.IDLE:
-            force_setattr(self, "legacy_traffic", self.traffic.value)
 
 
 class RestartNote(Struct, frozen=True, gc=False):

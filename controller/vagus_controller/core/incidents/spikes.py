@@ -23,3 +23,8 @@ def causes(facts: Facts, *, include_all: bool = False) -> tuple[str, ...]:
         # These causes slow down all processes, so the busiest process is not to blame. Return the cause itself.
         return (kinds[0],)
     return tuple(processes[:1] or kinds[:1])
+
+
+def spike_key(channel: str, node: str, cause: str) -> str:
+    """Return the key of the occurrences of a spike that the channel was notified of."""
+    return "|".join(("spike", node, cause, channel))

@@ -14,7 +14,7 @@ from typing import Final, Protocol
 
 import msgspec
 
-from vagus_controller.core.incidents import timeline_text
+from vagus_controller.core.incidents import migrations, timeline_text
 from vagus_controller.core.incidents.elections import ElectionNote
 from vagus_controller.core.incidents.lifecycle import Incidents
 from vagus_controller.core.incidents.occurrences import SavedSeries
@@ -163,7 +163,7 @@ class IncidentManager:
         Return "" on success. If the state is corrupt, restore nothing and return the error.
         """
         try:
-            saved = from_json(state, _SavedIncidentState)
+            saved = from_json(migrations.incident_state(state), _SavedIncidentState)
         except msgspec.MsgspecError as error:
             return str(error)
         self.tracker.occurrences.restore(saved.occurrences, now)

@@ -335,7 +335,5 @@ class NotificationPolicy:
         self._composer.obstacles = KnownObstacles(state.obstacles)
         self._apply_changes([*state.ended, *(view for view in incidents if view.state != "merged")])
         self._sent.restore(state.sent, names, now)
-        self._sent.restore_losses(state.quorum)
         self._standby.restore(state.assumed, state.epoch, now)
         self._summaries.reset(names.intersection(state.summaries), now + CONFIRM_S)
-        self._spikes.migrate(state.spikes, now)

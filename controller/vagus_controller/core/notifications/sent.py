@@ -7,7 +7,7 @@ Only `SentLog` changes the records.
 from __future__ import annotations
 
 import math
-from collections.abc import Container, Iterable, Mapping
+from collections.abc import Container, Iterable
 from typing import Final
 
 from msgspec import Struct
@@ -15,7 +15,6 @@ from msgspec.structs import replace
 
 from vagus_controller.config import Channel
 from vagus_controller.core.assessment.problem import PairTraffic
-from vagus_controller.core.detect.machine.fault import parse_fault
 from vagus_controller.core.detect.verdict import LinkFacts, successor_of, unrepaired
 from vagus_controller.core.incidents.lifecycle import HOLD_S
 from vagus_controller.core.incidents.occurrences import REMEMBER_S
@@ -29,8 +28,6 @@ from vagus_controller.core.notifications.waves import SharedMessage, WaveMember
 from vagus_controller.models.labels import node_label
 from vagus_controller.models.records import SEVERITY_ORDER, Severity
 
-# A loss that a release before 0.8 had seen within this many seconds of saving was still known to its channel.
-_SAVED_LOSS_S: Final = 30.0
 # The key of the advice about `IncidentReport.unstable`.
 UNSTABLE: Final = "unstable"
 
@@ -310,35 +307,12 @@ class SentLog:
         ]
 
     def restore(self, saved: Iterable[tuple[str, int, SentRecord]], channels: Container[str], now: float) -> None:
-        """Restore the records of the `channels` that still exist. The incidents must be restored first."""
+        """Restore the records of the `channels` that still exist."""
         self._sent = {(name, key): replace(sent, at=now - sent.at) for name, key, sent in saved if name in channels}
-        for (_, incident), sent in self._sent.items():
-            if sent.faults and incident in self._incidents.by_id:
-                sent.faults = _with_machine_faults(sent.faults, self._incidents.by_id[incident])
-
-    def restore_losses(self, ages: Mapping[str, float]) -> None:
-        """Add the losses that releases before 0.8 saved apart from the records, each with its age."""
-        for key, age_s in ages.items():
-            channel, _, loss = key.partition("\n")
-            for (name, _), sent in self._sent.items():
-                if name == channel and age_s <= _SAVED_LOSS_S and not (sent.over or sent.times):
-                    sent.losses.add(loss)
 
 
 def _record_alert(sent: SentRecord, view: IncidentReport) -> None:
     sent.alert_title, sent.labels = view.title, {node: node_label(node) for node in affected_nodes(view)}
-
-
-def _with_machine_faults(reported: dict[str, str], view: IncidentReport) -> dict[str, str]:
-    """Convert a record from before release 0.7, which had one entry with the codes of all of a machine's faults."""
-    converted = {key: grade for key, grade in reported.items() if not key.startswith("machine:") or "/" in key}
-    for key, fault in view.faults.items():
-        node, _, subject = parse_fault(fault.subject)
-        listed = reported.get(f"machine:{node}", "").split("+")
-        has_subjects = any(each.startswith(f"{fault.state} ") for each in listed)
-        if fault.kind == "machine" and (f"{fault.state} {subject}" if has_subjects else fault.state) in listed:
-            converted[key] = fault.grade
-    return converted
 
 
 def _is_covered(fault: IncidentFault, view: IncidentReport, sent: SentRecord, now: float) -> bool:

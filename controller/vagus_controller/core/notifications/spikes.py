@@ -7,14 +7,13 @@ A spike that a short period of CPU steal explains is routine from the first time
 
 from __future__ import annotations
 
-from collections.abc import Iterable
-from typing import Final, NamedTuple
+from typing import Final
 
 from vagus_controller.core.detect.load.steal import MAX_EPISODE_S, StolenLoad
 from vagus_controller.core.detect.verdict import LoadFacts
 from vagus_controller.core.incidents.occurrences import Occurrence, Occurrences
 from vagus_controller.core.incidents.report import IncidentFault, IncidentReport
-from vagus_controller.core.incidents.spikes import RECURS_S, causes
+from vagus_controller.core.incidents.spikes import RECURS_S, causes, spike_key
 
 # A spike with a known cause is still reported if the spike is unusually long. It must last `_DURATION_FACTOR` times as
 # long as the longest spike reported so far, and at least `_MIN_LONG_SPIKE_S` seconds.
@@ -24,26 +23,11 @@ _MIN_LONG_SPIKE_S: Final = 1800.0
 _LOAD_FACTOR: Final = 2.0
 
 
-class KnownSpike(NamedTuple):
-    """How releases before 0.8 saved that a channel was notified of load spikes with one cause on one node."""
-
-    channel: str
-    node: str
-    cause: str
-    age_s: float
-    longest_s: float
-
-
 class Spikes:
     """Compares a spike with those that each channel was notified of, which are kept in the memory of occurrences."""
 
     def __init__(self, occurrences: Occurrences) -> None:
         self._occurrences = occurrences
-
-    def migrate(self, known: Iterable[KnownSpike], now: float) -> None:
-        for spike in known:
-            reported = Occurrence(now - spike.age_s - spike.longest_s, now - spike.age_s)
-            self._occurrences.add(_key(spike.channel, spike.node, spike.cause), reported, RECURS_S)
 
     def check(self, channel: str, report: IncidentReport, now: float, *, notified: bool) -> bool:
         """Learn from the incident, and return whether it is a routine spike that the channel need not hear of."""
@@ -68,7 +52,7 @@ class Spikes:
             return True
         # If the CPU is busy but no single process is responsible, the node may be catching up on work that piled up
         # earlier in this spike. So use the causes that the incident has had.
-        keys = (_key(channel, fault.subject, cause) for cause in _causes(fault) or report.spike_causes)
+        keys = (spike_key(channel, fault.subject, cause) for cause in _causes(fault) or report.spike_causes)
         known = [each for key in keys for each in self._occurrences.get(key, now).latest]
         is_long = all(now - fault.began > max(_DURATION_FACTOR * each.lasted_s, _MIN_LONG_SPIKE_S) for each in known)
         is_high = 0 < _LOAD_FACTOR * max((each.level for each in known), default=0.0) <= _level(fault)
@@ -86,17 +70,13 @@ class Spikes:
         """
         for fault in report.faults.values():
             for cause in _causes(fault, include_all=notified):
-                key = _key(channel, fault.subject, cause)
+                key = spike_key(channel, fault.subject, cause)
                 known = self._occurrences.get(key, now).latest
                 # A migrated spike has no level, and learns it from its next repeat.
                 if notified or (known and not known[-1].level and _level(fault)):
                     self._occurrences.add(key, Occurrence(fault.began, now, level=_level(fault)), RECURS_S)
                 elif known:
                     self._occurrences.keep(key, now + RECURS_S)
-
-
-def _key(channel: str, node: str, cause: str) -> str:
-    return "|".join(("spike", node, cause, channel))
 
 
 def _repeats_key(channel: str, report: IncidentReport) -> str:

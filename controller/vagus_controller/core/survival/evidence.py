@@ -59,7 +59,7 @@ def _node(engine: Engine, state: NodeState, relaying: Collection[str], now: floa
         site=state.site,
         reports=not state.stopped_cleanly and now - (state.report_at or 0.0) <= engine.fleet.silent_after(state),
         reflex=presence.reflex,
-        # Older agents do not report that they can relay. So also include the paths on which the node is relaying now.
+        # Also include the paths on which the node is relaying now.
         relays=frozenset({offer.name for offer in presence.paths if offer.relay}.union(relaying)),
         broker_path=_primary(state) if is_tailscale_address(broker) else "",
         cluster_path=_primary(state) if listed and unprotected_addresses(engine.fleet, state.name, listed) else "",

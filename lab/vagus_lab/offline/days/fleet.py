@@ -135,8 +135,7 @@ class _ScheduledFleet(ModelledFleet):
 
     def _ignore(self, event: TimedFault) -> None:
         rules = [
-            # The button of release 0.7 ignores the fault's whole subject.
-            HealthRule(scope="node", target=node.name, name=getattr(fault, "rule", fault.subject))
+            HealthRule(scope="node", target=node.name, name=fault.rule)
             for node in self.view().nodes
             for fault in node.health
             if node.name in event.nodes and fault.code == "low-disk-space"

@@ -10,7 +10,6 @@ from access_samples import TUNNEL, VPS, filter_rule, policy, settings
 from contract.netns import Netns
 from vagus_agent.access import table
 from vagus_agent.access.saved import PolicyFile
-from vagus_agent.cluster.changes import clear_after_rollback
 from vagus_agent.diagnostics import access_rules
 
 DESCRIPTION = ["nftables table vagus-access"]
@@ -51,12 +50,3 @@ def test_clear_keeps_the_rules_while_the_tunnel_exists(node, config):
     with node.inside():
         assert access_rules.clear(config) == (DESCRIPTION, [])
         assert not table.fingerprint()
-
-
-@pytest.mark.parametrize(("package", "stays"), [("copies", False), ("access", True)])
-def test_stopping_agent_removes_the_rules_only_for_an_older_release(node, config, tmp_path, package, stays):
-    (tmp_path / "current/lib/python3.11/site-packages/vagus_agent" / package).mkdir(parents=True)
-    with node.inside():
-        access_rules.restore(config)
-        clear_after_rollback(tmp_path / "current")
-        assert bool(table.fingerprint()) == stays

@@ -351,20 +351,3 @@ def test_copies_table_is_listed_with_its_setting_and_cleared(harness: ClusterHar
         assert changes.clear(harness.config) == ["nftables table vagus-copies"]
         assert changes.clear(harness.config) == []
     assert "vagus" not in harness.shell("nft list tables")
-
-
-@pytest.mark.parametrize(
-    ("package", "tables"),
-    [("vagus_agent/links", 0), ("vagus_agent/copies", 2), ("", 2)],
-    ids=["an older release", "a release with copies", "no release"],
-)
-def test_stopping_agent_removes_the_copies_table_only_for_a_release_that_does_not_know_it(
-    harness: ClusterHarness, tmp_path: Path, package: str, tables: int
-) -> None:
-    if package:
-        (tmp_path / "releases/1/lib/python3.11/site-packages" / package).mkdir(parents=True)
-        (tmp_path / "current").symlink_to("releases/1")
-    with harness.node.inside():
-        copies_table.install(table_layout(harness.config))
-        changes.clear_after_rollback(tmp_path / "current")
-    assert harness.shell("nft list tables").count("vagus-copies") == tables

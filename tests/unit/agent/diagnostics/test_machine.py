@@ -108,7 +108,6 @@ NOT_SHOWN = {
     "stopped-tailscale": "the doctor's own check of Tailscale reports it",
     "lost-upgrade": "a card that has lost its upgrade has no trace of it",
     "failed-upgrade": "only the controller counts the attempts",
-    "displaced-session": "it affects only agents of earlier releases",
     "left-out": "only the controller knows that the fleet is full; the doctor notes that the node has no peers",
     "network-stalls": "only the reports of several nodes show which end delays the packets",
     "unknown-service-state": "only the controller knows which services are required",

@@ -38,7 +38,7 @@ def test_names_return_after_a_reboot_during_an_outage(listed, status):
     assert listed.names_of_vps(routed=()) == BOTH
 
 
-def test_names_file_keeps_the_format_of_release_0_6(listed):
+def test_names_file_keeps_the_format_that_the_previous_release_reads(listed):
     assert json.loads((listed.root / "names.json").read_text()) == {FULL: VPS, f"pi.{DOMAIN}": "100.64.0.2"}
     (listed.root / "resolver.json").unlink()
     assert listed.names_at_boot() == BOTH

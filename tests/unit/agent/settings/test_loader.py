@@ -77,10 +77,6 @@ def test_example_config_loads_and_shows_the_defaults(tmp_path: Path) -> None:
     assert config.peers[0].via == {"backup": (ip_address("10.88.0.2"), ip_address("fd88::2"))}
 
 
-def test_example_config_omits_the_copies_table_that_release_0_3_rejects() -> None:
-    assert "copies" not in tomllib.loads(EXAMPLE.read_text())
-
-
 def test_always_settings_are_valid_with_copies_off_and_without_etcd(tmp_path: Path) -> None:
     ports = (*range(1, 32), 65535)
     raw = tomllib.loads(MINIMAL) | {"copies": {"enabled": False, "always_ports": [*ports], "always_etcd": True}}

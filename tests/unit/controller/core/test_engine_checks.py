@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 from typing import Any
 
 import pytest
@@ -176,13 +175,6 @@ def test_failing_check_sends_one_alert_and_one_recovery(order: CheckOrder, title
     assert {each.what for each in fleet.live(400, results(failing(order)))} <= {"summary"}
     [over] = fleet.live(200, results(passing(order)))
     assert (over.incident, "passes again" in over.title) == (alert.incident, True)
-
-
-def test_saved_fault_has_the_three_facts_that_release_0_8_accepts() -> None:
-    fleet = CheckFleet(ROUTER)
-    fleet.live(200, results(failing(ROUTER)))
-    [saved] = json.loads(fleet.open_faults.dump_state(fleet.now))["machines"]
-    assert saved["problem"] == ["Router", "a", "192.168.1.1 refused the connection"]
 
 
 @pytest.mark.parametrize("order", [PHOTOS, ROUTER])

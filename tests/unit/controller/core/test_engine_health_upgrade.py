@@ -72,15 +72,3 @@ def test_fault_that_was_saved_without_its_subject_is_not_called_recovered(harnes
     sent = of_node(harness.live(600, faults()), "b")
     assert [each.title.split()[1] for each in sent] == ["warning:", "closed"]
     assert [fault.subject for fault in harness.view.nodes[1].health] == ["/nas"]
-
-
-def test_saved_state_keeps_to_what_release_0_6_can_read():
-    """Release 0.6 closes an incident without a recovery if its cause and its problem name the same unknown machine."""
-    harness = HealthHarness()
-    harness.live(300, faults())
-    for incident in json.loads(harness.outbox.incident_state)["incidents"]:
-        [(kind, subject, *_)] = incident["troubles"]
-        assert incident["kept"]["cause"] == [kind, "node", subject, ""]
-        assert ":" not in subject
-    saved = json.loads(harness.open_faults.dump_state(harness.now))
-    assert {each["kind"] for each in saved["machines"]} == {each["kind"] for each in SAVED["faults"]["machines"]}

@@ -197,7 +197,7 @@ def _lists_no_peer(report: Report | None, path: str) -> bool:
         return False
     if report.repair is not None and report.repair.symptom == "no-peers":
         return True
-    # Agents before 0.7 report no symptom. If such a node has only one peer, that peer may as well be at fault.
+    # The symptom takes a while to appear. If the node has only one peer, that peer may as well be at fault.
     unlisted = [link.unlisted for link in report.links if link.path == path]
     return len(unlisted) > 1 and all(unlisted) and is_connected(report.tailscale)
 

@@ -49,8 +49,6 @@ class Surroundings(NamedTuple):
     lost_upgrade: str = ""
     # The release that the controller has given up installing on the node.
     failed_upgrade: str = ""
-    # Whether another client seems to keep taking over the node's session on the broker.
-    is_displaced: bool = False
     # A frugal node has no links that would show a fault of its Tailscale.
     is_frugal: bool = False
     checks: CheckContext = CheckContext()

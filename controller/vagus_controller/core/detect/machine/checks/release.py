@@ -17,10 +17,6 @@ class FailedUpgrade(NamedTuple):
     version: str
 
 
-class DisplacedSession(NamedTuple):
-    pass
-
-
 def _failed_upgrade(seen: Observation) -> Iterator[tuple[str, FailedUpgrade]]:
     if seen.around.failed_upgrade:
         yield "rollout", FailedUpgrade(seen.around.failed_upgrade)
@@ -59,18 +55,5 @@ CHECKS: Final[tuple[Check[Any], ...]] = (
         remedy=lambda _: "see the rollout's output on the Settings page, and then upgrade again",
         is_remedy_local=False,
         has_reminders=False,
-    ),
-    Check(
-        code="displaced-session",
-        find=lambda seen: [("broker", DisplacedSession())] if seen.around.is_displaced else [],
-        facts=DisplacedSession,
-        fixed_subject="broker",
-        is_hidden=never,
-        timing=AT_ONCE,
-        title="{node} keeps losing its session on the broker",
-        recovery="{node} keeps its session on the broker again",
-        detail=lambda _: "another machine probably has this node's name in its agent.toml",
-        remedy=lambda _: "upgrade this node to protect its session. The broker's log shows the other machine's login",
-        is_remedy_local=False,
     ),
 )

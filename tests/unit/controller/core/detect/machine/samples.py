@@ -104,10 +104,6 @@ def _refuse(harness: HealthHarness) -> None:
     harness.engine.fleet.refusals = lambda: {"a": [ClaimRefusal(claim, "b", excludes=False)]}
 
 
-def _displace(harness: HealthHarness) -> None:
-    harness.engine.displaced.includes = lambda node, _now: node == "a"
-
-
 def _leave_out(harness: HealthHarness) -> None:
     harness.engine.rosters.peers.is_left_out = lambda node: node == "a"
 
@@ -191,7 +187,6 @@ SAMPLES = (
         "rollout",
         prepare=lambda harness: harness.engine.failed_upgrades.update(a="9"),
     ),
-    Sample("displaced-session", "DisplacedSession", "broker", prepare=_displace),
     Sample("full-conntrack-table", "FullConntrack", "conntrack", {"conntrack_used": 0.95}),
     Sample(
         "broken-tailscale", "BrokenTailscale", "tailscale-routing", {"tailscale": replace(_RUNNING, gaps=("ipv6",))}

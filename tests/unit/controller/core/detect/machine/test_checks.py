@@ -120,7 +120,7 @@ def test_fault_is_short_exported_kept_across_a_restart_and_can_be_ignored(sample
     fault = all_of(sample, since_s=lasted_s)
     harness.restart()
     if (
-        sample.code in ("refused-address", "left-out", "lost-upgrade", "failed-upgrade", "displaced-session")
+        sample.code in ("refused-address", "left-out", "lost-upgrade", "failed-upgrade")
         or sample.facts == "UnrunChecks"
     ):
         sample.prepare(harness)
