@@ -28,7 +28,7 @@ from vagus_agent.routing.layout import SteeringOutcome
 from vagus_agent.routing.steering import Steering
 from vagus_agent.uplink import report
 from vagus_agent.uplink.backlog import Backlog
-from vagus_protocol import messages, topics
+from vagus_protocol import __version__, messages, topics
 from vagus_protocol.brokers import AGENT_KEEPALIVE_S
 from vagus_protocol.codec import decode, encode
 from vagus_protocol.messages import ControllerPresence, Etcd, Event, EventKind, System, Unprotected, UnprotectedCode
@@ -170,7 +170,9 @@ class SimAgent:
             self._rng,
             AGENT_KEEPALIVE_S,
         )
-        self._retained["presence"] = encode(report.online_presence(self.config, self.session, self.boot_id, "sim"))
+        self._retained["presence"] = encode(
+            report.online_presence(self.config, self.session, self.boot_id, __version__)
+        )
         outcome = self._run_steering(self._steering.reconcile(selector.overrides, "start"))
         self._observer.routes_adopted(self, returned)
         selector.on_kernel(self._steering.overrides, outcome.paths, outcome.failed, outcome.drift)

@@ -32,8 +32,8 @@ CONTROLLER_STOP: Final = "controller-stop"
 _KINDS: Final = {CONTROLLER_STOP, LINE_DOWN}
 # A machine's uptime when its agent starts.
 _BOOT_S: Final = 15.0
-# The fleet runs on until its incidents are closed, but only for so long. The rest of the day is skipped.
-_AFTERMATH_S: Final = (2 * MINUTE, 20 * MINUTE)
+# The fleet runs on until all is well, but only for so long. The rest of the day is skipped.
+_AFTERMATH_S: Final = (MINUTE, 15 * MINUTE)
 _SKIP_S: Final = 5 * MINUTE
 
 
@@ -99,8 +99,9 @@ class NetworkStory(Story):
         shortest_s, longest_s = _AFTERMATH_S
         until = self.elapsed_s + longest_s
         self.wait(shortest_s)
-        while self.elapsed_s < until and any(each.state == "open" for each in self.incidents.values()):
+        while self.elapsed_s < until and not self._headline.startswith("ok:"):
             self.wait(10)
+        self.wait(MINUTE)
         while self._skipped_s < DAY:
             self._skipped_s += _SKIP_S
             self.fleet.controller.advance_incidents(self._skipped_s)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import io
+import re
 import textwrap
 from abc import ABC, abstractmethod
 from datetime import UTC, datetime
@@ -23,6 +24,7 @@ MINUTE, HOUR, DAY = 60, 3600, 86_400
 START: Final = datetime(2030, 3, 19, 3, tzinfo=UTC).timestamp()
 _WIDTH: Final = 120
 _MARGIN: Final = " " * 19
+_DURATION: Final = re.compile(r"( [\d.]+ (s|min|h|d)\b)+")
 
 
 class Story(ABC):
@@ -97,14 +99,14 @@ class Story(ABC):
         self._write("MESSAGE", message.title, *message.text.splitlines())
 
     def _read_page(self) -> None:
-        """Write the page's headline, if it has changed."""
+        """Write the page's headline, if more than a duration in it has changed."""
         engine, (now, wall) = self.engine, self.clocks
         if engine is None:
             headline = "(does not load)"
         else:
             head = EngineSnapshot(engine, now, at=wall, incidents=engine.incidents.tracker.briefs(now)).head
             headline = f"{head.severity.value}: {head.summary}"
-        if headline != self._headline:
+        if _DURATION.sub("", headline) != _DURATION.sub("", self._headline):
             self._headline = headline
             self._write("page", headline)
 
