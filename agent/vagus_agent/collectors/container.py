@@ -13,6 +13,8 @@ import os
 from math import exp
 from typing import Final
 
+from vagus_runtime.system_files import pids
+
 # If the CPU is idle for less than this share of the time, it counts as saturated: tasks may be waiting to run.
 _MIN_IDLE_SHARE: Final = 0.1
 _PERIODS_S: Final = (60.0, 300.0, 900.0)
@@ -44,22 +46,16 @@ class ContainerLoad:
     def _count_tasks(self) -> int:
         """Count the threads that are running or blocked on I/O, excluding the agent's own."""
         count, own_pid = 0, str(os.getpid())
-        for pid in _entries(self._proc):
+        for pid in pids(self._proc):
             if pid != own_pid:
                 count += sum(
-                    _is_active(f"{self._proc}/{pid}/task/{tid}/stat") for tid in _entries(f"{self._proc}/{pid}/task")
+                    _is_active(f"{self._proc}/{pid}/task/{tid}/stat") for tid in pids(f"{self._proc}/{pid}/task")
                 )
         return count
 
 
-def _entries(directory: str) -> list[str]:
-    try:
-        return [entry for entry in os.listdir(directory) if entry.isdecimal()]
-    except OSError:
-        return []
-
-
 def _is_active(stat: str) -> bool:
+    # This runs for every thread at every report, so it reads once and splits no fields.
     try:
         with open(stat, "rb", buffering=0) as file:
             return file.read().rpartition(b")")[2].lstrip()[:1] in (b"R", b"D")

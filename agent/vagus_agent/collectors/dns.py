@@ -12,6 +12,7 @@ from typing import Final
 from vagus_agent.schedule import periods
 from vagus_agent.schedule.timer import JobTimer
 from vagus_runtime import threads
+from vagus_runtime.system_files import name_servers
 
 # The name is reserved, and is never contacted. Its final dot keeps the resolver from trying the search domains.
 _NAME: Final = "example.com."
@@ -66,11 +67,7 @@ class DnsProbe:
         return True
 
     def _name_servers(self) -> list[str]:
-        lines = []
-        with suppress(OSError):
-            lines = [line.split() for line in self._resolv_conf.read_text(errors="replace").splitlines()]
-        servers = [words[1] for words in lines if len(words) > 1 and words[0] == "nameserver"]
-        return servers[:_MAX_SERVERS] or ["127.0.0.1"]
+        return name_servers(self._resolv_conf)[:_MAX_SERVERS] or ["127.0.0.1"]
 
 
 def _filters_name(server: str, port: int) -> bool:

@@ -6,6 +6,8 @@ import platform
 from pathlib import Path
 from typing import Final
 
+from vagus_runtime.system_files import read
+
 _MAX_LENGTH: Final = 100
 # What firmware says if the board's maker has not filled in a name.
 _PLACEHOLDERS: Final = frozenset(
@@ -15,9 +17,9 @@ _PLACEHOLDERS: Final = frozenset(
 
 def board_model(root: Path = Path("/")) -> str:
     """Return the board's name from the device tree, or else from a PC's firmware. Return "" if neither has one."""
-    if model := _one_line(_read(root / "sys/firmware/devicetree/base/model")):
+    if model := _one_line(read(root / "sys/firmware/devicetree/base/model")):
         return model
-    names = (_one_line(_read(root / "sys/class/dmi/id" / file)) for file in ("sys_vendor", "product_name"))
+    names = (_one_line(read(root / "sys/class/dmi/id" / file)) for file in ("sys_vendor", "product_name"))
     vendor, product = ("" if name.lower() in _PLACEHOLDERS else name for name in names)
     return product if product.startswith(vendor) else _one_line(f"{vendor} {product}")
 
@@ -30,13 +32,6 @@ def os_name() -> str:
         return ""
 
 
-def _read(path: Path) -> str:
-    try:
-        return path.read_text(encoding="utf-8", errors="replace")
-    except OSError:
-        return ""
-
-
-def _one_line(text: str) -> str:
+def _one_line(text: str | None) -> str:
     """Drop control characters, such as the zero byte that ends a string of the device tree, and limit the length."""
-    return "".join(filter(str.isprintable, text)).strip()[:_MAX_LENGTH]
+    return "".join(filter(str.isprintable, text or "")).strip()[:_MAX_LENGTH]

@@ -35,6 +35,7 @@ from vagus_agent.collectors.top_processes import ProcessSample, TopProcesses
 from vagus_agent.collectors.wear import worn_disks
 from vagus_protocol.load import SATURATED_CPU
 from vagus_protocol.messages import DiskIo, NetIo, Pressure, Process, System, Unread, UnreadCause, WornDisk
+from vagus_runtime.system_files import pids, process_stat, read, tcp_counters
 
 # Searching all processes by name is expensive. The PIDs are therefore split into this number of groups, and each read
 # searches one group, plus all new PIDs. A process that changes its name is found after at most one full round.
@@ -57,14 +58,9 @@ _PAGE_BYTES: Final = os.sysconf("SC_PAGE_SIZE")
 T = TypeVar("T")
 
 
-def boot_id(proc: str = "/proc") -> str:
-    """Return the kernel's boot ID, or "" if it cannot be read."""
-    return (_read(f"{proc}/sys/kernel/random/boot_id") or "").strip()
-
-
 def machine_hash(path: str = "/etc/machine-id") -> str:
     """Return a hash of the machine ID, or "" if there is none. machine-id(5) says not to expose the ID itself."""
-    machine_id = (_read(path) or "").strip()
+    machine_id = (read(path) or "").strip()
     return hashlib.blake2b(machine_id.encode(), key=b"vagus", digest_size=8).hexdigest() if machine_id else ""
 
 
@@ -90,6 +86,7 @@ class _CpuTimes(NamedTuple):
 class _ProcessCounters(NamedTuple):
     """The counters of one process. `started` distinguishes processes that reuse a PID."""
 
+    name: str
     started: int
     cpu: int
     rss_bytes: int
@@ -191,7 +188,7 @@ class SystemProbe:
         """Count the tasks that are running or blocked right now, and return how many are running. Never raises."""
         if not self._has_own_task_counts:
             return None
-        stat = _read(f"{self._proc}/stat") or ""
+        stat = read(f"{self._proc}/stat") or ""
         tail = stat[stat.rfind("procs_running") :].split(maxsplit=4) if "procs_running" in stat else []
         if len(tail) < 4 or tail[2] != "procs_blocked":
             return None
@@ -216,13 +213,13 @@ class SystemProbe:
             load1=self._load()[0],
             runnable=max(0, running - 1),
             active_mean=self._pop_mean(),
-            psi_cpu=last.psi_cpu and _parse_pressure(_read(f"{self._proc}/pressure/cpu")),
+            psi_cpu=last.psi_cpu and _parse_pressure(read(f"{self._proc}/pressure/cpu")),
         )
 
     def sample_disks(self, now: float) -> None:
         """Look for stalled disks. This runs in the event loop, so it skips the file of lxcfs, which can hang."""
         if self._has_own_task_counts:
-            self.disk_stalls.observe(_read(f"{self._proc}/diskstats") or "", self._disks, now)
+            self.disk_stalls.observe(read(f"{self._proc}/diskstats") or "", self._disks, now)
 
     def _record_tasks(self, running: int | None, blocked: int | None, cores: int, now: float) -> None:
         if running is None:
@@ -279,7 +276,7 @@ class SystemProbe:
             active = self._container.update(self._cores, cpu[4], elapsed)
             load1, load5, load15 = self._container.averages
             self._top_processes.step(now, self._is_busy(active, self._cores))
-        segments = _parse_tcp_counters(self._read_text(f"{self._proc}/net/snmp"))
+        segments = tcp_counters(self._read_text(f"{self._proc}/net/snmp") or "")
         net = self._net()
         nics = [nic for name, nic in net.items() if name != "lo"]
         memory = self._memory()
@@ -314,8 +311,8 @@ class SystemProbe:
             # These are totals since boot, for both directions.
             net_errors=sum(nic.errin + nic.errout for nic in nics) if nics else None,
             net_drops=sum(nic.dropin + nic.dropout for nic in nics) if nics else None,
-            tcp_retransmits=segments.get("RetransSegs"),
-            tcp_segments=segments.get("OutSegs"),
+            tcp_retransmits=parse_int(segments.get("RetransSegs")),
+            tcp_segments=parse_int(segments.get("OutSegs")),
             temperature_c=temperature_c,
             temperature_limit_c=self._sensors.limit_c,
             throttling=self._sensors.throttling(),
@@ -334,7 +331,7 @@ class SystemProbe:
         )
 
     def _read_text(self, path: str) -> str | None:
-        return self._hang_guard.call(path, partial(_read, path))
+        return self._hang_guard.call(path, partial(read, path))
 
     def _empty_sources(self, memory: _MemoryUsage, temperature_c: float | None) -> tuple[Unread, ...]:
         """Return the files that a health check needs, and that have given no value."""
@@ -394,7 +391,7 @@ class SystemProbe:
 
     def _conntrack_used(self) -> float | None:
         prefix = f"{self._proc}/sys/net/netfilter/nf_conntrack"
-        count, limit = parse_int(_read(f"{prefix}_count") or ""), parse_int(_read(f"{prefix}_max") or "")
+        count, limit = parse_int(read(f"{prefix}_count") or ""), parse_int(read(f"{prefix}_max") or "")
         return round(min(count / limit, 1.0), 2) if count is not None and limit else None
 
     def _disk_io(self, elapsed: float, now: float) -> tuple[DiskIo, ...]:
@@ -459,7 +456,7 @@ class SystemProbe:
         self._ticks = {}
         by_name: dict[str, Process] = {}
         for pid, name in list(self._pids.items()):
-            ticks = _parse_ticks(_read(f"{self._proc}/{pid}/stat") or "")
+            ticks = _parse_ticks(read(f"{self._proc}/{pid}/stat") or "")
             before = last.get(pid)
             if ticks is None or (before is not None and before.started != ticks.started):
                 # The process has exited or its PID was reused. The next scan picks up any replacement.
@@ -478,12 +475,8 @@ class SystemProbe:
         return tuple(by_name[name] for name in self._report.processes if name in by_name)
 
     def _sample_process(self, pid: str) -> ProcessSample | None:
-        stat = _read(f"{self._proc}/{pid}/stat") or ""
-        ticks = _parse_ticks(stat)
-        if ticks is None:
-            return None
-        name = stat[stat.find("(") + 1 : stat.rfind(")")]
-        return ProcessSample(name, ticks.started, ticks.cpu / _TICKS_PER_S, ticks.rss_bytes)
+        ticks = _parse_ticks(read(f"{self._proc}/{pid}/stat") or "")
+        return ProcessSample(ticks.name, ticks.started, ticks.cpu / _TICKS_PER_S, ticks.rss_bytes) if ticks else None
 
     def _group_of(self, pid: str, name: str) -> str:
         """A configured process keeps its own name, because the controller knows its usual load under that name."""
@@ -493,16 +486,12 @@ class SystemProbe:
     def _find_pids(self) -> None:
         if not self._names:
             return
-        try:
-            entries = os.listdir(self._proc)
-        except OSError:
-            return
         share = self._scan_count % PID_SLICES
         self._scan_count += 1
-        known, self._listed = self._listed, {int(entry) for entry in entries if entry.isdecimal()}
+        known, self._listed = self._listed, set(map(int, pids(self._proc)))
         for pid in self._listed:
             if (pid not in known or pid % PID_SLICES == share) and pid not in self._pids:
-                comm = (_read(f"{self._proc}/{pid}/comm") or "").rstrip("\n")
+                comm = (read(f"{self._proc}/{pid}/comm") or "").rstrip("\n")
                 # k3s renames its process to k3s-server or k3s-agent.
                 name = self._names.get(comm) or self._names.get(comm.removesuffix("-server").removesuffix("-agent"))
                 if name is not None:
@@ -600,25 +589,14 @@ def _parse_oom_kills(vmstat: str | None) -> int | None:
     return int(match[1]) if match else None
 
 
-def _parse_tcp_counters(text: str | None) -> dict[str, int]:
-    """Parse the TCP counters in /proc/net/snmp, which has one line of names and one line of values."""
-    rows = [line.split()[1:] for line in (text or "").splitlines() if line.startswith("Tcp:")]
-    if len(rows) != 2:
-        return {}
-    return {name: count for name, value in zip(*rows, strict=False) if (count := parse_int(value)) is not None}
-
-
 def _parse_ticks(stat: str) -> _ProcessCounters | None:
-    """Parse /proc/PID/stat. Return None for a zombie or dead process.
-
-    The process name may contain any character, so fields are counted from the last closing parenthesis.
-    """
-    fields = stat.rpartition(")")[2].split()
+    """Parse /proc/PID/stat. Return None for a zombie or dead process."""
+    name, fields = process_stat(stat)
     if len(fields) < 22 or fields[0] in "ZX":
         return None
     # The indexes select utime, stime, starttime and rss. In proc(5), these are fields 14, 15, 22 and 24, because
     # proc(5) counts from 1 and includes pid and comm.
-    return _ProcessCounters(int(fields[19]), int(fields[11]) + int(fields[12]), int(fields[21]) * _PAGE_BYTES)
+    return _ProcessCounters(name, int(fields[19]), int(fields[11]) + int(fields[12]), int(fields[21]) * _PAGE_BYTES)
 
 
 def _same_device(file: str, directory: str) -> bool | None:
@@ -626,18 +604,3 @@ def _same_device(file: str, directory: str) -> bool | None:
         return os.stat(file).st_dev == os.stat(directory).st_dev
     except OSError:
         return None
-
-
-def _read(path: str) -> str | None:
-    """Return the content of a file in /proc or /sys, or None if it is missing or unreadable."""
-    try:
-        fd = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
-    except OSError:
-        return None
-    try:
-        # Read until EOF, because the kernel returns only one page at a time.
-        return b"".join(iter(partial(os.read, fd, _PAGE_BYTES), b"")).decode("utf-8", "replace")
-    except OSError:
-        return None
-    finally:
-        os.close(fd)

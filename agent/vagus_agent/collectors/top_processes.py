@@ -8,11 +8,11 @@ each process.
 
 from __future__ import annotations
 
-import os
 from collections.abc import Callable
 from typing import Final, NamedTuple
 
 from vagus_protocol.messages import Process
+from vagus_runtime.system_files import pids
 
 # Processes to read per call. A larger batch finishes a scan sooner but delays the event loop more.
 BATCH_SIZE: Final = 48
@@ -100,7 +100,4 @@ class TopProcesses:
         if self._previous_scan:
             self.top = tuple(process for process in busiest if process.cpu >= _MIN_CORES)
         self._previous_scan, self._current_scan = self._current_scan, {}
-        try:
-            self._pending = [entry for entry in os.listdir(self._proc) if entry.isdecimal()]
-        except OSError:
-            self._pending = []
+        self._pending = pids(self._proc)

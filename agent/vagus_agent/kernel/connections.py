@@ -6,14 +6,13 @@ Forwarded traffic, such as that of pods or a site's LAN, has no local socket and
 from __future__ import annotations
 
 import errno
-import os
 import socket
 import struct
 from collections.abc import Callable, Iterator, Sequence
-from functools import partial
 from typing import Final, NamedTuple
 
 from vagus_agent.kernel import netlink, proc_sockets
+from vagus_runtime.system_files import read, tcp_counters
 
 # Constants from linux/sock_diag.h and linux/inet_diag.h.
 _SOCK_DIAG_BY_FAMILY: Final = 20
@@ -71,11 +70,13 @@ def sent_packets() -> dict[str, int]:
     return {name: int(counts[9]) for name, counts in _interface_counters()}
 
 
-def _interface_counters() -> Iterator[tuple[str, list[bytes]]]:
+def _interface_counters() -> Iterator[tuple[str, list[str]]]:
     """Yield each interface's eight receive and then its transmit counters. Both groups start with bytes and packets."""
-    for line in _read_lines("/proc/net/dev")[2:]:
-        name, *counts = line.replace(b":", b" ").split()
-        yield name.decode(errors="replace"), counts
+    if (text := read("/proc/net/dev")) is None:
+        raise OSError("cannot read /proc/net/dev")
+    for line in text.splitlines()[2:]:
+        name, *counts = line.replace(":", " ").split()
+        yield name, counts
 
 
 class TcpTotals(NamedTuple):
@@ -87,20 +88,10 @@ class TcpTotals(NamedTuple):
 
 
 def tcp_totals() -> TcpTotals:
-    """Raises OSError, ValueError or LookupError if /proc/net/snmp is unreadable or malformed."""
-    names, values = (line.split() for line in _read_lines("/proc/net/snmp") if line.startswith(b"Tcp:"))
-    counts = dict(zip(names, values, strict=True))
-    opened = int(counts[b"ActiveOpens"]) + int(counts[b"PassiveOpens"])
-    return TcpTotals(opened, int(counts[b"CurrEstab"]), int(counts[b"RetransSegs"]))
-
-
-def _read_lines(path: str) -> list[bytes]:
-    # This runs every 2 s, and a file object would double its cost.
-    descriptor = os.open(path, os.O_RDONLY)
-    try:
-        return b"".join(iter(partial(os.read, descriptor, 8192), b"")).splitlines()
-    finally:
-        os.close(descriptor)
+    """Raises ValueError or LookupError if /proc/net/snmp is unreadable or malformed."""
+    counts = tcp_counters(read("/proc/net/snmp") or "")
+    opened = int(counts["ActiveOpens"]) + int(counts["PassiveOpens"])
+    return TcpTotals(opened, int(counts["CurrEstab"]), int(counts["RetransSegs"]))
 
 
 class SocketTraffic(NamedTuple):

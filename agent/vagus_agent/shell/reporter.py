@@ -23,7 +23,7 @@ from vagus_agent.collectors.etcd import EtcdProbe
 from vagus_agent.collectors.kubernetes import KubernetesProbe
 from vagus_agent.collectors.platform_names import board_model, os_name
 from vagus_agent.collectors.services import ServiceChecks
-from vagus_agent.collectors.system import SystemProbe, board_hash, boot_id, machine_hash
+from vagus_agent.collectors.system import SystemProbe, board_hash, machine_hash
 from vagus_agent.collectors.units import UnitProbe
 from vagus_agent.config import METERED_REPORT_FACTOR, Config
 from vagus_agent.copies.service import CopyService
@@ -47,6 +47,7 @@ from vagus_protocol import __version__
 from vagus_protocol.codec import encode
 from vagus_protocol.messages import Etcd, EventKind, Report, System, Unwritten
 from vagus_runtime.certificates import CertificateMonitor
+from vagus_runtime.system_files import boot_id
 
 # An operator who tries a check waits at most this many seconds for the report with its result.
 _SOON_S: Final = 2.0

@@ -9,7 +9,6 @@ from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
 from math import inf
-from pathlib import Path
 from time import monotonic
 from typing import Final
 
@@ -28,6 +27,7 @@ from vagus_protocol.messages import Workloads
 from vagus_protocol.workloads import DOCKER, PODMAN, SYSTEMD, RuntimeCause, WorkloadState
 from vagus_runtime import threads
 from vagus_runtime.json_file import JsonFile
+from vagus_runtime.system_files import boot_id
 
 log = logging.getLogger(__name__)
 
@@ -45,7 +45,7 @@ class WorkloadProbe:
         self._root = root
         self._processes = ContainerProcesses(root)
         self._file = JsonFile(root + state_dir, "containers.json", SavedContainers)
-        self._known = KnownContainers(self._file.load(), _boot_id(root))
+        self._known = KnownContainers(self._file.load(), boot_id(f"{root}/proc") or "unknown")
         self._cgroups: dict[int, UserCgroups] = {}
         self._unreadable: set[int] = set()
         self._users: dict[int, str] = {}
@@ -190,13 +190,6 @@ class WorkloadProbe:
         summary = summarize(runtimes, self._usage, self._processes.docker_unit, now)
         self._revision += (summary and summary.listed) != (self.latest and self.latest.listed)
         self.latest = summary and replace(summary, revision=self._revision)
-
-
-def _boot_id(root: str) -> str:
-    try:
-        return Path(f"{root}/proc/sys/kernel/random/boot_id").read_text().strip()
-    except OSError:
-        return "unknown"
 
 
 def _user_name(uid: int) -> str:

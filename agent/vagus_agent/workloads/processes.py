@@ -15,6 +15,7 @@ from typing import Final, NamedTuple
 
 from vagus_agent.workloads.query import RuntimeKey
 from vagus_protocol.workloads import DOCKER, PODMAN, RUNTIME_PROGRAMS, SNAP_DOCKER_UNIT
+from vagus_runtime.system_files import process_stat
 
 # The names of the processes that show a runtime. Rootless Podman keeps a pause process after its containers have ended.
 _RUNTIMES: Final = {
@@ -97,7 +98,7 @@ class ContainerProcesses:
             if container and runtime is None:
                 with suppress(OSError, ValueError):
                     # These are the user and system times of the process, and of its children that have ended.
-                    ticks = sum(map(int, self._read(pid, "stat").rpartition(")")[2].split()[11:15]))
+                    ticks = sum(map(int, process_stat(self._read(pid, "stat"))[1][11:15]))
                     resident, mapped = map(int, self._read(pid, "statm").split()[1:3])
                     cpu_s[container] += ticks / _TICKS_PER_S
                     private[container] += resident - mapped
@@ -116,8 +117,8 @@ class ContainerProcesses:
     def _role_of(self, pid: str, known: dict[str, _Role], depth: int = 0) -> _Role:
         if pid not in known and depth < _MAX_ANCESTORS:
             with suppress(OSError, IndexError):
-                name, _, fields = self._read(pid, "stat").partition("(")[2].rpartition(")")
-                container = self._role_of(fields.split()[1], known, depth + 1).container
+                name, fields = process_stat(self._read(pid, "stat"))
+                container = self._role_of(fields[1], known, depth + 1).container
                 known[pid] = _Role(None, container) if container else self._own_role(pid, name)
         return known.get(pid, _UNRELATED)
 

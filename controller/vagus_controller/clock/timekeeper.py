@@ -6,7 +6,6 @@ import contextlib
 import math
 import time
 from collections.abc import Callable
-from pathlib import Path
 from typing import Final, NamedTuple
 
 import msgspec
@@ -15,10 +14,10 @@ from vagus_controller.core.clock import MAX_AHEAD_S, MIN_VALID_TIME, Clock, Cloc
 from vagus_controller.history.store import HistoryStore
 from vagus_controller.models.durations import duration
 from vagus_protocol.json_text import from_json
+from vagus_runtime import system_files
 
 _STATE_KEY: Final = "clock"
 _SAVE_INTERVAL_S: Final = 600.0
-_BOOT_ID: Final = Path("/proc/sys/kernel/random/boot_id")
 
 
 # A function that returns the machine's (wall clock, boot clock) times in seconds.
@@ -46,7 +45,7 @@ class Timekeeper:
         """Set up the timekeeper. `boot` is the ID of the machine's current boot; by default, the kernel provides it."""
         self._store = store
         self._read_clocks = read_clocks or _read_clocks
-        self._boot = _boot_id() if boot is None else boot
+        self._boot = system_files.boot_id() if boot is None else boot
         self.clock = Clock(*self._read_clocks())
         self._first_id = 0
         # If the previous run's clock state is read late, `expiry_time` must not jump ahead of the time in that state.
@@ -150,13 +149,6 @@ def describe_change(change: ClockChange, at: float, correction: CorrectionRange 
 def _format_offset(value: float) -> str:
     years = abs(value) / (365.25 * 86_400)
     return f"{years:.0f} years" if years >= 2 else duration(abs(value))
-
-
-def _boot_id() -> str:
-    try:
-        return _BOOT_ID.read_text().strip()
-    except OSError:
-        return ""
 
 
 def _read_clocks() -> tuple[float, float]:

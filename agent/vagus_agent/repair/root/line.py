@@ -21,7 +21,7 @@ from urllib.parse import SplitResult, urlsplit
 from vagus_agent.collectors import http
 from vagus_agent.config import Address
 from vagus_agent.overlay.ranges import in_tailscale_range
-from vagus_runtime import threads
+from vagus_runtime import system_files, threads
 
 # Packets with this firewall mark skip Tailscale's routes.
 _BYPASS_MARK: Final = 0x80000
@@ -91,11 +91,10 @@ def name_servers(root: Path) -> Sequence[Address]:
     """Return the name servers that the machine uses without Tailscale."""
     servers: dict[Address, None] = {}
     for file in (file for pattern in _RESOLVER_FILES for file in sorted(root.glob(pattern))):
-        with suppress(OSError):
-            for words in map(str.split, file.read_text(errors="replace").splitlines()):
-                with suppress(ValueError):
-                    if words[1:] and words[0] == "nameserver" and not in_tailscale_range(ip_network(words[1])):
-                        servers[ip_address(words[1])] = None
+        for server in system_files.name_servers(file):
+            with suppress(ValueError):
+                if not in_tailscale_range(ip_network(server)):
+                    servers[ip_address(server)] = None
     return list(servers)[:_MAX_TRIES]
 
 

@@ -9,9 +9,10 @@ import psutil
 import pytest
 
 from vagus_agent.collectors.container import ContainerLoad
-from vagus_agent.collectors.system import PID_SLICES, RESCAN_S, SystemProbe, boot_id
+from vagus_agent.collectors.system import PID_SLICES, RESCAN_S, SystemProbe
 from vagus_agent.config import ReportConfig
 from vagus_protocol.messages import NetIo, Pressure, System, Throttling, Unread
+from vagus_runtime.system_files import boot_id
 
 PI_STAT = """\
 cpu  1000 200 300 8000 400 10 20 70 0 0
