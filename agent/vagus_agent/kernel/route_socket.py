@@ -1,7 +1,7 @@
 """Implements `ip route get`, `show`, `replace` and `del`, each as one netlink request.
 
-The functions are synchronous, because the kernel's reply is already there when `send` returns. The agent reads its
-routes at every check, and pyroute2's messages take many times longer to decode.
+The messages are pyroute2's, and travel over a plain socket. The functions are synchronous, because the kernel's reply
+is already there when `send` returns.
 """
 
 from __future__ import annotations
@@ -10,18 +10,14 @@ import socket
 import struct
 from collections.abc import Callable, Mapping
 from contextlib import suppress
-from ipaddress import ip_address
-from typing import Final, NamedTuple
+from functools import lru_cache
+from typing import Any, Final, NamedTuple
 
 from vagus_agent.kernel import netlink
 from vagus_agent.kernel.entries import Route, RouteKind
 
 # Constants from linux/netlink.h and linux/rtnetlink.h.
-_RTMSG: Final = struct.Struct("=BBBBBBBBI")
-_U32: Final = struct.Struct("=I")
 _RTM_NEWROUTE, _RTM_DELROUTE, _RTM_GETROUTE = 24, 25, 26
-_DST, _SRC, _IIF, _OIF, _GATEWAY, _PRIORITY, _PREFSRC, _METRICS, _TABLE, _MARK = 1, 2, 3, 4, 5, 6, 7, 8, 15, 16
-_MTU, _ADVMSS = 2, 8
 _RTM_GETLINK, _IFLA_IFNAME = 18, 3
 _IFINFOMSG: Final = struct.Struct("=4xi8x")
 _RTM_F_LOOKUP_TABLE, _RTNH_F_ONLINK = 0x1000, 0x4
@@ -30,6 +26,8 @@ _SOL_NETLINK, _CAP_ACK, _EXT_ACK, _STRICT_CHECK = 270, 10, 11, 12
 _FAMILIES: Final = {4: socket.AF_INET, 6: socket.AF_INET6}
 UNICAST, _UNREACHABLE = 1, 7
 _KINDS: Final[dict[int, RouteKind]] = {UNICAST: "unicast", _UNREACHABLE: "unreachable"}
+# The number of messages in each cache. pyroute2 is slow, and the agent repeats its lookups and listings at every check.
+_CACHED: Final = 1024
 
 
 class LookupReply(NamedTuple):
@@ -70,7 +68,7 @@ def interface_index(kernel: socket.socket, name: str) -> int:
     Unlike the ioctl SIOCGIFINDEX, this does not make the kernel run modprobe for a missing interface.
     """
     padded = struct.pack("16s", name.encode())
-    reply = request(kernel, _RTM_GETLINK, 0, _IFINFOMSG.pack(0) + _pack({_IFLA_IFNAME: padded}))
+    reply = request(kernel, _RTM_GETLINK, 0, _IFINFOMSG.pack(0) + netlink.attribute(_IFLA_IFNAME, padded))
     return int(_IFINFOMSG.unpack_from(reply)[0])
 
 
@@ -79,28 +77,18 @@ def get(kernel: socket.socket, address: str, source: str = "", mark: int = 0, in
 
     `incoming` is the index of the interface that the packet arrives on, or 0 for a packet sent by this host.
     """
-    family = socket.AF_INET6 if ":" in address else socket.AF_INET
-    bits = 128 if family == socket.AF_INET6 else 32
-    query = {
-        _DST: socket.inet_pton(family, address),
-        _SRC: source and socket.inet_pton(family, source),
-        _MARK: mark and _U32.pack(mark),
-        _IIF: incoming and _U32.pack(incoming),
-    }
+    reply = _decode(request(kernel, _RTM_GETROUTE, 0, _encode_lookup(address, source, mark, incoming)))
+    table, interface = reply.get_attr("RTA_TABLE", reply["table"]), reply.get_attr("RTA_OIF", 0)
+    return LookupReply(reply["type"], table, interface, reply.get_attr("RTA_GATEWAY"), reply.get_attr("RTA_PREFSRC"))
+
+
+@lru_cache(maxsize=_CACHED)
+def _encode_lookup(address: str, source: str, mark: int, incoming: int) -> bytes:
     # For IPv4, the kernel always reports the main table unless RTM_F_LOOKUP_TABLE is set. For IPv6, the kernel reports
     # the real table anyway, and rejects the flag.
-    flags = _RTM_F_LOOKUP_TABLE if family == socket.AF_INET else 0
-    head = _RTMSG.pack(family, bits, bits if source else 0, 0, 0, 0, 0, 0, flags)
-    reply = request(kernel, _RTM_GETROUTE, 0, head + _pack(query))
-    *_, table, _, _, kind, _ = _RTMSG.unpack_from(reply)
-    fields = _unpack(reply[_RTMSG.size :])
-    return LookupReply(
-        kind,
-        _U32.unpack(fields[_TABLE])[0] if _TABLE in fields else table,
-        _U32.unpack(fields[_OIF])[0] if _OIF in fields else 0,
-        socket.inet_ntop(family, fields[_GATEWAY]) if _GATEWAY in fields else None,
-        socket.inet_ntop(family, fields[_PREFSRC]) if _PREFSRC in fields else None,
-    )
+    family, bits, flags = (socket.AF_INET6, 128, 0) if ":" in address else (socket.AF_INET, 32, _RTM_F_LOOKUP_TABLE)
+    query = {"RTA_DST": address, "RTA_SRC": source, "RTA_MARK": mark, "RTA_IIF": incoming}
+    return _encode(query, family=family, dst_len=bits, src_len=bits if source else 0, flags=flags)
 
 
 def show(
@@ -111,30 +99,32 @@ def show(
     Some kernels ignore these filters, so the result may include other routes. `name_of` converts an interface index to
     the interface's name. Raises OSError.
     """
-    head = _RTMSG.pack(_FAMILIES[family], 0, 0, 0, 0, protocol, 0, 0, 0)
-    bodies = dump(kernel, _RTM_GETROUTE, head + _pack({_TABLE: table and _U32.pack(table)}))
-    return [_parse_entry(body, family, name_of) for body in bodies]
+    bodies = dump(kernel, _RTM_GETROUTE, _encode({"RTA_TABLE": table}, family=_FAMILIES[family], proto=protocol))
+    return [_parse_entry(body, family, name_of(index) if (index := _interface_of(body)) else None) for body in bodies]
 
 
-def _parse_entry(body: bytes, family: int, name_of: Callable[[int], str]) -> RouteEntry:
-    _, bits, _, _, table, protocol, _, kind, _ = _RTMSG.unpack_from(body)
-    fields = _unpack(body[_RTMSG.size :])
-    numbers = {key: _U32.unpack(fields[key])[0] for key in (_TABLE, _PRIORITY, _OIF) if key in fields}
-    texts = {key: str(ip_address(fields[key])) for key in (_DST, _GATEWAY, _PREFSRC) if key in fields}
-    metrics = _unpack(fields.get(_METRICS, b""))
+@lru_cache(maxsize=_CACHED)
+def _interface_of(body: bytes) -> int:
+    message = _decode(body)
+    # The kernel reports `lo` as the device of an unreachable IPv6 route, although we added the route without a device.
+    # Ignore `lo`, so that the route that we read equals the route that we added.
+    return int(message.get_attr("RTA_OIF", 0)) if message["type"] == UNICAST else 0
+
+
+@lru_cache(maxsize=_CACHED)
+def _parse_entry(body: bytes, family: int, device: str | None) -> RouteEntry:
+    message = _decode(body)
     route = Route(
         family=family,
-        destination=f"{texts.get(_DST, '0.0.0.0' if family == 4 else '::')}/{bits}",
-        metric=numbers.get(_PRIORITY, 0),
-        kind=_KINDS.get(kind, "other"),
-        # The kernel reports `lo` as the device of an unreachable IPv6 route, although we added the route without a
-        # device. Ignore `lo`, so that the route that we read equals the route that we added.
-        device=name_of(numbers[_OIF]) if kind == UNICAST and numbers.get(_OIF) else None,
-        gateway=texts.get(_GATEWAY),
-        source=texts.get(_PREFSRC),
-        mtu=_U32.unpack(metrics[_MTU])[0] if _MTU in metrics else 0,
+        destination=f"{message.get_attr('RTA_DST', '0.0.0.0' if family == 4 else '::')}/{message['dst_len']}",
+        metric=message.get_attr("RTA_PRIORITY", 0),
+        kind=_KINDS.get(message["type"], "other"),
+        device=device,
+        gateway=message.get_attr("RTA_GATEWAY"),
+        source=message.get_attr("RTA_PREFSRC"),
+        mtu=message.get_nested("RTA_METRICS", "RTAX_MTU") or 0,
     )
-    return RouteEntry(numbers.get(_TABLE, table), protocol, route)
+    return RouteEntry(message.get_attr("RTA_TABLE", message["table"]), message["proto"], route)
 
 
 def replace(
@@ -146,8 +136,8 @@ def replace(
     """
     kind = _UNREACHABLE if route.kind == "unreachable" else UNICAST
     scope = _SCOPE_LINK if kind == UNICAST and route.gateway is None else _SCOPE_UNIVERSE
-    metrics = _pack({_MTU: route.mtu and _U32.pack(route.mtu), _ADVMSS: route.mss and _U32.pack(route.mss)})
-    body = _encode_route(route, interface, table, protocol, scope, kind) + _pack({_METRICS: metrics or None})
+    metrics = [metric for metric in (("RTAX_MTU", route.mtu), ("RTAX_ADVMSS", route.mss)) if metric[1]]
+    body = _encode_route(route, interface, table, protocol, scope, kind, metrics and {"attrs": metrics})
     request(kernel, _RTM_NEWROUTE, netlink.ACK | netlink.REPLACE | (netlink.CREATE if create else 0), body)
 
 
@@ -156,20 +146,21 @@ def delete(kernel: socket.socket, route: Route, interface: int, table: int, prot
     request(kernel, _RTM_DELROUTE, netlink.ACK, _encode_route(route, interface, table, protocol, _SCOPE_NOWHERE, 0))
 
 
-def _encode_route(route: Route, interface: int, table: int, protocol: int, scope: int, kind: int) -> bytes:
-    family = _FAMILIES[route.family]
+def _encode_route(
+    route: Route, interface: int, table: int, protocol: int, scope: int, kind: int, metrics: object = None
+) -> bytes:
     address, _, bits = route.destination.partition("/")
-    head = _RTMSG.pack(family, int(bits), 0, 0, 0, protocol, scope, kind, _RTNH_F_ONLINK if route.gateway else 0)
-    return head + _pack(
-        {
-            _TABLE: _U32.pack(table),
-            _DST: socket.inet_pton(family, address),
-            _PRIORITY: _U32.pack(route.metric),
-            _OIF: interface and _U32.pack(interface),
-            _GATEWAY: route.gateway and socket.inet_pton(family, route.gateway),
-            _PREFSRC: route.source and socket.inet_pton(family, route.source),
-        }
-    )
+    attributes = {
+        "RTA_TABLE": table,
+        "RTA_DST": address,
+        "RTA_PRIORITY": route.metric,
+        "RTA_OIF": interface,
+        "RTA_GATEWAY": route.gateway,
+        "RTA_PREFSRC": route.source,
+        "RTA_METRICS": metrics,
+    }
+    family, flags = _FAMILIES[route.family], _RTNH_F_ONLINK if route.gateway else 0
+    return _encode(attributes, family=family, dst_len=int(bits), proto=protocol, scope=scope, type=kind, flags=flags)
 
 
 def _send(kernel: socket.socket, kind: int, flags: int, body: bytes) -> None:
@@ -191,10 +182,21 @@ def request(kernel: socket.socket, kind: int, flags: int, body: bytes) -> bytes:
     return next(netlink.replies(kernel), b"")
 
 
-def _pack(attributes: Mapping[int, object]) -> bytes:
-    """Encode the netlink attributes whose value is `bytes`. Any other value, such as 0 or "", omits its attribute."""
-    return b"".join(netlink.attribute(kind, value) for kind, value in attributes.items() if isinstance(value, bytes))
+def _route_message(data: bytes | None = None) -> Any:
+    from pyroute2.netlink.rtnl.rtmsg import rtmsg
+
+    return rtmsg(data)
 
 
-def _unpack(data: bytes) -> dict[int, bytes]:
-    return dict(netlink.attributes(data))
+def _encode(attributes: Mapping[str, object], **header: int) -> bytes:
+    """Return the body of a route message. Attributes that are 0 or empty are left out."""
+    message = _route_message()
+    message.update(header, attrs=[(name, value) for name, value in attributes.items() if value])
+    message.encode()
+    return next(netlink.parse(bytes(message.data))).body
+
+
+def _decode(body: bytes) -> Any:
+    message = _route_message(netlink.message(_RTM_NEWROUTE, 0, body))
+    message.decode()
+    return message

@@ -47,7 +47,7 @@ def show(kernel: socket.socket) -> list[Rule]:
 def tables_in_use(kernel: socket.socket) -> set[tuple[int, int]]:
     """Return the IP version and the table of each rule that applies to every source address.
 
-    This reads only the headers, so that it need not load pyroute2. Every table above 255 appears as 252.
+    This reads only the headers, which is much cheaper than decoding the rules. Every table above 255 appears as 252.
     """
     versions: dict[int, int] = {family: version for version, family in _FAMILIES.items()}
     headers = (body[:5] for body in route_socket.dump(kernel, _RTM_GETRULE, bytes(_RULE_HEADER_BYTES)))

@@ -26,7 +26,7 @@ from vagus_agent.kernel import route_socket
 from vagus_agent.names import dns_servers, hosts, hosts_file, magicdns, resolver
 from vagus_protocol.json_text import from_json
 from vagus_protocol.schemas import prepared
-from vagus_runtime import durable, text
+from vagus_runtime import durable, lazy, text
 from vagus_runtime.sdnotify import Notifier
 
 _ONCE: Final = "--once"
@@ -166,4 +166,5 @@ def main(settings_file: str, state_dir: str, *options: str) -> None:
 
 
 if __name__ == "__main__":
+    lazy.postpone_init("pyroute2")
     main(*sys.argv[1:])

@@ -201,7 +201,7 @@ BANS: list[tuple[str, tuple[str, ...], str, tuple[str, ...]]] = [
         AGENT,
         ("pyroute2",),
         "importing it costs more than the rest of the agent",
-        within(AGENT, "kernel.rules"),
+        within(AGENT, "kernel.rules kernel.route_socket"),
     ),
     ("vagus_runtime", ("paho",), "one module opens MQTT connections", ("vagus_runtime.mqtt",)),
     (
