@@ -8,7 +8,7 @@ Only a tailscaled that is connected to the coordination server is a witness. Wit
 | the device, expired on the date that was known before | admitted: nobody has decided that |
 | the device, expired at any other time | locked out |
 | other devices, but not the peer's | locked out: the peer was deleted, or no access rule connects the two nodes |
-| no device at all | see `_is_list_right` |
+| no device at all | see `_if_list_is_empty` |
 """
 
 from __future__ import annotations
@@ -29,6 +29,8 @@ from vagus_agent.overlay.ranges import in_tailscale_range, is_covered
 EXPIRED, UNLISTED, LIST_EMPTY = "expired", "unlisted", "list-empty"
 # Seconds that the peers get to contradict an empty list. They need about three to find the link down and say so.
 OBJECTION_S: Final = 10.0
+# Seconds for which a deleted node can still believe that it is connected. tailscaled's own timeout is 120 s.
+STALE_S: Final = 130.0
 
 
 class Standing(Struct, frozen=True, omit_defaults=True):
@@ -54,8 +56,9 @@ class TailnetEvidence(NamedTuple):
     # For each peer that has lost its Tailscale link to this node and says why: True if its own tailscaled is connected
     # and lists this node, False if it is not connected.
     answers: Mapping[str, bool] = {}
-    # For how many seconds the list has been empty, without any peer's objection.
+    # For how many seconds the list has been empty, and for how many of the last ones no peer has objected.
     empty_s: float = 0.0
+    undisputed_s: float = 0.0
 
 
 def judge(peers: Sequence[Peer], known: Mapping[str, Standing], evidence: TailnetEvidence) -> dict[str, Standing]:
@@ -68,7 +71,9 @@ def judge(peers: Sequence[Peer], known: Mapping[str, Standing], evidence: Tailne
         if (device := _find_device(peer, old, index, evidence)) is not None:
             standings[peer.name] = _listed(old, device, evidence)
         elif old != Standing() or _should_be_listed(peer, evidence):
-            standings[peer.name] = replace(old, lockout=_reason_if_missing(peer, old, evidence))
+            standings[peer.name] = (
+                replace(old, lockout=UNLISTED) if evidence.devices else _if_list_is_empty(peer, old, evidence)
+            )
     return {name: standing for name, standing in standings.items() if standing != Standing()}
 
 
@@ -89,25 +94,18 @@ def _listed(old: Standing, device: ListedDevice, evidence: TailnetEvidence) -> S
     return Standing(device.id, device.name, due, len(evidence.devices) == 1, lockout)
 
 
-def _reason_if_missing(peer: Peer, old: Standing, evidence: TailnetEvidence) -> str:
-    if evidence.devices:
-        return UNLISTED
-    if old.lockout in (EXPIRED, UNLISTED):
-        return old.lockout
-    if any(evidence.answers.values()):
-        return ""
-    return LIST_EMPTY if old.lockout or _is_list_right(peer, old, evidence) else ""
+def _if_list_is_empty(peer: Peer, old: Standing, evidence: TailnetEvidence) -> Standing:
+    """Tell a deletion from a tailscaled that has forgotten all its peers, which is an outage.
 
-
-def _is_list_right(peer: Peer, old: Standing, evidence: TailnetEvidence) -> bool:
-    """Return whether an empty list, which no peer contradicts, shows that `peer` was deleted.
-
-    A tailscaled can forget all its peers, and that is an outage. So if several devices have vanished at once, the peer
-    must confirm that it is outside the tailnet. If the peer was the only other device, its silence is enough.
+    If several devices have vanished at once, no peer may object, and this one must confirm that it is outside the
+    tailnet. If it was the only other device, it is locked out until it has stayed connected for `STALE_S`.
     """
-    if old.was_alone:
-        return peer.name in evidence.answers or evidence.empty_s >= OBJECTION_S
-    return peer.name in evidence.answers and evidence.empty_s >= OBJECTION_S
+    if old.lockout in (EXPIRED, UNLISTED):
+        return old
+    if any(evidence.answers.values()) and (not old.was_alone or evidence.empty_s >= STALE_S):
+        return replace(old, was_alone=False, lockout="")
+    is_confirmed = peer.name in evidence.answers and evidence.undisputed_s >= OBJECTION_S
+    return replace(old, lockout=LIST_EMPTY) if old.was_alone or is_confirmed else old
 
 
 def _find_device(peer: Peer, old: Standing, index: DeviceIndex, evidence: TailnetEvidence) -> ListedDevice | None:

@@ -42,6 +42,7 @@ class LockoutWatch:
         self._devices: tuple[ListedDevice, ...] | None = None
         self._identities: Sequence[DeviceIdentity] = ()
         self._empty_since: float | None = None
+        self._undisputed_since: float | None = None
         self._due, self._unsaved = asyncio.Event(), asyncio.Event()
 
     @property
@@ -83,11 +84,12 @@ class LockoutWatch:
     async def _judge(self) -> None:
         now, answers = time.monotonic(), self._answers() if self._devices == () else {}
         is_undisputed = self._devices == () and not any(answers.values())
-        self._empty_since = (self._empty_since or now) if is_undisputed else None
+        self._empty_since = (self._empty_since or now) if self._devices == () else None
+        self._undisputed_since = (self._undisputed_since or now) if is_undisputed else None
         if self._devices is None or not self._config.peers:
             return
-        empty_s = now - (self._empty_since or now)
-        evidence = TailnetEvidence(self._devices, self._logins(), self._identities, answers, empty_s)
+        durations = now - (self._empty_since or now), now - (self._undisputed_since or now)
+        evidence = TailnetEvidence(self._devices, self._logins(), self._identities, answers, *durations)
         # A large tailnet has thousands of devices, and searching them must not delay the probes.
         self._standings = await threads.run(
             "access", partial(lockout.judge, self._config.peers, self._standings, evidence)

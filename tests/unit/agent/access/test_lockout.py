@@ -8,7 +8,16 @@ import pytest
 from msgspec.structs import replace
 
 from access_samples import VPS, VPS_BACKUP, VPS_PEER
-from vagus_agent.access.lockout import EXPIRED, LIST_EMPTY, OBJECTION_S, UNLISTED, TailnetEvidence, judge, locked_out
+from vagus_agent.access.lockout import (
+    EXPIRED,
+    LIST_EMPTY,
+    OBJECTION_S,
+    STALE_S,
+    UNLISTED,
+    TailnetEvidence,
+    judge,
+    locked_out,
+)
 from vagus_agent.config import Peer, PeerTunnel
 from vagus_agent.overlay.devices import ListedDevice
 from vagus_agent.overlay.policy import DeviceIdentity
@@ -29,10 +38,10 @@ def shows(*devices, **more):
     return TailnetEvidence(devices, **more)
 
 
-BOTH, DELETED, LONG_EMPTY = shows(vps(), LAPTOP), shows(LAPTOP), shows(empty_s=OBJECTION_S)
+BOTH, DELETED, LONG_EMPTY = shows(vps(), LAPTOP), shows(LAPTOP), shows(empty_s=STALE_S, undisputed_s=STALE_S)
 DUE, EARLY = shows(vps(NOW + DAY)), shows(vps(NOW, expired=True))
 ON_SCHEDULE = shows(vps(NOW + DAY, expired=True))
-CONTRADICTED = shows(answers={"vps": True})
+CONTRADICTED = shows(answers={"vps": True}, empty_s=STALE_S)
 CASES = {
     "listed": ([BOTH], ""),
     "deleted": ([BOTH, DELETED], UNLISTED),
@@ -58,12 +67,12 @@ CASES = {
     "claims to be the laptop": ([BOTH, shows(LAPTOP, logins={"vps": "laptop"})], UNLISTED),
     "route withdrawn": ([BOTH, shows(replace(vps(), addresses=("100.64.0.7",)), LAPTOP)], ""),
     "all devices forgotten": ([BOTH, LONG_EMPTY], ""),
-    "all devices deleted": ([BOTH, shows(answers={"vps": False}, empty_s=OBJECTION_S)], LIST_EMPTY),
+    "all devices deleted": ([BOTH, shows(answers={"vps": False}, undisputed_s=OBJECTION_S)], LIST_EMPTY),
     "all forgotten, and one peer is offline": ([BOTH, shows(answers={"vps": False, "other": True})], ""),
-    "two machines: no answer yet": ([DUE, shows()], ""),
+    "two machines: the peer has not noticed yet": ([DUE, shows(answers={"vps": True}, empty_s=100)], LIST_EMPTY),
     "two machines: deleted and silent": ([DUE, LONG_EMPTY], LIST_EMPTY),
     "two machines: deleted": ([DUE, shows(answers={"vps": False}), shows()], LIST_EMPTY),
-    "two machines: forgotten": ([DUE, CONTRADICTED], ""),
+    "two machines: forgotten": ([DUE, shows(), CONTRADICTED, shows()], ""),
     "two machines: forgotten while the peer was off": ([DUE, LONG_EMPTY, CONTRADICTED], ""),
 }
 

@@ -155,7 +155,7 @@ def test_connected_node_that_one_peer_does_not_list_is_not_called_removed() -> N
     [notification], [fault] = fleet.outbox.notifications, find_faults(fleet.engine, fleet.now)
     for text in (notification.text, fault.advice, fleet.pair("a--b").summary.advice):
         assert "Tailscale on b does not list a" in text
-        assert "removed" not in text
+        assert "was removed" not in text
 
 
 @pytest.mark.slow

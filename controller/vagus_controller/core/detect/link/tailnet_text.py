@@ -65,9 +65,9 @@ def unlisted_remedy(fleet: Fleet, pair: Pair) -> str:
         return ""
     node, peer = node_labels(pair if ends[0] == pair[0] else pair[::-1])
     return (
-        f"Tailscale on {node} does not list {peer}, so {node} admits only vagus' own ports from it. If {peer} should "
-        f"have access, check that both nodes are in the same tailnet, and run `sudo systemctl restart tailscaled` on "
-        f"{node}"
+        f"Tailscale on {node} does not list {peer}, so {node} admits only vagus' own ports from it. If you deleted "
+        f"{peer} from the tailnet on purpose, remove it from the fleet too. If that was a mistake, run `sudo tailscale "
+        f"up --force-reauth` on {peer}. If it is still in the tailnet, restart tailscaled on {node}"
     )
 
 
