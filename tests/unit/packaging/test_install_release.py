@@ -11,6 +11,7 @@ import json
 import shutil
 import subprocess
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -478,7 +479,9 @@ def test_upgrade_from_0_9_names_closing_connections_before_it_switches(
     python.parent.mkdir()
     python.write_text('#!/bin/sh\n[ "$3" != vagus_agent.diagnostics.closing ] || echo "port 22 closes in $4"\n')
     python.chmod(0o755)
-    monkeypatch.setattr(install_release.time, "sleep", lambda _: active_while_waiting.append(tree.active))
+    # Leave the real `time.sleep` alone: `subprocess` calls it while a child process is still exiting.
+    clock = SimpleNamespace(sleep=lambda _: active_while_waiting.append(tree.active))
+    monkeypatch.setattr(install_release, "time", clock)
     for options in (["--check"], []):
         assert main(["--activate", "0.10.0", *options]) == 0
         output = capfd.readouterr()
