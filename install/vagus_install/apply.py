@@ -15,7 +15,17 @@ from pathlib import Path
 from typing import Final, Literal, NamedTuple
 
 from vagus_install import record as records
-from vagus_install.machine import ACCESS, CURRENT, ETC, UNITS, InstallError, InstallPlan, PlannedFile
+from vagus_install.machine import (
+    ACCESS,
+    CURRENT,
+    ETC,
+    ETCD_TOML,
+    K3S_DROP_IN,
+    UNITS,
+    InstallError,
+    InstallPlan,
+    PlannedFile,
+)
 from vagus_install.record import InstallRecord, digest
 from vagus_install.system import LocalSystem
 from vagus_runtime import durable
@@ -29,6 +39,8 @@ _LEGACY_DIGESTS: Final = frozenset(
         *("3d3d05784e52c020", "50bd495a04ac9dd7"),
     }
 )
+# No inventory describes these files, so they keep the user's edits under Ansible too.
+_NEVER_FORCED: Final = (ETCD_TOML, K3S_DROP_IN)
 
 ChangeKind = Literal[
     "add user", "create", "update", "set owner", "delete", "keep", "start", "restart", "reload", "stop", "run"
@@ -76,7 +88,8 @@ class InstallRun:
 
     def record_change(self, change: InstallChange) -> bool:
         """Record and print a change. Return whether to carry it out, which is False in a dry run."""
-        if change not in self.changes:
+        # Ansible would count a kept file as a change in every run.
+        if change not in self.changes and not (self.force and change.kind == "keep"):
             self.changes.append(change)
             if not self.brief or change.kind in ("run", "keep"):
                 self.echo(f"  {change}")
@@ -155,7 +168,8 @@ class InstallRun:
         rollbacks copy their units from those examples.
         """
         content, name = self.system.read(path) or "", os.path.basename(path)
-        if self.force or digest(content) in (*_LEGACY_DIGESTS, *record.written.get(path, ())):
+        is_forced = self.force and path not in _NEVER_FORCED
+        if is_forced or digest(content) in (*_LEGACY_DIGESTS, *record.written.get(path, ())):
             return False
         examples = self.system.glob(f"/opt/vagus/releases/*/lib/python3*/site-packages/vagus_*/examples/{name}")
         return not any(example.read_text() == content for example in examples)

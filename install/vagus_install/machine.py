@@ -21,6 +21,8 @@ K3S_DIGEST: Final = f"{ETC}/agent/found-k3s.sha256"
 K3S_DROP_IN: Final = f"{UNITS}/vagus-agent.service.d/k3s.conf"
 # Describes a problem with the k3s installation, for `vagus-agent doctor` to show.
 K3S_PROBLEM: Final = f"{ETC}/k3s-problem.json"
+# While this file exists, the agent does not report an etcd or k3s that runs unwatched.
+DISCOVERY_DECLINED: Final = f"{ETC}/discovery-declined"
 KUBEADM_DROP_IN: Final = f"{UNITS}/vagus-agent.service.d/kubeadm.conf"
 
 # Each name is used for a system user, a group and a systemd service.
@@ -44,7 +46,7 @@ class InstallError(Exception):
 
 
 class NodeSpec(NamedTuple):
-    """The desired state of a node.
+    """The desired state of a node. Setup, the join line and Ansible all take their defaults from here.
 
     `reloads` is true if the agent can apply the new settings with a reload instead of a restart. `discovers` enables
     automatic monitoring of etcd and Kubernetes. `edited` is true if `settings` includes the user's edits. `advertised`

@@ -49,6 +49,9 @@ _ETCD_PART: Final = f"{CURRENT}/lib/python3*/site-packages/etcd3"
 def apply(run: InstallRun, node: NodeSpec, shipped: ShippedFiles, *, restart: bool = False) -> None:
     """Install the node's files and units. With `restart`, the agent is restarted even if no file changes."""
     system, old = run.system, run.system.read(AGENT_TOML) or ""
+    if node.discovers and not run.check and cluster.find_etcd(system) is None and cluster.has_plain_etcd():
+        with record.edit(system) as installed:
+            installed.etcd_by_port = True
     config, facts = tomllib.loads(node.settings), _gather_facts(run, node)
     run.validate(AGENT, AGENT_TOML, node.settings)
     change = settings.tunnel_change(old, node.settings)
@@ -59,6 +62,9 @@ def apply(run: InstallRun, node: NodeSpec, shipped: ShippedFiles, *, restart: bo
         run.stop(TUNNEL)
     if not facts.has_movable_names and system.path(f"{UNITS}/{plans.NAMES}.service").exists():
         run.stop(plans.NAMES)
+    if not node.discovers and system.path(f"{UNITS}/{plans.DISCOVER}.timer").exists():
+        run.stop(f"{plans.DISCOVER}.timer")
+        run.apply(plans.discovery_removal(node.settings, shipped), wait=AGENT)
     addresses = plans.managed_addresses(node, facts)
     _withdraw_addresses(run, node, old, addresses)
     if run.force and not run.check:
@@ -106,9 +112,6 @@ def _clear_routes(run: InstallRun) -> None:
 def set_up(run: InstallRun, node: NodeSpec, confirm: consent.Confirm) -> list[str]:
     """Install the node's files and units, and configure Tailscale and the firewall. Return the user's manual steps."""
     system, config = run.system, tomllib.loads(node.settings)
-    if not run.check and cluster.find_etcd(system) is None and cluster.has_plain_etcd():
-        with record.edit(system) as installed:
-            installed.etcd_by_port = True
     if any(path["tunnel"]["key_file"] == TUNNEL_KEY for path in settings.tunnels(config)):
         node = node._replace(tunnel_key=tunnel_key(system))
     apply(run, node, system.shipped(), restart=not run.check)

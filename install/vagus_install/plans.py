@@ -15,6 +15,7 @@ from vagus_install.machine import (
     BROKER,
     CONTROLLER,
     CONTROLLER_TOML,
+    DISCOVERY_DECLINED,
     ETC,
     ETCD_COPY,
     ETCD_TOML,
@@ -73,6 +74,7 @@ _ETCD_TEMPLATE: Final = """\
 # Your edits stay. To stop watching etcd, empty this file and restart vagus-agent.
 [etcd]
 """
+_DECLINED_TEXT: Final = "The inventory sets vagus_discover: false, so an unwatched etcd or k3s is not reported.\n"
 
 _SAVE_UNIT: Final = "vagus-broker-save"
 # The controller writes this file after the broker's retained messages have changed; see its mqtt/broker_saves.py.
@@ -139,11 +141,14 @@ def node_plan(node: NodeSpec, shipped: ShippedFiles, facts: HostFacts) -> Instal
     units += access.units
     if facts.wireguard_go:
         files.append(_drop_in(AGENT, "wireguard-go.conf", _WIREGUARD_GO_DROP_IN))
+    declined = PlannedFile(DISCOVERY_DECLINED, _DECLINED_TEXT)
     if node.discovers:
         cluster = discovery_plan(node.settings, shipped, facts)
-        files += [*cluster.files, _unit_file(f"{DISCOVER}.service", shipped), _unit_file(f"{DISCOVER}.timer", shipped)]
-        obsolete += cluster.obsolete
+        files += [*cluster.files, *_discovery_units(shipped)]
+        obsolete += [*cluster.obsolete, declined]
         units.append(f"{DISCOVER}.timer")
+    else:
+        files.append(declined)
     return InstallPlan(_non_empty(files), [AGENT], [*units, AGENT], obsolete)
 
 
@@ -200,6 +205,16 @@ def discovery_plan(agent_toml: str, shipped: ShippedFiles, facts: HostFacts) -> 
         content = shipped["kubeadm.conf"] if facts.kubeadm_drop_in == "restore" else ""
         files.append(PlannedFile(KUBEADM_DROP_IN, content, restart=AGENT))
     return InstallPlan(_non_empty(files), obsolete=[file for file in files if not file.content])
+
+
+def discovery_removal(agent_toml: str, shipped: ShippedFiles) -> InstallPlan:
+    """Return the plan that removes discovery, and the settings and certificates that it has given the agent."""
+    found = discovery_plan(agent_toml, shipped, HostFacts()).obsolete
+    return InstallPlan([], obsolete=[*found, *_discovery_units(shipped)])
+
+
+def _discovery_units(shipped: ShippedFiles) -> list[PlannedFile]:
+    return [_unit_file(f"{DISCOVER}.{kind}", shipped) for kind in ("service", "timer")]
 
 
 def _k3s_files(k3s: K3s | None, shipped: ShippedFiles) -> list[PlannedFile]:

@@ -7,7 +7,7 @@ import sys
 from collections.abc import Mapping
 from typing import Any
 
-from vagus_install import apparmor, leftovers, node, plans, remove, repair, survey
+from vagus_install import apparmor, consent, leftovers, node, plans, remove, repair, survey, workloads
 from vagus_install.apply import InstallRun
 from vagus_install.machine import (
     CONTROLLER,
@@ -17,6 +17,7 @@ from vagus_install.machine import (
     HostFacts,
     InstallError,
     NodeSpec,
+    ShippedFiles,
 )
 from vagus_install.system import LocalSystem
 
@@ -43,11 +44,7 @@ def run_task(run: InstallRun, task: Mapping[str, Any]) -> list[str]:
         return notes + [f"left on this machine: {item}" for item in leftovers.backups(run.system) if role == "all"]
     description, shipped = task["description"], task["shipped"]
     if role == "node":
-        spec = NodeSpec(**description)
-        node.apply(run, spec, shipped, restart=task["restart"])
-        if task["has_repair_choice"] and not spec.repairs_tailscale:
-            repair.record_answer(run)
-        return node.discovery_notes(run.system, spec)
+        return _install_node(run, NodeSpec(**description), shipped, restart=task["restart"])
     if role == "controller":
         run.validate(CONTROLLER, CONTROLLER_TOML, description["settings"])
         plan = plans.controller_plan(
@@ -58,3 +55,16 @@ def run_task(run: InstallRun, task: Mapping[str, Any]) -> list[str]:
     notes = apparmor.allow_broker(run)
     run.apply(plans.broker_plan(BrokerSpec(**description)))
     return notes
+
+
+def _install_node(run: InstallRun, spec: NodeSpec, shipped: ShippedFiles, *, restart: bool) -> list[str]:
+    """Install a node. Where the inventory makes no choice, a new node gets what `setup --yes` would give it."""
+    is_offered, agree = repair.is_new_node(run.system) and not run.check, consent.make_offer(yes=True)
+    node.apply(run, spec, shipped, restart=restart)
+    if spec.repairs_tailscale is False:
+        repair.record_answer(run)
+    if is_offered and spec.repairs_tailscale is None:
+        repair.offer(run, agree)
+    if is_offered and spec.watches_containers is None:
+        workloads.offer(run, agree)
+    return node.discovery_notes(run.system, spec)

@@ -22,6 +22,7 @@ from vagus_install.machine import (
     CONTROLLER,
     CONTROLLER_TOML,
     CURRENT,
+    DISCOVERY_DECLINED,
     ETC,
     K3S_PROBLEM,
     MAINTENANCE_LOCK,
@@ -73,7 +74,7 @@ def remove(
 def _remove_node(run: InstallRun, *, keep_addresses: bool, withdraw: bool) -> Iterator[str]:
     system = run.system
     _remove_units(run, monitoring.UNIT, "vagus-upgrade", plans.DISCOVER, ACCESS)
-    _delete(run, system.path(f"/run/{plans.DISCOVER}"))
+    _delete(run, system.path(f"/run/{plans.DISCOVER}"), system.path(DISCOVERY_DECLINED))
     # Stopping this unit removes its lines from /etc/hosts.
     _remove_units(run, plans.NAMES)
     _delete(run, system.path(f"/var/lib/{plans.NAMES}"))

@@ -31,6 +31,12 @@ ACCEPTED_CHANGES: dict[str, str] = {
     "setting history.max_mb of the controller was 1000.0 by default, not 8000.0": (
         "A fleet of the supported size lost its oldest charts early"
     ),
+    "variable vagus_discover was False by default, not None": (
+        "A fleet from the example inventory did not watch etcd, and so missed the loss of its quorum"
+    ),
+    "variable vagus_repair_tailscale was False by default, not None": (
+        "New nodes lacked the protection that setup gives them, and nodes that had joined with a line lost it"
+    ),
     "scripts/record-wire was a command": "It was an alias for contributors, which the manual did not show",
 }
 

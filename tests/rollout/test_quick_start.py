@@ -69,6 +69,7 @@ def test_playbook_installs_and_starts_agents_on_fresh_hosts(user: QuickStartUser
     for host in user.hosts.values():
         assert host.ssh("systemctl is-active vagus-agent").stdout.strip() == "active"
         host.ssh("grep -qx 'enforce_access = true' /etc/vagus/agent.toml && test -S /run/vagus-netmap.sock")
+        host.ssh("systemctl is-active vagus-discover.timer && test -S /run/vagus-repair.sock")
 
 
 def test_second_playbook_run_changes_nothing(user: QuickStartUser) -> None:
@@ -99,11 +100,7 @@ def test_quick_start_drill_moves_a_pair_to_backup_and_back(user: QuickStartUser)
     assert "austin--berlin: via backup and back" in " ".join(output.split())
 
 
-def test_traffic_leaves_a_dead_overlay_once_automatic_failover_is_enabled(user: QuickStartUser) -> None:
-    output = user.workstation.follow("6. Turn on automatic failover")
-    # This step runs all Ansible roles on the VPS again. Only one task may report a change: the one that writes the
-    # controller's settings.
-    assert changed_tasks(output) == {"vps": 1}, "more than the controller's settings"
+def test_traffic_leaves_a_dead_overlay(user: QuickStartUser) -> None:
     austin, berlin = user.hosts["austin"], user.hosts["berlin"]
 
     def routes_via(device: str) -> bool:

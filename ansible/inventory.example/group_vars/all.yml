@@ -10,16 +10,13 @@ vagus_cluster_manage: true
 # Keeps connections from Docker, Podman and Incus containers to other nodes open across a move.
 vagus_snat_containers: true
 
-# To start, the controller only recommends moves. Switch to "auto" once you trust them.
-vagus_controller_settings:
-  failover:
-    mode: recommend
-# On nodes that run an etcd member, in their own host_vars: docs/k3s.md has the systemd drop-in to install first.
-# vagus_agent_settings:
-#   etcd:
-#     endpoint: 127.0.0.1:2379
-#     ca_file: /run/credentials/vagus-agent.service/etcd-ca
-#     cert_file: /run/credentials/vagus-agent.service/etcd-cert
-#     key_file: /run/credentials/vagus-agent.service/etcd-key
+# Failover is automatic. To approve each move yourself:
+# vagus_controller_settings:
+#   failover:
+#     mode: recommend
+# New nodes watch their etcd, k3s and containers, and restart a stuck tailscaled. To turn these off:
+# vagus_discover: false
+# vagus_watch_containers: false
+# vagus_repair_tailscale: false
 # Only for vagus_prefixes, or addresses that are not Tailscale's own: consent to `tailscale set` on the nodes.
 # vagus_tailscale_manage: true

@@ -5,9 +5,22 @@ from __future__ import annotations
 from collections.abc import Mapping
 from importlib.resources import files
 from pathlib import Path
-from typing import Any
+from typing import Any, Final
 
 from vagus_install.machine import BrokerSpec, ControllerSpec, NodeSpec
+
+# The field of `NodeSpec` that each variable sets. These variables have no default of their own.
+_CHOICES: Final = {
+    "vagus_discover": "discovers",
+    "vagus_repair_tailscale": "repairs_tailscale",
+    "vagus_watch_containers": "watches_containers",
+    "vagus_frugal": "is_frugal",
+}
+
+
+def node_choices(variables: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the fields of `NodeSpec` that the inventory sets. The others keep the defaults of setup."""
+    return {field: variables[name] for name, field in _CHOICES.items() if variables.get(name) is not None}
 
 
 def build_task(
@@ -20,7 +33,6 @@ def build_task(
         examples = (*(files("vagus_agent") / "examples").iterdir(), *Path(plan["release_dir"], "systemd").iterdir())
         payload["shipped"] = {file.name: file.read_text() for file in examples}
         payload["description"] = build_spec(plan, role, reloads=reloads)._asdict()
-        payload["has_repair_choice"] = role == "node" and plan["node"]["has_repair_choice"]
     return payload
 
 
@@ -35,12 +47,9 @@ def build_spec(plan: Mapping[str, Any], role: str, *, reloads: bool = False) -> 
             password=role_plan["password"],
             tunnel_key=plan["tunnel"]["private_key"] + "\n" if "tunnel" in plan else "",
             manages_addresses=plan["vars"]["vagus_service_addresses_manage"],
-            discovers=plan["vars"]["vagus_discover"],
             reloads=reloads,
             advertised=[*role_plan["addresses"], *role_plan["prefixes"]] if manages_tailscale else [],
-            repairs_tailscale=plan["vars"]["vagus_repair_tailscale"],
-            watches_containers=plan["vars"].get("vagus_watch_containers"),
-            is_frugal=plan["vars"].get("vagus_frugal"),
+            **node_choices(plan["vars"]),
         )
     if role == "controller":
         join = role_plan.get("join", {})

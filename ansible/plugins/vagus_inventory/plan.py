@@ -12,7 +12,8 @@ from vagus_controller.config import HttpConfig, JoinConfig
 from vagus_controller.joining import issued_keys
 from vagus_controller.joining.registry import RegistryEntry
 from vagus_install import authority, mosquitto
-from vagus_inventory import secrets, settings
+from vagus_install.machine import NodeSpec
+from vagus_inventory import descriptions, secrets, settings
 from vagus_inventory.fleet import InventoryFleet, InventoryHost
 
 # The first line of the broker's ACL file. It tells the controller that Ansible manages the broker's users.
@@ -62,7 +63,6 @@ def host_plan(
             "admits_backup": host["monitor_only"] or bool(agent.get("cluster", {}).get("admit_backup")),
             "keys": settings.to_toml(secrets.node_keys(fleet_secrets, node.name)),
             "password": fleet_secrets["passwords"][node.name],
-            "has_repair_choice": "vagus_repair_tailscale" in host.explicit,
             "takes_others": fleet.join is not None,
         }
         if settings.backup_path(node) is not None:
@@ -121,7 +121,8 @@ def _release_parts(fleet: InventoryFleet, host: InventoryHost) -> list[str]:
     """Return the parts of the release, such as "agent" or "controller", that the host needs."""
     parts = []
     if fleet.node_on(host.name) is not None:
-        parts += ["agent", *(["etcd"] if "etcd" in host["agent_settings"] or host["discover"] else [])]
+        discovers = NodeSpec("", **descriptions.node_choices(host.values)).discovers
+        parts += ["agent", *(["etcd"] if "etcd" in host["agent_settings"] or discovers else [])]
     if host.name in fleet.controllers:
         http = host["controller_settings"].get("http", {})
         parts += ["controller", *(["oidc"] if isinstance(http, Mapping) and "oidc" in http else [])]

@@ -489,7 +489,7 @@ def test_agent_settings_variable_is_passed_to_the_agent_config(tmp_path: Any) ->
     settings = tomllib.loads(host_plan["node"]["toml"])
     assert settings["report"] == {"interval_s": 5.0}
     assert host_plan["parts"] == ["agent", "etcd"]
-    assert plan.host_plan(fleet, fleet.hosts["vps"], _secrets(fleet), "")["parts"] == ["agent", "controller"]
+    assert plan.host_plan(fleet, fleet.hosts["vps"], _secrets(fleet), "")["parts"] == ["agent", "etcd", "controller"]
 
 
 # --- Nodes added by a join line instead of a playbook ----------------------------------------------------------------

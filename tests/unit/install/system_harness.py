@@ -36,6 +36,7 @@ class FakeSystem(LocalSystem):
         self.users, self.active, self.enabled = {"root"}, set(), set()
         self.programs, self.commands, self.failing_command = {"tailscale"}, [], ""
         self.prefs = {"RouteAll": False, "AdvertiseRoutes": ["192.0.2.0/24"]}
+        self.tunnel_addresses = [("10.88.0.1", 24), ("fd88::1", 64), ("10.88.0.2", 24), ("fd88::2", 64)]
         self.peers, self.routes, self.ufw = {}, [], []
         self.put("/proc/sys/net/ipv6/conf/default/disable_ipv6", "0\n")
         self.put(f"{SITE_PACKAGES}/etcd3/__init__.py", "")
@@ -95,7 +96,7 @@ class FakeSystem(LocalSystem):
             case ["systemctl", "daemon-reload" | "reset-failed", *_] | [_, "check-config", *_] | ["groupadd", *_]:
                 return ""
             case ["ip", "-json", "address", "show", *device]:
-                addresses = [("10.88.0.1", 24), ("fd88::1", 64), ("10.88.0.2", 24), ("fd88::2", 64)] if device else []
+                addresses = self.tunnel_addresses if device else []
                 address_info = [{"local": local, "prefixlen": length, "scope": "global"} for local, length in addresses]
                 return json.dumps([{"ifname": "wg-vagus", "addr_info": address_info}])
             case ["ip", family, "-json", "route"]:

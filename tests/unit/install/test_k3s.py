@@ -67,7 +67,7 @@ def discover(machine):
 
 
 def run_ansible(machine, tmp_path, **variables):
-    fleet = valid_fleet({"tokyo": {"vagus_discover": True, **variables}})
+    fleet = valid_fleet({"tokyo": variables})
     names = [host.name for host in fleet.nodes]
     stored_secrets, _ = secrets.generate_missing(
         {}, users=["controller", *names], tunnels=names, hosts=["a"], random=os.urandom

@@ -118,18 +118,14 @@ def test_installer_does_not_wait_for_a_tailscaled_that_hangs(tmp_path, monkeypat
     assert survey.tailscale(LocalSystem()) is None
 
 
-def test_ansible_variable_is_off_by_default_and_a_second_run_changes_nothing(machine, tmp_path):
-    for variables in ({}, {"vagus_repair_tailscale": True}, {}):
-        planned = host_plan(**variables) | {"release_dir": release_dir(tmp_path)}
+def test_ansible_variable_sets_the_choice_and_a_second_run_changes_nothing(machine, tmp_path):
+    for choice, expected in ((False, False), (None, False), (True, True), (None, True), (False, False)):
+        planned = host_plan(vagus_repair_tailscale=choice) | {"release_dir": release_dir(tmp_path)}
         task = descriptions.build_task(planned, "node", "present", restart=False, reloads=False, check=False)
         for run in (InstallRun(machine, force=True), repeated := InstallRun(machine, force=True)):
             playbook.run_task(run, json.loads(json.dumps(task)))
-        assert (is_on(machine), repeated.changes) == (bool(variables), [])
-    assert not machine.path(repair.ANSWER_FILE).exists()
-    planned = host_plan(vagus_repair_tailscale=False) | {"release_dir": release_dir(tmp_path)}
-    task = descriptions.build_task(planned, "node", "present", restart=False, reloads=False, check=False)
-    playbook.run_task(InstallRun(machine, force=True), task)
-    assert machine.path(repair.ANSWER_FILE).exists()
+        assert (is_on(machine), repeated.changes) == (expected, [])
+        assert machine.path(repair.ANSWER_FILE).exists()
 
 
 @pytest.mark.parametrize(

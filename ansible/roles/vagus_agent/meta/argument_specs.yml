@@ -72,15 +72,14 @@ argument_specs:
           applies them.
       vagus_repair_tailscale:
         type: bool
-        default: false
         description: >-
-          Let vagus restart a tailscaled that hangs, crashes or is stuck, and install the root units that do so. Nodes
-          without Tailscale ignore it.
+          Let vagus restart a tailscaled that hangs, crashes or is stuck, and install the root units that do so. If
+          unset, a new node that fails over allows this, and an installed node keeps its choice.
       vagus_watch_containers:
         type: bool
         description: >-
           Install the read-only root helper that lists containers and user services for the agent. If unset, a new node
-          has no helper, and an installed node keeps its choice.
+          with Docker or Podman gets it, and an installed node keeps its choice.
       vagus_copies:
         type: bool
         default: true
@@ -96,8 +95,9 @@ argument_specs:
         description: Turns on `copies.always_etcd`, which always copies the traffic between etcd members. It can be set for all nodes.
       vagus_discover:
         type: bool
-        default: false
-        description: Find the node's etcd member and k3s, and give the agent their client certificates, as the join line does.
+        description: >-
+          Find the node's etcd member and k3s, and give the agent their client certificates. If unset, the node does
+          so. If false, vagus does not warn that they run unwatched.
       vagus_agent_settings:
         type: dict
         default: {}
