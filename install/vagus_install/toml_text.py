@@ -6,6 +6,7 @@ import json
 import re
 import tomllib
 from collections.abc import Iterator, Mapping
+from contextlib import suppress
 from typing import Any, Final
 
 from vagus_install.machine import InstallError
@@ -58,33 +59,37 @@ def with_value(text: str, table: str, key: str, value: object, wanted: Mapping[s
     `wanted` is the parsed document that the result must equal. The function tries several ways to edit the text, and
     returns the first result that equals `wanted` when parsed.
     """
-    return next(
-        (
-            candidate
-            for candidate in _candidates(text, table, key, format_line(key, value))
-            if _try_parse(candidate) == wanted
-        ),
-        None,
-    )
+    edits = [(table, key, format_line(key, value))]
+    if isinstance(values := wanted.get(table), dict):
+        # The table may be written with dotted keys, or inline. An inline table is replaced with dotted keys.
+        edits.append(("", f"{table}.{key}", format_line(f"{table}.{key}", value)))
+        with suppress(TypeError):  # JSON has no dates and times.
+            edits.append(("", table, "".join(format_line(f"{table}.{name}", each) for name, each in values.items())))
+    candidates = (candidate for edit in edits for candidate in _candidates(text, *edit))
+    return next((candidate for candidate in candidates if _try_parse(candidate) == wanted), None)
 
 
 def _candidates(text: str, table: str, key: str, new: str) -> Iterator[str]:
     lines = [f"{row}\n" for row in text.removesuffix("\n").split("\n")]
-    header = re.compile(rf"\s*\[+\s*{re.escape(table)}\s*\]")
+    header = re.compile(rf"\s*\[+\s*{_key_pattern(table)}\s*\]")
     starts = [number + 1 for number, row in enumerate(lines) if header.match(row)] if table else [0]
     if not starts:
         yield "".join((*lines, f"\n[{table}]\n", new))
     for start in starts:
         end = next((number for number in range(start, len(lines)) if _HEADER.match(lines[number])), len(lines))
         for first in range(start, end):
-            if re.match(rf"\s*{re.escape(key)}\s*=", lines[first]):
+            if re.match(rf"\s*{_key_pattern(key)}\s*=", lines[first]):
                 # The old value may be a list that spans several lines, so try every possible last line.
                 for last in range(first + 1, end + 1):
                     comment = _trailing_comment("".join(lines[first:last]))
-                    yield "".join((*lines[:first], new.replace("\n", f"{comment}\n"), *lines[last:]))
+                    yield "".join((*lines[:first], new.replace("\n", f"{comment}\n", 1), *lines[last:]))
         while end > start and lines[end - 1].strip()[:1] in ("", "#"):
             end -= 1
         yield "".join((*lines[:end], new, *lines[end:]))
+
+
+def _key_pattern(key: str) -> str:
+    return r"\s*\.\s*".join(f"[\"']?{re.escape(part)}[\"']?" for part in key.split("."))
 
 
 def _trailing_comment(entry: str) -> str:

@@ -215,7 +215,7 @@ def test_joining_again_replaces_settings_that_the_user_has_not_edited(machine):
 
 
 def test_setting_that_cannot_be_edited_safely_raises_an_error():
-    edited = offered_node().settings.replace("site =", '"site" =')
+    edited = offered_node().settings.replace("site =", r'"\u0073ite" =')
     with pytest.raises(ValueError, match='site = "Tokyo"'):
         settings.amend(edited, offered_node(site="Tokyo").settings, ["site"])
 

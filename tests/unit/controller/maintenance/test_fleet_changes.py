@@ -67,9 +67,25 @@ def test_editing_a_setting_to_none_removes_the_key() -> None:
     assert set_values(SETTINGS, "drill", {"schedule": None}) == SETTINGS
 
 
-def test_editing_an_inline_toml_table_is_refused() -> None:
+@pytest.mark.parametrize(
+    "text",
+    [
+        'report = { mounts = ["/"], interval_s = 2 }  # mine\n',
+        'report.mounts = ["/"]  # mine\nreport.interval_s = 2\n',
+        "report.interval_s = 2  # mine\n",
+        """["report"]\n'mounts' = ["/"]  # mine\ninterval_s = 2\n""",
+    ],
+)
+def test_editing_works_with_inline_tables_and_dotted_or_quoted_keys(text: str) -> None:
+    after = set_values(f"{text}[http]\nport = 1\n", "report", {"mounts": ["/data"]})
+    assert tomllib.loads(after) == {"report": {"mounts": ["/data"], "interval_s": 2}, "http": {"port": 1}}
+    assert after.count("# mine") == 1
+
+
+@pytest.mark.parametrize("other", ["{ a = 1 }", "07:30:00"])
+def test_edit_that_would_change_another_setting_is_refused(other: str) -> None:
     with pytest.raises(InstallError, match=r"write its table as \[report\]"):
-        set_values('report = { mounts = ["/"] }\n', "report", {"mounts": ["/data"]})
+        set_values(f'report = {{ mounts = ["/"], other = {other} }}\n', "report", {"mounts": ["/data"]})
 
 
 @pytest.mark.parametrize("address", ["b.example.org.", "192.0.2.7", "2001:db8::1", "a--b." + "c" * 50 + ".org"])
