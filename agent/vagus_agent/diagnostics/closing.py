@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import asyncio
 import sys
-import tomllib
 from collections.abc import Collection, Iterable, Iterator
 from contextlib import suppress
 from ipaddress import ip_address
@@ -29,6 +28,7 @@ from vagus_agent.settings.loader import load
 from vagus_agent.uplink.membership import saved_logins, with_roster
 from vagus_agent.uplink.subnet_service import with_subnets
 from vagus_protocol.phrases import join_names
+from vagus_runtime.settings import read_toml
 
 _PROTOCOLS: Final = {TCP: "TCP", UDP: "UDP"}
 
@@ -45,7 +45,7 @@ def notes(file: Path) -> list[str]:
     if not is_enforcing(config := load(file, files=False)):
         return []
     config = with_subnets(with_pods(with_roster(config)))
-    is_new = "enforce_access" not in tomllib.loads(file.read_text())["tailscale"]
+    is_new = "enforce_access" not in read_toml(file)["tailscale"]
     policy, locked_out = PolicyFile(config.state_dir).load(), asyncio.run(_find_locked_out(config))
     if (plan := plan_access(config, policy, locked_out)) is None:
         return []

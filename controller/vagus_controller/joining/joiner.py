@@ -36,6 +36,7 @@ from vagus_controller.upgrade import releases
 from vagus_install import bundle, names
 from vagus_protocol.signing import broker_password, key_salt, node_key
 from vagus_runtime.settings import ConfigError
+from vagus_runtime.text import decode
 
 _PIN: Final = re.compile(r"sha256//[A-Za-z0-9+/]{43}=")
 # After each change, write the registry file again after each of these delays, in seconds. systemd watches the file and
@@ -350,7 +351,7 @@ class Joiner(TableStore):
         networks = (*join.backup_networks, *(() if join.keep_addresses else join.service_networks))
         parameters = {
             "url": self._url(secret),
-            "ca": Path(self._config.mqtt.ca_file).read_text(),
+            "ca": decode(Path(self._config.mqtt.ca_file).read_bytes(), "replace"),
             "node": node,
             "fleet": self._config.fleet,
             "digest": digest,
@@ -435,7 +436,9 @@ class Joiner(TableStore):
         if kind is NodeKind.WAITING and not entry.here:
             files["failover.toml"] = settings(replace(join, monitor_only=False))
         text = settings(replace(join, monitor_only=kind is not NodeKind.FAILOVER))
-        return build_archive(files, Path(self._config.mqtt.ca_file).read_text(), int(self._clock()), text)
+        return build_archive(
+            files, decode(Path(self._config.mqtt.ca_file).read_bytes(), "replace"), int(self._clock()), text
+        )
 
     def progress(self, secret: str) -> JoinProgress:
         name = registry.find_by_secret(self._registry, secret, self._clock()).name

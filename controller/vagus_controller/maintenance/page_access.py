@@ -16,7 +16,7 @@ from vagus_controller.settings.loader import ConfigError, load
 from vagus_install import consent, survey, toml_text
 from vagus_install.apply import InstallChange, InstallRun
 from vagus_install.system import LocalSystem
-from vagus_runtime.settings import read_line
+from vagus_runtime.settings import read_line, read_text
 
 
 def tailscale_address(system: LocalSystem) -> str:
@@ -45,7 +45,7 @@ def update_url(run: InstallRun, config: Config, settings: Path, confirm: consent
     ):
         return config
     run.record_change(InstallChange("update", f"{settings}: http.url = {url}"))
-    machine.write_settings(settings, toml_text.set_values(settings.read_text(), "http", {"url": url}))
+    machine.write_settings(settings, toml_text.set_values(read_text(settings), "http", {"url": url}))
     return load(settings)
 
 
@@ -70,7 +70,7 @@ def update_lan_address(run: InstallRun, config: Config, settings: Path, confirm:
         return config
     run.record_change(InstallChange("update", f"{settings}: http.lan_address = {address or 'none'}"))
     machine.write_settings(
-        settings, toml_text.set_values(settings.read_text(), "http", {"lan_address": address or None})
+        settings, toml_text.set_values(read_text(settings), "http", {"lan_address": address or None})
     )
     return load(settings)
 

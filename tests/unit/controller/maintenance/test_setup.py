@@ -234,6 +234,12 @@ def test_page_moves_to_the_tailnet_only_with_consent(
     assert config.http.url == load(settings).http.url == url
 
 
+@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
+def test_page_moves_to_the_tailnet_in_settings_of_any_encoding(vps: Vps, settings: Path, encoding: str) -> None:
+    settings.write_text(settings.read_text(), encoding)
+    assert page_access.update_url(InstallRun(vps), load(settings), settings, lambda _: True).http.url == PAGE_URL
+
+
 @pytest.mark.parametrize(
     ("http", "address"),
     [
