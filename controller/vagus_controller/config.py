@@ -9,7 +9,7 @@ from typing import Any, Literal, NamedTuple
 from msgspec import UNSET, Struct, UnsetType, defstruct
 
 from vagus_protocol.metrics import LIMITS
-from vagus_protocol.tailscale import TAILSCALE_RANGES
+from vagus_protocol.tailscale import is_tailscale_address, needs_tailscale
 from vagus_runtime.config import BrokerSettings, MqttSettings, Section
 
 Network = IPv4Network | IPv6Network
@@ -118,11 +118,7 @@ class HttpConfig(Section, frozen=True, kw_only=True):
     def ssh_tunnel(self, join: JoinConfig | None) -> SshTunnel:
         """Return the tunnel to the page. It has a placeholder if no address outside Tailscale is known."""
         host = join.address if join is not None else ""
-        try:
-            needs_tailscale = any(ip_address(host) in network for network in TAILSCALE_RANGES)
-        except ValueError:
-            needs_tailscale = host.rstrip(".").endswith(".ts.net")
-        if needs_tailscale or not host:
+        if needs_tailscale(host) or not host:
             host = "CONTROLLER_LAN_OR_PUBLIC_IP"
         forward = f"{self.port}:{self.local_url.removeprefix('http://')}"
         return SshTunnel(f"ssh -L {forward} {host}", f"http://127.0.0.1:{self.port}", self.lan_url)
@@ -149,7 +145,7 @@ class HttpConfig(Section, frozen=True, kw_only=True):
         except ValueError:
             return ""
         is_direct = self.is_local_only and port == str(self.port)
-        return str(address) if is_direct and any(address in network for network in TAILSCALE_RANGES) else ""
+        return str(address) if is_direct and is_tailscale_address(str(address)) else ""
 
 
 class StoreConfig(Section, frozen=True, kw_only=True):

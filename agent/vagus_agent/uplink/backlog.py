@@ -76,10 +76,6 @@ class Backlog:
         self._in_flight.clear()
         self._trim()
 
-    def oldest_age_s(self, now: float) -> float:
-        """Return the age of the oldest waiting event in seconds, or 0 if no event is waiting."""
-        return max(now - self._waiting[0][0], 0.0) if self._waiting else 0.0
-
     def _trim(self) -> None:
         while len(self._waiting) > self._limit:
             self._waiting.popleft()

@@ -13,11 +13,11 @@ from msgspec.structs import replace
 
 from vagus_controller.api.auth import ApiRequest
 from vagus_controller.api.routes import RequestModel
-from vagus_controller.joining.naming import is_name
 from vagus_controller.joining.profile_editor import ProfileEditor
 from vagus_controller.models.line_options import with_options
 from vagus_controller.models.records import LedgerEntry, Refused
 from vagus_controller.models.views import Enrolment, JoiningView, LineView, Operator
+from vagus_protocol.topics import is_name
 
 
 class AddAsk(RequestModel, frozen=True, kw_only=True):

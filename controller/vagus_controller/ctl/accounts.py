@@ -13,9 +13,9 @@ import typer
 from msgspec import Struct
 from rich.console import Console
 
-from vagus_controller.ctl.client import ApiClient, CtlError, decode
+from vagus_controller.ctl.client import CtlError, decode
 from vagus_controller.ctl.grid import TableColumn
-from vagus_controller.ctl.output import Json, parse_duration, show
+from vagus_controller.ctl.output import Json, api_client, parse_duration, show
 from vagus_controller.ctl.tables import table
 from vagus_runtime import text
 
@@ -56,11 +56,6 @@ users = typer.Typer(invoke_without_command=True, rich_markup_mode=None, context_
 tokens = typer.Typer(invoke_without_command=True, rich_markup_mode=None, context_settings=_CONTEXT_SETTINGS)
 
 
-def _client(context: typer.Context) -> ApiClient:
-    client: ApiClient = context.obj.client()
-    return client
-
-
 @users.callback()
 def users_alone(context: typer.Context) -> None:
     """Manage users of the web page."""
@@ -71,7 +66,7 @@ def users_alone(context: typer.Context) -> None:
 @users.command("list")
 def users_list(context: typer.Context, json: Json = False) -> None:
     """List users."""
-    show(json, _client(context).request("GET", "/users"), list[UserRow], _print_users)
+    show(json, api_client(context).request("GET", "/users"), list[UserRow], _print_users)
 
 
 @users.command("add")
@@ -83,7 +78,7 @@ def users_add(context: typer.Context, name: Name, role: NewRole, json: Json = Fa
     body = {"name": name, "role": role.value, "password": _prompt_new_password(name)}
     show(
         json,
-        _client(context).request("POST", "/users", body),
+        api_client(context).request("POST", "/users", body),
         UserRow,
         lambda console, user: _print_users(console, [user]),
     )
@@ -92,7 +87,7 @@ def users_add(context: typer.Context, name: Name, role: NewRole, json: Json = Fa
 @users.command("set-role")
 def users_set_role(context: typer.Context, name: Name, role: NewRole, json: Json = False) -> None:
     """Change a user's role."""
-    data = _client(context).request("PUT", f"/users/{quote(name, safe='')}", {"role": role.value})
+    data = api_client(context).request("PUT", f"/users/{quote(name, safe='')}", {"role": role.value})
     show(json, data, UserRow, lambda console, user: _print_users(console, [user]))
 
 
@@ -102,14 +97,16 @@ def users_set_password(context: typer.Context, name: Name, json: Json = False) -
 
     The command asks for the password, or reads it from standard input.
     """
-    data = _client(context).request("PUT", f"/users/{quote(name, safe='')}", {"password": _prompt_new_password(name)})
+    data = api_client(context).request(
+        "PUT", f"/users/{quote(name, safe='')}", {"password": _prompt_new_password(name)}
+    )
     show(json, data, UserRow, lambda console, user: _print_users(console, [user]))
 
 
 @users.command("remove")
 def users_remove(context: typer.Context, name: Name) -> None:
     """Remove a user and their sessions and tokens."""
-    _client(context).request("DELETE", f"/users/{quote(name, safe='')}")
+    api_client(context).request("DELETE", f"/users/{quote(name, safe='')}")
     typer.echo(f"{name} removed")
 
 
@@ -123,7 +120,7 @@ def tokens_alone(context: typer.Context) -> None:
 @tokens.command("list")
 def tokens_list(context: typer.Context, json: Json = False) -> None:
     """List tokens with their IDs and last use."""
-    show(json, _client(context).request("GET", "/tokens"), list[TokenRow], _print_tokens)
+    show(json, api_client(context).request("GET", "/tokens"), list[TokenRow], _print_tokens)
 
 
 @tokens.command("create")
@@ -138,7 +135,7 @@ def tokens_create(
 ) -> None:
     """Create a token and print it. It cannot be shown again."""
     body = {"name": name, "role": role.value, "expires_in_s": parse_duration(expires, "--expires") if expires else None}
-    data = _client(context).request("POST", "/tokens", body)
+    data = api_client(context).request("POST", "/tokens", body)
     typer.echo(data.decode() if json else decode(data, CreatedToken).secret)
 
 
@@ -148,7 +145,7 @@ def tokens_revoke(
     token_id: Annotated[str, typer.Argument(metavar="ID", help="Token id, from `tokens list`.")],
 ) -> None:
     """Revoke a token. It stops working at once."""
-    _client(context).request("DELETE", f"/tokens/{quote(token_id, safe='')}")
+    api_client(context).request("DELETE", f"/tokens/{quote(token_id, safe='')}")
     typer.echo(f"token {token_id} revoked")
 
 

@@ -11,7 +11,7 @@ from rich.console import Console
 from vagus_controller.ctl import tables
 from vagus_controller.ctl.client import ApiClient, CtlError, decode
 from vagus_controller.ctl.grid import TableColumn
-from vagus_controller.ctl.output import Json, new_console, show
+from vagus_controller.ctl.output import Json, api_client, new_console, show
 from vagus_controller.ctl.prose import print_wrapped
 from vagus_controller.ctl.styles import text
 from vagus_controller.models.names import fold
@@ -49,7 +49,7 @@ def checks_show(context: typer.Context, json: Json = False) -> None:
     Without a command, this lists the checks, with their uptime in the last 24 hours.
     """
     if context.invoked_subcommand is None:
-        show(json, _client(context).request("GET", "/checks"), tuple[ServiceCheckView, ...], _print_checks)
+        show(json, api_client(context).request("GET", "/checks"), tuple[ServiceCheckView, ...], _print_checks)
 
 
 @checks.command("add")
@@ -67,7 +67,7 @@ def checks_add(
 
     Without --node, vagus chooses the node that runs the check.
     """
-    client, body = _client(context), _body(name, target, node, status, self_signed, public)
+    client, body = api_client(context), _body(name, target, node, status, self_signed, public)
     if not force:
         body["node"] = _try(client, body)
     check = decode(client.request("POST", "/checks", body), ServiceCheckView)
@@ -90,7 +90,7 @@ def checks_change(
 
     A change that can affect the result is tried first.
     """
-    client, body = _client(context), _body(new_name, target, node, status, self_signed, public)
+    client, body = api_client(context), _body(new_name, target, node, status, self_signed, public)
     if not body:
         raise typer.BadParameter("give at least one option, such as --target or --node")
     if not force and not body.keys().isdisjoint(_TRIED):
@@ -104,13 +104,8 @@ def checks_change(
 @checks.command("remove")
 def checks_remove(context: typer.Context, name: Name) -> None:
     """Remove a check and its uptime history."""
-    _client(context).request("DELETE", _path(name))
+    api_client(context).request("DELETE", _path(name))
     print_wrapped(new_console(), f"{name} removed")
-
-
-def _client(context: typer.Context) -> ApiClient:
-    client: ApiClient = context.find_root().obj.client()
-    return client
 
 
 def _path(name: str) -> str:

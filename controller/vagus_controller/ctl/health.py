@@ -11,7 +11,7 @@ from rich.console import Console
 from vagus_controller.ctl import tables
 from vagus_controller.ctl.fault_lines import rule_arguments
 from vagus_controller.ctl.grid import TableColumn
-from vagus_controller.ctl.output import Json, show
+from vagus_controller.ctl.output import Json, api_client, show
 from vagus_controller.ctl.prose import hint
 from vagus_controller.ctl.settings import NodeOption, SiteOption, scope_body
 
@@ -47,7 +47,7 @@ def health_list(context: typer.Context, json: Json = False) -> None:
     Without a command, this lists the rules.
     """
     if context.invoked_subcommand is None:
-        show(json, context.find_root().obj.client().request("GET", "/health-rules"), list[HealthRuleRow], _print_rules)
+        show(json, api_client(context).request("GET", "/health-rules"), list[HealthRuleRow], _print_rules)
 
 
 @health.command()
@@ -73,7 +73,7 @@ def reset(context: typer.Context, name: _Name, site: SiteOption = None, node: No
 
 def _set_rule(context: typer.Context, name: str, action: str, site: str | None, node: str | None) -> None:
     body = {**scope_body(site, node), "name": name, "action": action}
-    client = context.find_root().obj.client()
+    client = api_client(context)
     client.request("PUT", "/health-rules", body)
 
     def print_result(console: Console, rules: list[HealthRuleRow]) -> None:

@@ -9,10 +9,10 @@ from rich.console import Console
 
 from vagus_controller.ctl import tables
 from vagus_controller.ctl.accounts import read_secret
-from vagus_controller.ctl.client import ApiClient, CtlError, decode
+from vagus_controller.ctl.client import CtlError, decode
 from vagus_controller.ctl.grid import TableColumn
 from vagus_controller.ctl.invocation import adapt_hints
-from vagus_controller.ctl.output import Json, parse_duration, show
+from vagus_controller.ctl.output import Json, api_client, parse_duration, show
 from vagus_controller.models.views import HeartbeatView
 
 _STATE_NOTES: Final = {
@@ -30,7 +30,7 @@ def heartbeat_show(context: typer.Context, json: Json = False) -> None:
     The monitor alerts you when the controller itself fails. Without a command, this shows the last result.
     """
     if context.invoked_subcommand is None:
-        show(json, _client(context).request("GET", "/heartbeat"), HeartbeatView, _print_heartbeat)
+        show(json, api_client(context).request("GET", "/heartbeat"), HeartbeatView, _print_heartbeat)
 
 
 @heartbeat.command("set")
@@ -47,29 +47,24 @@ def heartbeat_set(
     body: dict[str, object] = {} if every is None else {"interval_s": parse_duration(every, "--every")}
     if url := read_secret("URL"):
         body["url"] = url
-    _client(context).request("PUT", "/heartbeat", body)
+    api_client(context).request("PUT", "/heartbeat", body)
     typer.echo(adapt_hints("heartbeat set; test it with: sudo vagusctl heartbeat test"))
 
 
 @heartbeat.command("remove")
 def heartbeat_remove(context: typer.Context) -> None:
     """Stop sending heartbeats."""
-    _client(context).request("DELETE", "/heartbeat")
+    api_client(context).request("DELETE", "/heartbeat")
     typer.echo("heartbeat removed")
 
 
 @heartbeat.command("test")
 def heartbeat_test(context: typer.Context) -> None:
     """Send a heartbeat and wait for the result."""
-    view = decode(_client(context).request("POST", "/heartbeat/test"), HeartbeatView)
+    view = decode(api_client(context).request("POST", "/heartbeat/test"), HeartbeatView)
     if view.state != "works":
         raise CtlError(f"not delivered: {_STATE_NOTES.get(view.state, view.failure)}")
     typer.echo("heartbeat delivered")
-
-
-def _client(context: typer.Context) -> ApiClient:
-    client: ApiClient = context.find_root().obj.client()
-    return client
 
 
 def _print_heartbeat(console: Console, view: HeartbeatView) -> None:

@@ -32,7 +32,7 @@ from vagus_controller.ctl.health import health
 from vagus_controller.ctl.heartbeat import heartbeat
 from vagus_controller.ctl.invocation import DEFAULT_TOKEN_FILE, DEFAULT_URL, adapt_hints, invoked_with
 from vagus_controller.ctl.nodes import nodes
-from vagus_controller.ctl.output import Json, Verbose, new_console, parse_duration, show
+from vagus_controller.ctl.output import Json, Verbose, api_client, new_console, parse_duration, show
 from vagus_controller.ctl.pairs import print_pairs
 from vagus_controller.ctl.period import Since, Until, parse_period
 from vagus_controller.ctl.prose import hint, print_wrapped
@@ -169,6 +169,12 @@ def _check_pair(context: typer.Context, parameter: typer.CallbackParam, value: s
 
 
 _completions = complete.Completions(_completion_client)
+OnlySubject = Annotated[
+    str | None,
+    typer.Argument(
+        help="Show only this node or pair.", callback=_check_not_empty, autocompletion=_completions.subjects
+    ),
+]
 Reason = Annotated[
     str,
     typer.Option(
@@ -287,7 +293,7 @@ def status(
     json: Json = False,
 ) -> None:
     """Show what is wrong, and whether you have to act."""
-    client = _client(context)
+    client = api_client(context)
     if hide_guide:
         client.request("DELETE", "/guide")
 
@@ -309,7 +315,7 @@ def links(
     The path that a pair is not using is its standby. It is proven if recent tests from both nodes show that it can
     carry the traffic.
     """
-    client = _client(context)
+    client = api_client(context)
 
     def render(console: Console, pairs: tuple[PairView, ...]) -> None:
         if site is not None:
@@ -327,7 +333,7 @@ def links(
 def quorum(context: typer.Context, verbose: Verbose = False, json: Json = False) -> None:
     """Show whether etcd has quorum, and the state of its members."""
     if json:
-        typer.echo(_client(context).request("GET", "/quorum").decode())
+        typer.echo(api_client(context).request("GET", "/quorum").decode())
     else:
         print_quorum(new_console(), _fleet(context), verbose=verbose)
 
@@ -335,7 +341,7 @@ def quorum(context: typer.Context, verbose: Verbose = False, json: Json = False)
 @app.command()
 def survival(context: typer.Context, every: ListAll = False, json: Json = False) -> None:
     """Show what would happen if Tailscale, a VPS or a site failed."""
-    client = _client(context)
+    client = api_client(context)
 
     def render(console: Console, view: SurvivalView) -> None:
         cluster = decode(client.request("GET", "/kubernetes"), KubernetesView)
@@ -347,18 +353,13 @@ def survival(context: typer.Context, every: ListAll = False, json: Json = False)
 @app.command()
 def kubernetes(context: typer.Context, json: Json = False) -> None:
     """Compare the Kubernetes Nodes with what vagus sees."""
-    show(json, _client(context).request("GET", "/kubernetes"), KubernetesView, survival_tables.print_kubernetes)
+    show(json, api_client(context).request("GET", "/kubernetes"), KubernetesView, survival_tables.print_kubernetes)
 
 
 @app.command()
 def events(
     context: typer.Context,
-    subject: Annotated[
-        str | None,
-        typer.Argument(
-            help="Show only this node or pair.", callback=_check_not_empty, autocompletion=_completions.subjects
-        ),
-    ] = None,
+    subject: OnlySubject = None,
     since: Since = None,
     until: Until = None,
     limit: Limit = 30,
@@ -371,7 +372,7 @@ def events(
     --json prints the individual events.
     """
     period = parse_period(since, until, datetime.now(UTC))
-    client = _client(context)
+    client = api_client(context)
     if json:
         typer.echo(client.request("GET", "/events", None, limit=limit, subject=subject, **period).decode())
         return
@@ -404,7 +405,7 @@ def why(
     json: Json = False,
 ) -> None:
     """Explain the state of a node or pair, and what happens next."""
-    data = _client(context).request("GET", f"/why/{quote(subject, safe='/')}")
+    data = api_client(context).request("GET", f"/why/{quote(subject, safe='/')}")
     show(json, data, WhyView, lambda console, view: print_why(console, view, _fleet(context), verbose=verbose))
 
 
@@ -448,21 +449,21 @@ def switchover(
         # Accept "a b" as another way to write the pair "a--b".
         pairs = ["--".join(pairs)]
     scope, target = chosen[0] if chosen else ("", "")
-    move_warnings.warn(_client(context), scope or "pair", pairs or [target], may_prompt=not (dry_run or json))
+    move_warnings.warn(api_client(context), scope or "pair", pairs or [target], may_prompt=not (dry_run or json))
     if pairs and len(pairs) == 1 and to and not dry_run:
         _post_command(
             context, "/switchover", {"pair": pairs[0], "path": to, "reason": reason, "force": force}, json, to
         )
         return
     body = {"path": to, "pairs": pairs or [], "scope": scope, "target": target}
-    data = _client(context).request("POST", "/plans", {**body, "reason": reason, "force": force, "dry_run": dry_run})
+    data = api_client(context).request("POST", "/plans", {**body, "reason": reason, "force": force, "dry_run": dry_run})
     show(json, data, PlanView, moves.print_plan)
 
 
 @app.command()
 def plans(context: typer.Context, verbose: Verbose = False, json: Json = False) -> None:
     """List the current and recent moves of traffic."""
-    data = _client(context).request("GET", "/plans")
+    data = api_client(context).request("GET", "/plans")
     show(json, data, tuple[PlanView, ...], partial(moves.print_plans, verbose=verbose))
 
 
@@ -488,15 +489,15 @@ def drill(
     if len(chosen) != 1:
         raise CtlError("specify a PAIR, --site SITE or --fleet", 2)
     scope, target = chosen[0]
-    move_warnings.warn(_client(context), scope, [target], may_prompt=not json)
-    data = _client(context).request("POST", "/drills", {"scope": scope, "target": target, "reason": reason})
+    move_warnings.warn(api_client(context), scope, [target], may_prompt=not json)
+    data = api_client(context).request("POST", "/drills", {"scope": scope, "target": target, "reason": reason})
     show(json, data, DrillView, moves.print_drill_state)
 
 
 @app.command()
 def drills(context: typer.Context, json: Json = False) -> None:
     """Show the progress and results of drills."""
-    client = _client(context)
+    client = api_client(context)
 
     def render(console: Console, views: tuple[DrillView, ...]) -> None:
         if views:
@@ -522,7 +523,7 @@ def repair(
     The node must allow this in its own settings. It refuses while Tailscale carries traffic, or if its owner has turned
     Tailscale off. The exit status is 0 only if Tailscale carries traffic again.
     """
-    client = _client(context)
+    client = api_client(context)
     ordered = decode(client.request("POST", "/restarts", {"node": node, "reason": reason}), RestartView)
     restarts.follow(client, ordered, json=json)
 
@@ -530,14 +531,14 @@ def repair(
 @app.command()
 def approve(context: typer.Context, pair: PairArgument, reason: Reason = "", json: Json = False) -> None:
     """Approve the move that vagus recommends for a pair."""
-    move_warnings.warn(_client(context), "pair", [pair], may_prompt=not json)
+    move_warnings.warn(api_client(context), "pair", [pair], may_prompt=not json)
     _post_command(context, f"/pairs/{quote(pair, safe='')}/approve", {"reason": reason}, json)
 
 
 @app.command()
 def failback(context: typer.Context, pair: PairArgument, reason: Reason = "", json: Json = False) -> None:
     """Move a pair's traffic back to its first path."""
-    move_warnings.warn(_client(context), "pair", [pair], may_prompt=not json)
+    move_warnings.warn(api_client(context), "pair", [pair], may_prompt=not json)
     _post_command(context, "/failback", {"pair": pair, "reason": reason}, json)
 
 
@@ -564,7 +565,7 @@ def pause(
         raise CtlError("specify one of --fleet, --site SITE and --node NODE", 2)
     scope, target = chosen[0]
     body = {"scope": scope, "target": target, "reason": reason, "for_s": parse_pause_duration(for_)}
-    data = _client(context).request("POST", "/pauses", body)
+    data = api_client(context).request("POST", "/pauses", body)
     show(json, data, PauseView, print_pause)
 
 
@@ -586,7 +587,7 @@ def resume(
     """End a pause."""
     if (pause_id is None) == (not every):
         raise CtlError("specify a pause ID, or --all", 2)
-    client = _client(context)
+    client = api_client(context)
     ids = (
         [pause_id]
         if pause_id is not None
@@ -632,14 +633,14 @@ def mute(
     """
     _require_one_target(node, site, fleet)
     body = {**scope_body(site, node), "for_s": parse_pause_duration(for_)}
-    show(json, _client(context).request("POST", "/mutes", body), Mute, print_mute)
+    show(json, api_client(context).request("POST", "/mutes", body), Mute, print_mute)
 
 
 @app.command()
 def unmute(context: typer.Context, node: MutedNode = None, site: MutedSite = None, fleet: MutedFleet = False) -> None:
     """End a mute early."""
     _require_one_target(node, site, fleet)
-    _client(context).request("DELETE", "/mutes", node=node, site=site)
+    api_client(context).request("DELETE", "/mutes", node=node, site=site)
     typer.echo(f"The mute of {node or site or 'the whole fleet'} has ended.")
 
 
@@ -652,12 +653,7 @@ def _require_one_target(node: str | None, site: str | None, fleet: bool) -> None
 def incidents(
     context: typer.Context,
     every: Annotated[bool, typer.Option("--all", help="Include closed incidents.")] = False,
-    subject: Annotated[
-        str | None,
-        typer.Argument(
-            help="Show only this node or pair.", callback=_check_not_empty, autocompletion=_completions.subjects
-        ),
-    ] = None,
+    subject: OnlySubject = None,
     since: Since = None,
     until: Until = None,
     limit: Limit = 30,
@@ -685,7 +681,7 @@ def incidents(
         if period:
             _describe_period(console, "incidents", len(views), limit, subject)
 
-    data = _client(context).request("GET", "/incidents", None, limit=limit, subject=subject, **query)
+    data = api_client(context).request("GET", "/incidents", None, limit=limit, subject=subject, **query)
     show(json, data, list[IncidentView], render)
 
 
@@ -712,13 +708,13 @@ def incident(
     def render(console: Console, view: IncidentView) -> None:
         incident_tables.print_incident(console, view, _fleet(context).faults, verbose=verbose)
 
-    show(json, _client(context).request("GET", f"/incidents/{incident_id}"), IncidentView, render)
+    show(json, api_client(context).request("GET", f"/incidents/{incident_id}"), IncidentView, render)
 
 
 @app.command()
 def ack(context: typer.Context, incident_id: IncidentArgument, json: Json = False) -> None:
     """Acknowledge an incident, to show that you are working on it."""
-    data = _client(context).request("POST", f"/incidents/{incident_id}/acknowledge")
+    data = api_client(context).request("POST", f"/incidents/{incident_id}/acknowledge")
     _confirm(json, data, f"You have acknowledged incident {incident_id}.")
 
 
@@ -730,7 +726,7 @@ def note(
     json: Json = False,
 ) -> None:
     """Add a note to an incident."""
-    data = _client(context).request("POST", f"/incidents/{incident_id}/note", {"text": text})
+    data = api_client(context).request("POST", f"/incidents/{incident_id}/note", {"text": text})
     _confirm(json, data, f"Your note was added to incident {incident_id}.")
 
 
@@ -745,7 +741,7 @@ def resolve(
 
     You can close an incident whose problems remain. A new or worse problem reopens it.
     """
-    data = _client(context).request("POST", f"/incidents/{incident_id}/resolve", {"note": why})
+    data = api_client(context).request("POST", f"/incidents/{incident_id}/resolve", {"note": why})
     _confirm(json, data, f"Incident {incident_id} is closed. A new or worse problem would reopen it.")
 
 
@@ -773,7 +769,7 @@ def notify_alone(context: typer.Context) -> None:
 @notify.command("channels")
 def notify_channels(context: typer.Context, json: Json = False) -> None:
     """List channels, with their state and queue."""
-    data = _client(context).request("GET", "/notifications")
+    data = api_client(context).request("GET", "/notifications")
     show(json, data, tuple[ChannelView, ...], incident_tables.print_channels)
     warn_unmatched(context)
 
@@ -803,7 +799,7 @@ def notify_add(
     The command asks for the channel's Apprise URL, such as tgram://BOT_TOKEN/CHAT_ID, or reads it from standard input.
     """
     body = channel_body(severities, kinds, sites, quiet, repeat, recovery, wait)
-    _client(context).request("POST", "/notifications", {"name": name, "url": read_secret("URL"), **body})
+    api_client(context).request("POST", "/notifications", {"name": name, "url": read_secret("URL"), **body})
     typer.echo(adapt_hints(f"{name} added; test it with: sudo vagusctl notify test {name}"))
     warn_unmatched(context)
 
@@ -825,7 +821,7 @@ def notify_change(
     body = channel_body(severities, kinds, sites, quiet, repeat, recovery, wait)
     if url:
         body["url"] = read_secret("URL")
-    _client(context).request("PUT", f"/notifications/{quote(channel, safe='')}", body)
+    api_client(context).request("PUT", f"/notifications/{quote(channel, safe='')}", body)
     typer.echo(f"{channel} changed")
     warn_unmatched(context)
 
@@ -833,14 +829,14 @@ def notify_change(
 @notify.command("remove")
 def notify_remove(context: typer.Context, channel: ChannelArgument) -> None:
     """Remove a channel."""
-    _client(context).request("DELETE", f"/notifications/{quote(channel, safe='')}")
+    api_client(context).request("DELETE", f"/notifications/{quote(channel, safe='')}")
     typer.echo(f"{channel} removed")
 
 
 @notify.command("test")
 def notify_test(context: typer.Context, channel: ChannelArgument, json: Json = False) -> None:
     """Send a test notification and wait for the result."""
-    data = _client(context).request("POST", "/notifications/test", {"channel": channel})
+    data = api_client(context).request("POST", "/notifications/test", {"channel": channel})
     result = decode(data, NotificationTest)
     if json:
         typer.echo(data.decode())
@@ -861,7 +857,7 @@ def watch(
     In a pipe or file, or with --lines, it prints events and decisions as they happen, one per line. With --json, it
     prints one object per line, with the keys `topic` and `data`.
     """
-    client, console = _client(context), new_console()
+    client, console = api_client(context), new_console()
     if json or by_line or not console.is_terminal or console.is_dumb_terminal:
         watching.watch_lines(client, console, json=json)
     else:
@@ -871,14 +867,8 @@ def watch(
 help_pages.install(app)
 
 
-def _client(context: typer.Context) -> ApiClient:
-    session = context.find_object(_LazyClient)
-    assert session is not None
-    return session.client()
-
-
 def _fleet(context: typer.Context) -> FleetView:
-    return decode(_client(context).request("GET", "/fleet"), FleetView)
+    return decode(api_client(context).request("GET", "/fleet"), FleetView)
 
 
 def _confirm(json: bool, data: bytes, message: str) -> None:
@@ -886,7 +876,7 @@ def _confirm(json: bool, data: bytes, message: str) -> None:
 
 
 def _post_command(context: typer.Context, path: str, body: dict[str, Any], json: bool, held_on: str = "") -> None:
-    data = _client(context).request("POST", path, body)
+    data = api_client(context).request("POST", path, body)
     show(json, data, LedgerEntry, partial(moves.print_move, held_on=held_on))
 
 

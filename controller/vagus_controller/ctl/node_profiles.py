@@ -7,7 +7,8 @@ from urllib.parse import quote
 
 import typer
 
-from vagus_controller.ctl.client import ApiClient, decode
+from vagus_controller.ctl.client import decode
+from vagus_controller.ctl.output import api_client
 from vagus_controller.models.phrases import printable
 from vagus_controller.models.profiles import ProfileView
 
@@ -58,5 +59,5 @@ def nodes_replace(
 
 
 def _send(context: typer.Context, method: str, name: str, action: str, body: dict[str, object]) -> ProfileView:
-    client: ApiClient = context.obj.client()
+    client = api_client(context)
     return decode(client.request(method, f"/nodes/{quote(name, safe='')}{action}", body), ProfileView)

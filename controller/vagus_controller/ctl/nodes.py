@@ -10,10 +10,10 @@ from urllib.parse import quote
 
 import typer
 
-from vagus_controller.ctl.client import ApiClient, CtlError, decode
+from vagus_controller.ctl.client import CtlError, decode
 from vagus_controller.ctl.node_columns import print_nodes
 from vagus_controller.ctl.node_profiles import nodes_label, nodes_replace, nodes_site
-from vagus_controller.ctl.output import Json, show
+from vagus_controller.ctl.output import Json, api_client, show
 from vagus_controller.ctl.shared_lines import AllowUpgrades, Frugal, lines, upgrade_permission
 from vagus_controller.ctl.site_summary import ListAll, OnlySite, check_site_option
 from vagus_controller.models.records import LedgerEntry
@@ -28,18 +28,13 @@ nodes = typer.Typer(
 nodes.add_typer(lines, name="lines")
 
 
-def _client(context: typer.Context) -> ApiClient:
-    client: ApiClient = context.obj.client()
-    return client
-
-
 @nodes.callback()
 def nodes_list(context: typer.Context, every: ListAll = False, site: OnlySite = None, json: Json = False) -> None:
     """List the nodes with their state and load, or add or remove one."""
     if context.invoked_subcommand is None:
         check_site_option(site, json=json)
         render = partial(print_nodes, every=every, site=site)
-        show(json, _client(context).request("GET", "/nodes"), tuple[NodeView, ...], render)
+        show(json, api_client(context).request("GET", "/nodes"), tuple[NodeView, ...], render)
 
 
 @nodes.command("add")
@@ -77,7 +72,7 @@ def nodes_add(
     # Controllers before release 0.7 reject the field `monitored`.
     choices = ({} if monitored is None else {"monitored": monitored}) | upgrade_permission(allow=allow_upgrades)
     choices |= {"frugal": True} if frugal else {}
-    data = _client(context).request(
+    data = api_client(context).request(
         "POST", "/joining", {"name": name, "site": site, "endpoint": endpoint, "again": again, **choices}
     )
     created = decode(data, LineView)
@@ -111,7 +106,7 @@ def nodes_failover(
     """
     if bool(names) == every_node:
         raise typer.BadParameter("give either the names of the nodes or --all")
-    client = _client(context)
+    client = api_client(context)
     if not names:
         added = decode(client.request("GET", "/joining"), JoiningView).nodes
         names = [node.name for node in added if node.joined_at is not None and not node.on_controller]
@@ -137,7 +132,7 @@ def nodes_frugal(
     """
     is_on = choice is OnOff.ON
     for name in names:
-        _client(context).request("PATCH", f"/nodes/{quote(name, safe='')}", {"frugal": is_on})
+        api_client(context).request("PATCH", f"/nodes/{quote(name, safe='')}", {"frugal": is_on})
         typer.echo(f"{name} is frugal, so no peer checks its connections." if is_on else f"{name} is not frugal.")
 
 
@@ -150,7 +145,7 @@ def nodes_remove(
 
     The controller restarts to apply this. No traffic moves.
     """
-    _client(context).request("DELETE", f"/joining/{quote(name, safe='')}")
+    api_client(context).request("DELETE", f"/joining/{quote(name, safe='')}")
     typer.echo(f"{name} removed")
 
 
@@ -169,7 +164,7 @@ def nodes_peers(
     This applies to fleets of more than 20 nodes. A new fleet starts with few, and an upgraded one with all. Nodes that
     fail over always probe each other.
     """
-    data = _client(context).request("POST", "/peers", {"every_pair": choice is PeerChoice.ALL})
+    data = api_client(context).request("POST", "/peers", {"every_pair": choice is PeerChoice.ALL})
     typer.echo(decode(data, LedgerEntry).reason)
 
 
@@ -179,7 +174,7 @@ def nodes_export(
     name: Annotated[str, typer.Argument(metavar="NAME", help="A node that was added with `nodes add`.")],
 ) -> None:
     """Print one node's settings for an Ansible inventory."""
-    added = decode(_client(context).request("GET", "/joining"), JoiningView).nodes
+    added = decode(api_client(context).request("GET", "/joining"), JoiningView).nodes
     node = next((entry for entry in added if entry.name == name and entry.joined_at is not None), None)
     if node is None:
         joined_names = ", ".join(entry.name for entry in added if entry.joined_at is not None) or "none"

@@ -1,4 +1,4 @@
-"""Helpers shared by vagusctl's commands: printing tables or JSON, and parsing durations and numbers."""
+"""Helpers shared by vagusctl's commands: the API client, printing tables or JSON, and parsing durations and numbers."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from typing import Annotated, Final, TypeVar
 import typer
 from rich.console import Console
 
-from vagus_controller.ctl.client import CtlError, decode
+from vagus_controller.ctl.client import ApiClient, CtlError, decode
 
 T = TypeVar("T")
 
@@ -20,6 +20,11 @@ _UNITS: Final = {"s": 1, "m": 60, "min": 60, "h": 3600, "d": 86400}
 
 Json = Annotated[bool, typer.Option("--json", help="Print JSON, for scripts.")]
 Verbose = Annotated[bool, typer.Option("--verbose", "-v", help="Also show the evidence.")]
+
+
+def api_client(context: typer.Context) -> ApiClient:
+    client: ApiClient = context.find_root().obj.client()
+    return client
 
 
 def show(json: bool, data: bytes, kind: type[T], render: Callable[[Console, T], None]) -> None:

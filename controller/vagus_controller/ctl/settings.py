@@ -13,9 +13,9 @@ from rich.console import Console
 
 from vagus_controller.config import with_limits
 from vagus_controller.ctl import tables
-from vagus_controller.ctl.client import ApiClient, CtlError, decode
+from vagus_controller.ctl.client import CtlError, decode
 from vagus_controller.ctl.grid import TableColumn
-from vagus_controller.ctl.output import Json, new_console, parse_duration, parse_number, show
+from vagus_controller.ctl.output import Json, api_client, new_console, parse_duration, parse_number, show
 from vagus_controller.ctl.prose import print_wrapped
 from vagus_controller.models.names import same_name
 from vagus_controller.models.views import WindowView
@@ -116,15 +116,10 @@ def channel_body(
     return body
 
 
-def _client(context: typer.Context) -> ApiClient:
-    client: ApiClient = context.find_root().obj.client()
-    return client
-
-
 def warn_unmatched(context: typer.Context) -> None:
     # Print the controller's warnings about its settings. Ignore errors, because older controllers lack this API route.
     with suppress(CtlError):
-        for warning in decode(_client(context).request("GET", "/settings/warnings"), list[str]):
+        for warning in decode(api_client(context).request("GET", "/settings/warnings"), list[str]):
             print_wrapped(new_console(stderr=True), f"warning: {warning}")
 
 
@@ -135,7 +130,7 @@ def windows_list(context: typer.Context, json: Json = False) -> None:
     Without a command, this lists them. To change one that is in the settings file, edit that file.
     """
     if context.invoked_subcommand is None:
-        show(json, _client(context).request("GET", "/windows"), tuple[WindowView, ...], tables.print_windows)
+        show(json, api_client(context).request("GET", "/windows"), tuple[WindowView, ...], tables.print_windows)
         warn_unmatched(context)
 
 
@@ -156,7 +151,7 @@ def windows_add(
     json: Json = False,
 ) -> None:
     """Add a window, for the fleet, a site or a node."""
-    data = _client(context).request("POST", "/windows", {"at": at, "reason": reason, **scope_body(site, node)})
+    data = api_client(context).request("POST", "/windows", {"at": at, "reason": reason, **scope_body(site, node)})
     show(json, data, WindowView, lambda console, window: tables.print_windows(console, [window]))
 
 
@@ -166,7 +161,7 @@ def windows_remove(
     window_id: Annotated[int, typer.Argument(metavar="ID", min=1, help="Window id, from `windows`.")],
 ) -> None:
     """Remove a window."""
-    _client(context).request("DELETE", f"/windows/{window_id}")
+    api_client(context).request("DELETE", f"/windows/{window_id}")
     typer.echo(f"window {window_id} removed")
 
 
@@ -177,7 +172,7 @@ def thresholds_list(context: typer.Context, json: Json = False) -> None:
     Without a command, this lists them. To change one that is in the settings file, edit that file.
     """
     if context.invoked_subcommand is None:
-        show(json, _client(context).request("GET", "/thresholds"), list[ThresholdRow], _print_thresholds)
+        show(json, api_client(context).request("GET", "/thresholds"), list[ThresholdRow], _print_thresholds)
         warn_unmatched(context)
 
 
@@ -210,7 +205,7 @@ def thresholds_set(
 
     The thresholds that you omit are removed. To keep them, use `sudo vagusctl thresholds change`.
     """
-    scope, client = scope_body(site, node), _client(context)
+    scope, client = scope_body(site, node), api_client(context)
     values = {limit.key: _parse_limit(limit, typed[limit.key]) for limit in LIMITS}
     before = decode(client.request("GET", "/thresholds"), list[ThresholdRow])
     client.request("PUT", "/thresholds", {**scope, **values})
@@ -243,7 +238,7 @@ def thresholds_change(
     }
     if not limits:
         raise CtlError("specify a threshold to change, such as --disk 90 or --disk default", 2)
-    client = _client(context)
+    client = api_client(context)
     client.request("PATCH", "/thresholds", {**scope_body(site, node), "limits": limits})
     show(False, client.request("GET", "/thresholds"), list[ThresholdRow], _print_thresholds)
 
@@ -264,13 +259,13 @@ def _format_limit(limit: Limit, value: float | None) -> str:
 @settings.command("versions")
 def settings_versions(context: typer.Context, json: Json = False) -> None:
     """List changes, newest first, with author and time."""
-    show(json, _client(context).request("GET", "/settings/versions"), list[VersionRow], _print_versions)
+    show(json, api_client(context).request("GET", "/settings/versions"), list[VersionRow], _print_versions)
 
 
 @settings.command("export")
 def settings_export(context: typer.Context) -> None:
     """Print your changes to the settings as TOML, for controller.toml."""
-    typer.echo(decode(_client(context).request("GET", "/settings/toml"), TomlExport).toml, nl=False)
+    typer.echo(decode(api_client(context).request("GET", "/settings/toml"), TomlExport).toml, nl=False)
 
 
 @settings.command("restore")
@@ -286,7 +281,7 @@ def settings_restore(
 
     This creates a new version, so you can undo it.
     """
-    data = _client(context).request("POST", "/settings/restore", {"version": version})
+    data = api_client(context).request("POST", "/settings/restore", {"version": version})
     show(json, data, list[VersionRow], _print_versions)
 
 

@@ -10,9 +10,9 @@ from urllib.parse import quote
 import typer
 from rich.console import Console
 
-from vagus_controller.ctl.client import ApiClient, CtlError, decode
+from vagus_controller.ctl.client import CtlError, decode
 from vagus_controller.ctl.grid import TableColumn
-from vagus_controller.ctl.output import Json, parse_duration, show
+from vagus_controller.ctl.output import Json, api_client, parse_duration, show
 from vagus_controller.ctl.tables import ABSENT, table
 from vagus_controller.models.shared_lines import (
     DAY_S,
@@ -45,16 +45,11 @@ def upgrade_permission(*, allow: bool) -> dict[str, bool]:
     return {"allow_upgrades": True} if allow else {}
 
 
-def _client(context: typer.Context) -> ApiClient:
-    client: ApiClient = context.obj.client()
-    return client
-
-
 @lines.callback()
 def lines_list(context: typer.Context, json: Json = False) -> None:
     """List the join lines for many machines, or create or revoke one."""
     if context.invoked_subcommand is None:
-        show(json, _client(context).request("GET", "/join-lines"), tuple[SharedLineView, ...], _print_lines)
+        show(json, api_client(context).request("GET", "/join-lines"), tuple[SharedLineView, ...], _print_lines)
 
 
 @lines.command("create")
@@ -79,7 +74,7 @@ def lines_create(
     if not 0 < lifetime_s <= MAX_DAYS * DAY_S:
         raise CtlError(f"--expires: expected a duration from 1s to {MAX_DAYS}d", 2)
     body = {"count": count, "expires_in_s": lifetime_s, "site": site, **upgrade_permission(allow=allow_upgrades)}
-    data = _client(context).request("POST", "/join-lines", body | ({"frugal": True} if frugal else {}))
+    data = api_client(context).request("POST", "/join-lines", body | ({"frugal": True} if frugal else {}))
     typer.echo(data.decode() if json else decode(data, CreatedLineView).line)
 
 
@@ -91,7 +86,7 @@ def lines_revoke(
     """Revoke a join line for many machines. The nodes that it has added stay."""
     if not line_id.isalnum():
         raise CtlError("ID: expected the ID of a line, as `sudo vagusctl nodes lines` shows it", 2)
-    _client(context).request("DELETE", f"/join-lines/{quote(line_id)}")
+    api_client(context).request("DELETE", f"/join-lines/{quote(line_id)}")
     typer.echo(f"line {line_id} revoked")
 
 

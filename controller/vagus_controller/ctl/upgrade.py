@@ -12,7 +12,7 @@ from typing import Annotated, Any, Final
 import typer
 
 from vagus_controller.ctl.client import EXIT_UNREACHABLE, ApiClient, CtlError
-from vagus_controller.ctl.output import new_console, parse_duration
+from vagus_controller.ctl.output import api_client, new_console, parse_duration
 from vagus_controller.ctl.prose import print_wrapped
 from vagus_controller.ctl.upgrade_api import UpgradeApi, listed_nodes, new_order
 from vagus_controller.ctl.upgrade_batches import BatchRunner
@@ -63,7 +63,7 @@ def upgrade(
         raise CtlError("--dismiss: expected `all`, or a step that `sudo vagusctl upgrade --steps` lists", 2)
     if cancel and (nodes or rollback or dry_run or force or steps or dismiss):
         raise CtlError("--cancel upgrades nothing, so it takes no nodes and no other options", 2)
-    client = context.obj.client()
+    client = api_client(context)
     if cancel:
         client.request("DELETE", "/upgrades/waiting")
         _echo("Nodes that missed the rollout will not upgrade when they return.")

@@ -8,13 +8,9 @@ import unicodedata
 from collections.abc import Callable, Iterable, Mapping
 from typing import Final
 
-import msgspec
-
 from vagus_controller.models.names import fold, same_name
 from vagus_controller.models.phrases import printable
 from vagus_controller.models.records import Refused
-from vagus_protocol.messages import Name
-from vagus_protocol.schemas import prepared
 
 MAX_LENGTH: Final = 64
 # Characters of a derived name, without its number. A node's name may have 63.
@@ -25,14 +21,6 @@ _PLAIN: Final = str.maketrans(
 )
 # Keyboards and clipboards add these marks to right-to-left text. The two marks that reverse letters are not among them.
 _DIRECTION_MARKS: Final = re.compile(r"[\u061c\u200e\u200f\u202a-\u202c\u2066-\u2069]")
-
-
-def is_name(text: str) -> bool:
-    try:
-        msgspec.convert(text, prepared(Name))
-    except msgspec.ValidationError:
-        return False
-    return True
 
 
 def clean_text(field: str, typed: str) -> str:

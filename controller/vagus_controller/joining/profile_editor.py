@@ -17,6 +17,7 @@ from vagus_controller.models.records import Refused
 from vagus_controller.models.views import AddedView, Enrolment
 from vagus_controller.settings.store import SettingsStore
 from vagus_install.names import is_reserved
+from vagus_protocol.topics import is_name
 
 
 class ProfileEditor:
@@ -87,7 +88,7 @@ class ProfileEditor:
         if not text:
             raise Refused("the name is empty: type one, such as Garage")
         holder = naming.holder_of(text, labels)
-        if naming.is_name(text):
+        if is_name(text):
             if holder and text not in labels:
                 raise Refused(f'node {holder} already has the label "{labels[holder]}": choose another name')
             return text, ""

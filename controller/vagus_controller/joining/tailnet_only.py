@@ -3,20 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from ipaddress import ip_address, ip_network
+from ipaddress import ip_network
 from typing import Final
 
 from vagus_controller.config import Config, JoinConfig
 from vagus_install import names
-from vagus_protocol.tailscale import TAILSCALE_RANGES
+from vagus_protocol.tailscale import TAILSCALE_RANGES, needs_tailscale
 
 CLIENTS: Final = (*TAILSCALE_RANGES, ip_network("127.0.0.0/8"), ip_network("::1/128"))
-
-
-def needs_tailscale(host: str) -> bool:
-    if names.is_address(host):
-        return any(ip_address(host) in network for network in TAILSCALE_RANGES)
-    return host.rstrip(".").endswith(".ts.net")
 
 
 def applies(join: JoinConfig) -> bool:

@@ -10,12 +10,12 @@ from vagus_controller.accounts.files import AccountsFile
 from vagus_controller.accounts.model import FIRST_USER
 from vagus_controller.accounts.passwords import verify_password
 from vagus_controller.config import Config, HttpConfig
-from vagus_controller.joining import tailnet_only
 from vagus_controller.maintenance import machine, own_address
 from vagus_controller.settings.loader import ConfigError, load
 from vagus_install import consent, survey, toml_text
 from vagus_install.apply import InstallChange, InstallRun
 from vagus_install.system import LocalSystem
+from vagus_protocol.tailscale import needs_tailscale
 from vagus_runtime.settings import read_line, read_text
 
 
@@ -88,7 +88,7 @@ def instructions(system: LocalSystem, config: Config) -> str:
             f"Open the web page {where}:\n  {http.url}",
             _sign_in_text(http),
         ]
-        if not (tailnet_only.needs_tailscale(host) or http.lan_url):
+        if not (needs_tailscale(host) or http.lan_url):
             blocks.append(f"If Tailscale is down, run this on your computer and open {tunnel_url}:\n{tunnel}")
     else:
         blocks = [

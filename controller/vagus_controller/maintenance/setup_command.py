@@ -9,7 +9,6 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from vagus_controller.config import Config
-from vagus_controller.joining import tailnet_only
 from vagus_controller.joining.provision import Printer
 from vagus_controller.joining.settings import INTERFACE
 from vagus_controller.maintenance import first_node, live, machine, own_address, page_access, setup, setup_text
@@ -19,6 +18,7 @@ from vagus_install import apparmor, consent, survey
 from vagus_install.apply import InstallRun
 from vagus_install.machine import AGENT_TOML, InstallError
 from vagus_install.system import LocalSystem
+from vagus_protocol.tailscale import needs_tailscale
 from vagus_runtime.settings import read_text
 
 _FLEET: Final = "home"
@@ -128,9 +128,7 @@ def _plan_update(
             raise InstallError(f"{settings} already exists, and has no [join] table: edit the settings files instead")
         return SetupPlan(before, before, text, "")
     monitor_only = answers.monitor_only or (join.monitor_only and not answers.enable_failover)
-    keeps_address = monitor_only == join.monitor_only or not (
-        monitor_only or tailnet_only.needs_tailscale(join.address)
-    )
+    keeps_address = monitor_only == join.monitor_only or not (monitor_only or needs_tailscale(join.address))
     fleet = FleetOptions(
         answers.fleet or before.fleet,
         _address(system, answers, join.address if keeps_address else "", ask, monitor_only=monitor_only),
@@ -164,7 +162,7 @@ def _address(system: LocalSystem, answers: SetupAnswers, current: str, ask: cons
     if monitor_only:
         return answers.address or current or _tailscale_address(system)
     is_checked = answers.auto or answers.enable_failover
-    if is_checked and answers.address != current and tailnet_only.needs_tailscale(answers.address):
+    if is_checked and answers.address != current and needs_tailscale(answers.address):
         raise InstallError(
             f"nothing was changed: {answers.address} works only while Tailscale does. Pass this machine's LAN address "
             "or public address"

@@ -7,11 +7,11 @@ from typing import Final
 
 from vagus_controller.config import Config, JoinConfig, is_private_address
 from vagus_controller.core.fleet.mesh import MAX_FAILOVER_NODES
-from vagus_controller.joining import tailnet_only
 from vagus_controller.joining.registry import RegistryEntry
 from vagus_controller.joining.settings import TUNNEL_PORT
 from vagus_install import line_text
 from vagus_install.monitoring import ENABLE_COMMAND
+from vagus_protocol.tailscale import needs_tailscale
 
 NODES_FOLLOW: Final = """\
 Failover is on. Each node sets up its backup as soon as it reaches the
@@ -60,7 +60,7 @@ def summary(fleet: str, join: JoinConfig, own: RegistryEntry | None, *, is_node:
         "This machine is the controller" + (" and a node." if is_node else ", but not a node: add it like any other."),
         f"Nodes reach it at {join.address}, on {listed}.",
     ]
-    if tailnet_only.needs_tailscale(join.address):
+    if needs_tailscale(join.address):
         lines.append("They connect over Tailscale, so no public port is needed.")
     elif is_behind_nat:
         lines.append(f"To do: {join.address} is not one of this machine's addresses. Forward {listed} to it.")

@@ -26,7 +26,7 @@ from vagus_controller.core.fleet.facts import (
 )
 from vagus_protocol.codec import encode
 from vagus_protocol.messages import Card, ClaimCode, Member, RefusedClaim, Tunnel
-from vagus_protocol.tailscale import TAILSCALE_RANGES
+from vagus_protocol.tailscale import is_tailscale_address
 
 Address = IPv4Address | IPv6Address
 
@@ -88,11 +88,11 @@ def find_false_claim(
     for address in addresses_of(member):
         if (owner := owners.get(address, name)) != name:
             return RefusedClaim(peer=name, code=ClaimCode.OTHER_NODE.value, network=address, owner=owner)
-    if record is None or not any(map(_is_tailscale_address, record.addresses)):
+    if record is None or not any(map(is_tailscale_address, record.addresses)):
         return None
     allowed = {*record.addresses, *record.backup_addresses, *(_on_backup(earlier) if earlier is not None else ())}
     for address in _on_backup(member):
-        if address not in allowed and _is_tailscale_address(address):
+        if address not in allowed and is_tailscale_address(address):
             return RefusedClaim(peer=name, code=ClaimCode.NOT_JOINED.value, network=address)
     return None
 
@@ -100,10 +100,6 @@ def find_false_claim(
 def addresses_of(member: Member) -> tuple[str, ...]:
     """Return the member's service addresses, and its addresses on all paths."""
     return (*member.addresses, *(address for addresses in member.paths.values() for address in addresses))
-
-
-def _is_tailscale_address(address: str) -> bool:
-    return any(ip_address(address) in network for network in TAILSCALE_RANGES)
 
 
 def _on_backup(member: Member) -> tuple[str, ...]:

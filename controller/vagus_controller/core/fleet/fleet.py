@@ -478,13 +478,6 @@ class Fleet:
         ]
         return max((interval for interval in intervals if interval is not None), default=None)
 
-    def proven_age(self, node: str, peer: str, path: str, now: float) -> float | None:
-        """Return the seconds since `node` last got a reply from `peer` over `path`, or None if no reply is known."""
-        seen = self.link(node, peer, path)
-        if seen is None or seen.link.proven_s is None:
-            return None
-        return seen.link.proven_s + (now - seen.at)
-
     def pairs(self) -> list[Pair]:
         """Return all pairs as a sorted list of (a, b) with a < b.
 

@@ -8,7 +8,7 @@ from ipaddress import ip_address
 from vagus_controller.core.detect.kubernetes.detector import unprotected_addresses
 from vagus_controller.core.detect.link.status import Condition
 from vagus_controller.core.detect.liveness.facts import LivenessState
-from vagus_controller.core.detect.quorum.members import is_tailscale_address, peer_hosts
+from vagus_controller.core.detect.quorum.members import peer_hosts
 from vagus_controller.core.engine import Engine
 from vagus_controller.core.failover.guards import is_held, move_limit
 from vagus_controller.core.fleet import access
@@ -16,6 +16,7 @@ from vagus_controller.core.fleet.fleet import Fleet, Pair
 from vagus_controller.core.fleet.node import NodeState
 from vagus_controller.core.survival import prediction
 from vagus_protocol.messages import PodLink
+from vagus_protocol.tailscale import is_tailscale_address
 
 
 def gather(engine: Engine, now: float, broker: str) -> prediction.Evidence:

@@ -23,7 +23,6 @@ def test_queued_event_is_sent_with_its_age() -> None:
     backlog = Backlog(limit=10)
     backlog.add(100.0, event(1))
     backlog.add(103.5, event(2, age_s=1.0))
-    assert backlog.oldest_age_s(104.0) == 4.0
     first = backlog.peek(104.0)
     assert first is not None
     assert (first.seq, first.age_s) == (1, 4.0)

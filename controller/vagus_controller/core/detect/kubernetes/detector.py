@@ -16,10 +16,10 @@ from msgspec.structs import replace
 from vagus_controller.core.detect.kubernetes.facts import Difference, DifferenceKind
 from vagus_controller.core.detect.link.detector import LinkDetector
 from vagus_controller.core.detect.liveness.facts import LivenessState
-from vagus_controller.core.detect.quorum.members import is_tailscale_address
 from vagus_controller.core.detect.verdict import Verdict
 from vagus_controller.core.fleet.fleet import Fleet
 from vagus_protocol.messages import KUBERNETES_REPEAT_S, Kubernetes, KubernetesNode, PodNetwork, Report, UnreadyService
+from vagus_protocol.tailscale import is_tailscale_address
 
 _INTERVAL_S: Final = 2.0
 # A disagreement between Kubernetes and vagus is reported only after this many seconds, so that a failover has time to

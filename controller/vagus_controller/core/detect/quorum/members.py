@@ -16,7 +16,6 @@ from __future__ import annotations
 import re
 from collections import deque
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from ipaddress import ip_address
 from typing import Final
 
 from vagus_controller.config import QualityConfig
@@ -49,7 +48,7 @@ from vagus_controller.models.records import Severity
 from vagus_protocol.health import is_waiting_for_disk
 from vagus_protocol.messages import Certificate, Etcd, EtcdMember, LinkState, System
 from vagus_protocol.metrics import MEMORY_USED, memory_used
-from vagus_protocol.tailscale import TAILSCALE_RANGES
+from vagus_protocol.tailscale import is_tailscale_address
 from vagus_protocol.usability import ALIVE
 
 # Disk latency in seconds at which an etcd write takes longer than a heartbeat. etcd's own warnings use this limit.
@@ -274,14 +273,6 @@ def find_pinned_addresses(
 
 def peer_hosts(member: EtcdMember) -> list[str]:
     return [url.partition("//")[2].rpartition(":")[0].strip("[]") for url in member.peer_urls]
-
-
-def is_tailscale_address(host: str) -> bool:
-    """Return whether `host` is a Tailscale IP address. A host name gives False, because this code does no DNS."""
-    try:
-        return any(ip_address(host) in network for network in TAILSCALE_RANGES)
-    except ValueError:
-        return False
 
 
 class MemberCertificates:

@@ -38,16 +38,6 @@ def test_report_is_accepted_without_a_presence_message() -> None:
     assert harness.fleet.paths_of(("austin-1", "tokyo-1")) == ["overlay"]
 
 
-def test_age_of_the_last_probe_reply_keeps_growing_between_reports() -> None:
-    harness = FleetHarness("a", "b")
-    harness.report("a", links=(link("b", proven_s=0.5),))
-    harness.advance(1.5)
-    assert harness.fleet.proven_age("a", "b", "overlay", harness.now) == pytest.approx(2.0)
-    assert harness.fleet.proven_age("a", "b", "backup", harness.now) is None
-    assert harness.fleet.proven_age("a", "nobody", "overlay", harness.now) is None
-    assert harness.fleet.proven_age("nobody", "a", "overlay", harness.now) is None
-
-
 def test_link_event_overrides_report_until_the_next_report() -> None:
     harness = FleetHarness("a", "b", "c")
     harness.report("a")
@@ -409,8 +399,8 @@ def check_invariants(fleet: Fleet, now: float) -> None:
     for a, b in fleet.pairs():
         assert a < b
         for path in (*fleet.paths_of((a, b)), *PATHS):
-            age = fleet.proven_age(a, b, path, now)
-            assert age is None or age >= 0.0
+            seen = fleet.link(a, b, path)
+            assert seen is None or seen.at <= now
     for state in fleet.nodes.values():
         assert state.lost_reports >= 0
         assert state.report is None or state.report.session == state.session or state.seq < 0
