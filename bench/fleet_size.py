@@ -25,7 +25,7 @@ from pstats import Stats
 
 import table
 from vagus_controller.history.archive import Archive
-from vagus_controller.history.availability import AvailabilityMeter
+from vagus_controller.history.availability import Availability
 from vagus_controller.views.snapshot import summary
 from vagus_lab.offline.modelled_fleet import ModelledFleet
 
@@ -40,13 +40,13 @@ PRODUCT = ("agent", "controller", "install", "protocol", "runtime")
 def start_fleet(folder: Path, size: int, cluster: int) -> tuple[ModelledFleet, Archive]:
     """Return a new fleet with `cluster` nodes that fail over, and `size` monitored nodes."""
     fleet = ModelledFleet(folder, monitor_only=not cluster)
-    archive, meter = Archive(f"sqlite:///{folder}/vagus.db", fleet.config.history), AvailabilityMeter()
+    archive, availability = Archive(f"sqlite:///{folder}/vagus.db", fleet.config.history), Availability()
 
     def rest_of_tick() -> None:
         """Do the daemon's other work that grows with the fleet."""
         fleet.engine.fleet.overlay_is_tailscale()
         archive.collect(fleet.engine.fleet.nodes, fleet.now, fleet.wall)
-        meter.sample(fleet.engine, fleet.now)
+        availability.observe(fleet.engine, fleet.now, fleet.wall)
         if fleet.now % 1 == 0:
             archive.write_pending()
         if fleet.now % 2 == 0:

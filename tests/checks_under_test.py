@@ -9,7 +9,7 @@ from vagus_controller.checks.editor import CheckEditor
 from vagus_controller.checks.listing import CheckListing
 from vagus_controller.checks.store import CheckStore
 from vagus_controller.core.engine import Engine
-from vagus_controller.history.check_uptime import CheckUptime
+from vagus_controller.history.uptime import Uptime
 
 
 class CheckParts:
@@ -17,6 +17,6 @@ class CheckParts:
         self.store = CheckStore(folder, engine.checks.set, clock)
         self.store.read()
         self.store.send_orders()
-        self.uptime = CheckUptime()
+        self.uptime = Uptime()
         self.listing = CheckListing(engine, self.store, self.uptime, now, clock)
         self.editor = CheckEditor(engine, self.store, self.uptime, now)

@@ -42,7 +42,7 @@ from vagus_controller.core.engine import Engine, next_tick
 from vagus_controller.core.notifications.notification import Notification
 from vagus_controller.history import restore_marker
 from vagus_controller.history.archive import Archive
-from vagus_controller.history.availability import Availability, AvailabilityMeter
+from vagus_controller.history.availability import Availability
 from vagus_controller.history.database import MAX_READERS, START_TIMEOUT_S
 from vagus_controller.history.event_log import EventLog
 from vagus_controller.history.saved_state import StatePersistence
@@ -155,7 +155,7 @@ class Controller:
         name_overlay(tailscale=config.join is not None and config.join.keep_addresses)
         self._store = HistoryStore(config.store.url, config.store.keep_days, config.store.keep_rows)
         self._archive = Archive(config.store.url, config.history)
-        self._meter, self._availability = AvailabilityMeter(), Availability()
+        self._availability = Availability()
         self._feed = ChangeFeed()
         self.clock = Timekeeper(self._store)
         self._store.clock = self._archive.expiry_clock = self.clock.expiry_time
@@ -486,7 +486,7 @@ class Controller:
             internet.tick(started, is_wanted=self._engine.liveness.contact.wants_internet_check)
             self._archive.collect(self._engine.fleet.nodes, started, self.clock())
             self._engine.history_used = self._archive.used_share
-            self._availability.add(self.clock(), self._meter.sample(self._engine, started))
+            self._availability.observe(self._engine, started, self.clock())
             self.state.tick(started)
             if self._schedule is not None and self._schedule.due(self.clock()):
                 Commands(self._engine).scheduled_drill(started)

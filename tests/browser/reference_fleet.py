@@ -34,7 +34,7 @@ from vagus_agent.overlay.checks import TailscaleConnection
 from vagus_controller import config as controller
 from vagus_controller.checks.store import CheckDocument, CheckStore
 from vagus_controller.core.engine import TICK_S
-from vagus_controller.history.availability import Availability, AvailabilityMeter, AvailabilitySample
+from vagus_controller.history.availability import Availability, AvailabilitySample
 from vagus_controller.models.records import IncidentView, LedgerEntry
 from vagus_controller.models.service_checks import StoredCheck
 from vagus_controller.models.views import FleetView
@@ -215,7 +215,7 @@ class SimulatedFleet(Faults):
         )
         self.controller = self._make_controller(config, rng, invariants)
         self.controllers = {"controller": self.controller}
-        self.availability, self._meter = Availability(), AvailabilityMeter()
+        self.availability = Availability()
         self.checks: CheckParts | None = None
         self.ledger: dict[int, LedgerEntry] = {}
         self._wall_offset_s = time.time() - history_s
@@ -310,21 +310,22 @@ class SimulatedFleet(Faults):
         for _ in range(round(seconds / TICK_S)):
             self.scheduler.events = 0
             self.scheduler.run(self.scheduler.now + TICK_S)
-            self._last_sample = self._meter.sample(self.controller.engine, self.controller.process.now)
-            self.availability.add(self.at, self._last_sample)
+            self._last_sample = self.availability.observe(self.controller.engine, self.controller.process.now, self.at)
             if self.checks is not None:
                 self.checks.listing.tick()
 
     def skip_time(self, seconds: float) -> None:
         """Advance the wall clock without simulating anything, by repeating the last availability sample."""
-        minute = AvailabilitySample(*(60 / TICK_S * value for value in self._last_sample[:-1]))
+        minute = AvailabilitySample(
+            *(60 / TICK_S * value for value in self._last_sample[:-2]), 60.0 * bool(self.availability.nodes.down)
+        )
         checks = self.checks.listing.current() if self.checks else ()
         passing = {check.name: check.state == "up" for check in checks if check.state != "unseen"}
         for _ in range(round(seconds / 60)):
             self._wall_offset_s += 60
             self.availability.add(self.at, minute)
-            for at in (self.at - 30, self.at) if self.checks else ():
-                self.checks.uptime.add(passing, at, at)
+            for name, is_up in passing.items():
+                self.checks.uptime.record(name, self.at - 60, self.at, is_up=is_up)
         self._set_clock()
 
     def load_checks(self, checks: Mapping[str, StoredCheck]) -> None:

@@ -108,7 +108,9 @@ def test_owner_adds_changes_and_removes_checks_on_a_phone(context: BrowserContex
     home.advance(20)
     page.get_by_role("group", name="Time shown for checks").get_by_text("30 d").click()
     expect(rows.locator(".check-state")).to_have_text(["Down", "Up", "Up"])
-    expect(rows.locator(".check-uptime")).to_have_text(["0 %uptime", "100 %uptime", "100 %uptime"])
+    expect(rows.locator(".check-uptime")).to_have_text(
+        [re.compile(rf"^{share} %up over \d") for share in (0, 100, 100)]
+    )
     expect(rows.first).to_contain_text("refused the connection")
     expect(rows.last.locator(".check-response")).to_contain_text(" ms")
     expect(rows.first.locator(".uptime-bar g")).to_have_count(30)

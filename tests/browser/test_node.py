@@ -158,8 +158,8 @@ def test_node_page_explains_why_a_metric_is_missing(page: Page, site: SiteHarnes
 
 
 def test_temperature_chart_shows_throttling_and_undervoltage(osaka_page: Page) -> None:
-    expect(chart(osaka_page, "Temperature")).to_contain_text(re.compile(r"throttled\s*\d+ % of this period"))
-    expect(chart(osaka_page, "Temperature")).to_contain_text(re.compile(r"undervoltage\s*\d+ % of this period"))
+    expect(chart(osaka_page, "Temperature")).to_contain_text(re.compile(r"throttled\s*\d+ % of the recorded time"))
+    expect(chart(osaka_page, "Temperature")).to_contain_text(re.compile(r"undervoltage\s*\d+ % of the recorded time"))
 
 
 def test_keyboard_moves_cursor_in_all_charts_together(osaka_page: Page) -> None:

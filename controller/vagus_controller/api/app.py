@@ -104,6 +104,7 @@ def create_app(
     /healthz route shows both lists.
     """
     site = SiteOrigin(http.url)
+    availability = availability or Availability()
     oidc = _oidc_routes(access, site, http, clock)
     return Litestar(
         before_request=store_body,
@@ -112,7 +113,7 @@ def create_app(
                 "/api/v1",
                 route_handlers=with_error_responses(
                     api_routes(operator, history, changes),
-                    history_routes(operator, charts, availability or Availability(), clock),
+                    history_routes(operator, charts, availability, clock),
                     account_routes(access),
                     settings_routes(operator, settings),
                     channel_routes(operator, settings),
@@ -128,7 +129,7 @@ def create_app(
             *monitoring_routes(operator, changes, problems, notes, checks.current if checks else tuple),
             *login_routes(access, site, http.session_s, urlsplit(http.oidc.issuer).hostname or "" if http.oidc else ""),
             *oidc,
-            *status_routes(http.public_status, operator, charts, clock, checks),
+            *status_routes(http.public_status, operator, availability.nodes, clock, checks),
             *cast("Sequence[ControllerRouterHandler]", page_routes(http.ssh_tunnel(settings.config.join))),
         ],
         middleware=[AuthMiddleware(access, site)],

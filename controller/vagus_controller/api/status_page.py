@@ -7,7 +7,6 @@ few seconds, however many requests arrive.
 
 from __future__ import annotations
 
-import asyncio
 import contextlib
 import html
 import ipaddress
@@ -25,15 +24,15 @@ from litestar.response import Response
 from vagus_controller.api.page import render_template
 from vagus_controller.checks.listing import CheckListing, PublicCheck
 from vagus_controller.config import PublicStatusConfig, StatusGroup
-from vagus_controller.models.chart_views import ChartSource
+from vagus_controller.history.uptime import DAY_S, Uptime, UptimeSummary
+from vagus_controller.models.durations import seconds
 from vagus_controller.models.names import name_key
 from vagus_controller.models.phrases import uptime_percent
 from vagus_controller.models.views import FleetView, NodeView, Operator, PairView
 
 PAGE_TTL_S: Final = 5.0
-UPTIME_TTL_S: Final = 600.0
-_HOUR_S: Final = 3600
-_DAY_S: Final = 86400
+# The page names unseen time from this many seconds on. Restarts, and the wait for a node's next report, add up to less.
+_NOTABLE_GAP_S: Final = 900.0
 # The state that the controller gives to a node that sends no reports and that no peer can reach.
 _DOWN_STATE: Final = "node down"
 # The node states that the status page shows as unknown: the agent was stopped, or we have no information. A node that
@@ -102,24 +101,10 @@ def _uses_dead_path(pair: PairView) -> bool:
     return bool(dead & set(pair.observed))
 
 
-def uptime(present: list[set[int]], hours: set[int]) -> float | None:
-    """Return a group's uptime as a fraction, or None if there is no data.
-
-    `present` holds, for each node, the hours in which the node reported. A node's uptime is the share of `hours` in
-    which the node reported, starting from its first report. The group's uptime is the mean over its nodes.
-    """
-    shares = []
-    for node_hours in present:
-        counted_hours = {hour for hour in hours if node_hours and hour >= min(node_hours)}
-        if counted_hours:
-            shares.append(len(node_hours & counted_hours) / len(counted_hours))
-    return sum(shares) / len(shares) if shares else None
-
-
 def render(
     status: PublicStatusConfig,
     fleet: FleetView,
-    uptimes: dict[str, float | None],
+    uptimes: dict[str, UptimeSummary | None],
     at: float,
     checks: Sequence[PublicCheck] = (),
 ) -> str:
@@ -145,14 +130,16 @@ def render(
     )
 
 
-def _render_row(status: PublicStatusConfig, name: str, state: GroupStatus, share: float | None) -> str:
+def _describe_uptime(uptime: UptimeSummary | None) -> str:
+    if uptime is None:
+        return "No uptime data yet"
+    text = f"{uptime_percent(uptime.share)} up over {seconds(uptime.seen_s)}"
+    return f"{text}; no data for {seconds(uptime.unseen_s)}" if uptime.unseen_s >= _NOTABLE_GAP_S else text
+
+
+def _render_row(status: PublicStatusConfig, name: str, state: GroupStatus, uptime: UptimeSummary | None) -> str:
     severity, label = _LABELS[state]
-    uptime_html = ""
-    if status.uptime_days:
-        uptime_text = (
-            "No uptime data yet" if share is None else f"{uptime_percent(share)} up, {status.uptime_days} days"
-        )
-        uptime_html = f'<span class="muted">{uptime_text}</span>'
+    uptime_html = f'<span class="muted">{_describe_uptime(uptime)}</span>' if status.uptime_days else ""
     head = f'<span class="name">{html.escape(name)}</span>'
     return f'<li>{head}{uptime_html}<span class="word {severity}">{_render_icon(severity, 18)}{label}</span></li>'
 
@@ -202,65 +189,40 @@ def _render_time(at: float) -> str:
 
 
 class StatusPage:
-    """Caches the rendered status page and the groups' uptimes."""
+    """Caches the rendered status page. `nodes` has the nodes' uptime."""
 
     def __init__(
-        self, status: PublicStatusConfig, operator: Operator, charts: ChartSource, checks: CheckListing | None = None
+        self, status: PublicStatusConfig, operator: Operator, nodes: Uptime, checks: CheckListing | None = None
     ) -> None:
         self._checks = checks
         self._status = status
         self._operator = operator
-        self._charts = charts
+        self._nodes = nodes
         self._text = ""
         self._rendered_at = -PAGE_TTL_S
-        self._uptimes: dict[str, float | None] = {}
-        self._uptimes_at = -UPTIME_TTL_S
-        self._uptime_task: asyncio.Task[None] | None = None
 
     def text(self, now: float, at: float) -> str:
         """Return the page, rebuilding it if it is stale. `now` is monotonic time, and `at` is Unix time."""
         if now - self._rendered_at >= PAGE_TTL_S:
-            fleet = self._operator.fleet()
-            if self._status.uptime_days and self._uptime_task is None and now - self._uptimes_at >= UPTIME_TTL_S:
-                self._uptimes_at = now
-                self._uptime_task = asyncio.create_task(self._refresh_uptimes(fleet, at))
-            checks = self._checks.public(self._status.uptime_days) if self._checks else ()
-            self._text = render(self._status, fleet, self._uptimes, at, checks)
+            fleet, days = self._operator.fleet(), self._status.uptime_days
+            uptimes = {
+                group.name: self._nodes.summary((node.name for node in group_members(fleet, group)), DAY_S, days, at)
+                for group in self._status.group
+            }
+            checks = self._checks.public(days) if self._checks else ()
+            self._text = render(self._status, fleet, uptimes, at, checks)
             self._rendered_at = now
         return self._text
-
-    async def _refresh_uptimes(self, fleet: FleetView, at: float) -> None:
-        try:
-            self._uptimes = await asyncio.to_thread(self._compute_uptimes, fleet, at)
-        finally:
-            self._uptime_task = None
-
-    def _compute_uptimes(self, fleet: FleetView, at: float) -> dict[str, float | None]:
-        """Compute each group's uptime. A node counts as up in every hour for which it has stored chart data.
-
-        An hour in which no node has data is ignored, because the controller itself was down during that hour.
-        """
-        end = int(at) // _HOUR_S * _HOUR_S
-        start = end - self._status.uptime_days * _DAY_S
-        groups = {group.name: [node.name for node in group_members(fleet, group)] for group in self._status.group}
-        present = {}
-        for name in {name for names in groups.values() for name in names}:
-            history = self._charts.node_history(name, start, end, _HOUR_S)
-            lag = next((column for column in history.columns if column.metric == "agent_lag"), None)
-            values = lag.mean if lag is not None else []
-            present[name] = {hour for hour, value in zip(history.at, values, strict=False) if value is not None}
-        hours = set().union(*present.values()) if present else set()
-        return {group: uptime([present[name] for name in names], hours) for group, names in groups.items()}
 
 
 def status_routes(
     status: PublicStatusConfig | None,
     operator: Operator,
-    charts: ChartSource,
+    nodes: Uptime,
     clock: Callable[[], float],
     checks: CheckListing | None = None,
 ) -> tuple[HTTPRouteHandler, ...]:
-    page = StatusPage(status or _CHECKS_ONLY, operator, charts, checks)
+    page = StatusPage(status or _CHECKS_ONLY, operator, nodes, checks)
 
     @get("/status", include_in_schema=False, opt={"public": True})
     async def public_status() -> Response[str]:

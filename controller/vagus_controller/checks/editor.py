@@ -18,7 +18,7 @@ from vagus_controller.checks.suggestion import CheckRunner, is_loopback, suggest
 from vagus_controller.core.checks.status import CheckState
 from vagus_controller.core.checks.text import describe_state
 from vagus_controller.core.engine import Engine
-from vagus_controller.history.check_uptime import CheckUptime
+from vagus_controller.history.uptime import Uptime
 from vagus_controller.models.labels import node_label
 from vagus_controller.models.names import fold
 from vagus_controller.models.records import Refused
@@ -40,7 +40,7 @@ class CheckEditor:
     A check without a `node` gets the suggested one.
     """
 
-    def __init__(self, engine: Engine, store: CheckStore, uptime: CheckUptime, now: Callable[[], float]) -> None:
+    def __init__(self, engine: Engine, store: CheckStore, uptime: Uptime, now: Callable[[], float]) -> None:
         self._engine = engine
         self._store = store
         self._uptime = uptime

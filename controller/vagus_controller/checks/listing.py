@@ -13,7 +13,7 @@ from vagus_controller.checks.store import REMOVED, CheckStore
 from vagus_controller.core.checks.status import CheckState, CheckStatus
 from vagus_controller.core.checks.text import describe_cause, describe_state
 from vagus_controller.core.engine import Engine
-from vagus_controller.history.check_uptime import DAY_S, HALF_HOUR_S, CheckUptime, uptime_share
+from vagus_controller.history.uptime import DAY_S, HALF_HOUR_S, Uptime, UptimeSummary
 from vagus_controller.models.records import Severity
 from vagus_controller.models.service_checks import ServiceCheckView, UptimeRange
 
@@ -23,6 +23,8 @@ _RANGES: Final = {"24h": (HALF_HOUR_S, 48), "30d": (DAY_S, 30)}
 _SAMPLE_INTERVAL_S: Final = 5.0
 # Seconds between two looks for checks from agent.toml while the fleet has no checks. A look reads every node's report.
 _IDLE_INTERVAL_S: Final = 60.0
+# If two samples are more than this many seconds apart, the time between them is unseen.
+_MAX_GAP_S: Final = 30.0
 
 
 class PublicCheck(NamedTuple):
@@ -30,7 +32,7 @@ class PublicCheck(NamedTuple):
 
     name: str
     state: str
-    uptime: float | None
+    uptime: UptimeSummary | None
 
 
 def safe_address(target: str) -> str:
@@ -50,7 +52,7 @@ class CheckListing:
         self,
         engine: Engine,
         store: CheckStore,
-        uptime: CheckUptime,
+        uptime: Uptime,
         now: Callable[[], float],
         clock: Callable[[], float],
     ) -> None:
@@ -68,10 +70,11 @@ class CheckListing:
         if now - self._sampled_at < _SAMPLE_INTERVAL_S:
             return
         if self._has_checks or self._store.checks or now - self._sampled_at >= _IDLE_INTERVAL_S:
-            views = self.current()
+            views, elapsed_s, at = self.current(), now - self._sampled_at, self._clock()
             self._sampled_at, self._has_checks = now, bool(views)
-            passing = {_uptime_key(view): view.state == "up" for view in views if view.state != "unseen"}
-            self._uptime.add(passing, now, self._clock())
+            for view in views:
+                if view.state != "unseen" and elapsed_s <= _MAX_GAP_S:
+                    self._uptime.record(_uptime_key(view), at - elapsed_s, at, is_up=view.state == "up")
 
     def current(self) -> list[ServiceCheckView]:
         """Return the checks by name, without their uptime and their whole target."""
@@ -83,7 +86,9 @@ class CheckListing:
         for view in self.current():
             slots = self._uptime.slots(_uptime_key(view), step_s, count, at)
             target = self._store.get(view.name).target if shows_targets and not view.in_file else ""
-            views.append(replace(view, target=target, step_s=step_s, slots=slots, uptime=uptime_share(slots)))
+            total = self._uptime.summary([_uptime_key(view)], step_s, count, at)
+            share, seen_s = (total.share, round(total.seen_s, 1)) if total else (None, 0.0)
+            views.append(replace(view, target=target, step_s=step_s, slots=slots, uptime=share, observed_s=seen_s))
         return views
 
     @property
@@ -93,7 +98,7 @@ class CheckListing:
     def public(self, days: int) -> list[PublicCheck]:
         at = self._clock()
         return [
-            PublicCheck(view.name, view.state, uptime_share(self._uptime.slots(view.name, DAY_S, days, at)))
+            PublicCheck(view.name, view.state, self._uptime.summary([view.name], DAY_S, days, at))
             for view in self.current()
             if view.public
         ]

@@ -1,9 +1,10 @@
-"""Measures how long the overlay was down, and how long traffic was interrupted.
+"""Measures how long the overlay and the nodes were down, and how long traffic was interrupted.
 
-The totals are kept per half hour for 30 days. If several pairs are down at the same time, that time counts only once.
+The totals are kept per half hour for 30 days. Time in which several pairs or nodes are down counts only once.
+`node_outages.py` finds the outages of the nodes.
 
-An outage begins with the last probe reply over the failed path. When vagus moves the traffic to another path, the end
-of the interruption depends on how soon the two nodes report the move:
+An outage of a pair begins with the last probe reply over the failed path. When vagus moves the traffic to another path,
+the end of the interruption depends on how soon the two nodes report the move:
 
   - If both nodes report the move before the next measurement, the interruption ends when the move was decided.
   - Otherwise, the interruption ends when both nodes have reported the move.
@@ -22,6 +23,8 @@ from vagus_controller.core.detect.link.status import UNUSABLE
 from vagus_controller.core.detect.liveness.facts import LivenessState
 from vagus_controller.core.engine import Engine
 from vagus_controller.core.fleet.fleet import Pair
+from vagus_controller.history.node_outages import NodeOutages
+from vagus_controller.history.uptime import DAY_S, Uptime, split
 from vagus_controller.models.views import AvailabilitySlot, AvailabilityView
 from vagus_controller.views.fault_draft import gone_nodes
 from vagus_protocol.json_text import from_json
@@ -35,6 +38,8 @@ _MAX_TICK_GAP_S: Final = 5.0
 # Nodes that exchange traffic detect an outage within this many seconds. If the detection took longer, the pair was idle
 # and lost no traffic. An outage is therefore counted from at most this long before its detection.
 _DETECTION_S: Final = 1.0
+# Seconds between two looks at the nodes. Their outages are timed by their reports, and not by these looks.
+_NODES_INTERVAL_S: Final = 1.0
 
 
 class AvailabilitySample(NamedTuple):
@@ -50,7 +55,7 @@ def _total(samples: Iterable[AvailabilitySample]) -> AvailabilitySample:
 
 
 class AvailabilityMeter:
-    """Measures how long the overlay, the traffic and the nodes were down since the previous sample."""
+    """Measures how long the overlay and the traffic were down since the previous sample."""
 
     def __init__(self) -> None:
         self._at = -math.inf
@@ -71,10 +76,11 @@ class AvailabilityMeter:
         if now - previous_at > _MAX_TICK_GAP_S or engine.observer.state != "connected" or not engine.fleet.nodes:
             self._overlay_until = self._traffic_until = now
             return AvailabilitySample()
-        gone = gone_nodes(engine)
+        troubled = {*engine.links.dead(), *engine.links.hindered()}
+        gone = gone_nodes(engine) if troubled else set()
         failed = {
             pair: paths
-            for pair in {*engine.links.dead(), *engine.links.hindered()}
+            for pair in troubled
             if gone.isdisjoint(pair) and (paths := _failed_paths(engine, pair, confirmed=pair in self._down))
         }
         down = {pair for pair, paths in failed.items() if engine.fleet.paths_of(pair)[0] in paths}
@@ -98,10 +104,7 @@ class AvailabilityMeter:
         if end > start:
             traffic_s, self._traffic_until = end - start, end
         self._down, self._interrupted = down, interrupted
-        offline = any(engine.liveness.verdicts[node].state == LivenessState.DOWN for node in gone)
-        return AvailabilitySample(
-            now - previous_at, overlay_s, traffic_s, (now - previous_at) * offline, len(newly_moved)
-        )
+        return AvailabilitySample(now - previous_at, overlay_s, traffic_s, pairs_moved=len(newly_moved))
 
 
 def _failed_paths(engine: Engine, pair: Pair, *, confirmed: bool) -> set[str]:
@@ -154,16 +157,48 @@ def _outage_start(engine: Engine, failed: dict[Pair, set[str]], now: float) -> f
 
 
 class Availability:
-    """Availability totals for each half hour of wall-clock time."""
+    """Availability totals for each half hour of wall-clock time. `nodes` has each node's uptime."""
 
     def __init__(self) -> None:
+        self.nodes = Uptime((DAY_S,))
+        # The slots that have changed since the last `dump`.
+        self.recent: dict[int, AvailabilitySample] = {}
+        # Which of "overlay" and "traffic" were down in the latest sample.
+        self.down: set[str] = set()
         self._slots: dict[int, AvailabilitySample] = {}
+        self._meter, self._outages = AvailabilityMeter(), NodeOutages()
+        self._nodes_due = -math.inf
+
+    def observe(self, engine: Engine, now: float, at: float) -> AvailabilitySample:
+        """Count the time since the last call, and return the pairs' sample. `at` is the Unix time at `now`."""
+        sample = self._meter.sample(engine, now)
+        self.add(at, sample)
+        self.down = {name for name, s in (("overlay", sample.overlay_down_s), ("traffic", sample.traffic_down_s)) if s}
+        if now >= self._nodes_due:
+            self._nodes_due = now + _NODES_INTERVAL_S
+            self._observe_nodes(engine, now, at - now)
+        return sample
+
+    def _observe_nodes(self, engine: Engine, now: float, offset_s: float) -> None:
+        for span in self._outages.judge(engine, now):
+            self.nodes.record(span.node, span.start + offset_s, span.end + offset_s, is_up=span.is_up)
+            for start, end in () if span.is_up else self._outages.uncounted(span):
+                for at, length_s in split(start + offset_s, end + offset_s, SLOT_S):
+                    self.add(at, AvailabilitySample(nodes_down_s=length_s))
 
     def add(self, at: float, sample: AvailabilitySample) -> None:
-        if at < MIN_VALID_TIME or not sample.observed_s:
-            return
-        slot = int(at // SLOT_S)
-        self._slots[slot] = _total((self._slots.get(slot, AvailabilitySample()), sample))
+        if at >= MIN_VALID_TIME and any(sample):
+            slot = int(at // SLOT_S)
+            self._set(slot, _total((self._slots.get(slot, AvailabilitySample()), sample)))
+
+    def merge(self, recent: dict[int, AvailabilitySample]) -> None:
+        """Adopt the slots that have higher totals than the restored ones, and are therefore newer."""
+        for slot, sample in recent.items():
+            if sum(sample) > sum(self._slots.get(slot, ())):
+                self._set(slot, sample)
+
+    def _set(self, slot: int, total: AvailabilitySample) -> None:
+        self._slots[slot] = self.recent[slot] = total
         if len(self._slots) > _MAX_SLOTS:
             # Drop the half hour that was added first. If the clock was ahead for a while, this may not be the half hour
             # with the earliest time.
@@ -182,6 +217,7 @@ class Availability:
         return AvailabilityView(step_s=step_s, total=_slot_view(first * SLOT_S, _total(totals.values())), slots=slots)
 
     def dump(self) -> bytes:
+        self.recent = {}
         return msgspec.json.encode(
             {slot: [round(value, 3) for value in sample] for slot, sample in self._slots.items()}
         )

@@ -13,9 +13,10 @@ from vagus_controller.core.engine import Engine
 from vagus_controller.core.moves.plans import OPEN
 from vagus_controller.history import incident_parts
 from vagus_controller.history.availability import Availability
-from vagus_controller.history.check_uptime import CheckUptime
 from vagus_controller.history.open_faults import OpenFaults
+from vagus_controller.history.saved_uptime import SavedUptime
 from vagus_controller.history.store import HistoryStore
+from vagus_controller.history.uptime import Uptime
 from vagus_controller.views.guide import Guide
 from vagus_protocol.json_text import from_json
 from vagus_protocol.messages import Peering
@@ -31,8 +32,8 @@ class StatePersistence:
     def __init__(self, store: HistoryStore, engine: Engine, availability: Availability) -> None:
         self._store = store
         self._engine = engine
-        self._availability = availability
-        self.check_uptime = CheckUptime()
+        self.check_uptime = Uptime()
+        self._uptime = SavedUptime(store, availability, self.check_uptime)
         self._incidents: bytes | None = None
         self._peering = Peering()
         self._faults = OpenFaults(engine.machines, engine.certificates)
@@ -56,10 +57,7 @@ class StatePersistence:
             self._skip("the history of disks and CPU jobs is corrupt (%s): relearning it", error)
         if (saved := load("faults")) is not None and (error := self._faults.restore(saved, monotonic())):
             self._skip("the saved faults of machines and certificates are corrupt (%s): finding them again", error)
-        if (saved := load("availability")) is not None and (error := self._availability.restore(saved)):
-            self._skip("the availability history is corrupt (%s); starting a new one", error)
-        if (saved := load("check-uptime")) is not None and (error := self.check_uptime.restore(saved)):
-            self._skip("the uptime history of the checks is corrupt (%s); starting a new one", error)
+        self._uptime.restore(self._skip)
 
     def _skip(self, message: str, detail: object) -> None:
         log.error(message, detail)
@@ -118,13 +116,12 @@ class StatePersistence:
         self._store.save_state("load", self._engine.load.dump_state(now))
         self._store.save_state("health", self._engine.machines.dump_state(now))
         self._store.save_state("faults", self._faults.dump_state(now))
-        self._store.save_state("availability", self._availability.dump())
-        if self.check_uptime.has_changed:
-            self._store.save_state("check-uptime", self.check_uptime.dump())
+        self._uptime.save_all(now)
 
     def tick(self, now: float) -> None:
         if now >= self._baselines_due:
             self.save_baselines(now)
+        self._uptime.tick(now)
         machines = self._engine.machines
         if machines.joined != self._joined_saved and now >= self._joined_due:
             # After a crash, an unsaved node would count as joining again, and its faults would wait for each other.

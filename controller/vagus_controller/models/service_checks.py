@@ -37,7 +37,7 @@ class UptimeSlot(View, frozen=True, kw_only=True):
 
 
 class ServiceCheckView(View, frozen=True, kw_only=True):
-    """A check and its latest result. `uptime` is the share of its observed time in which it was up."""
+    """A check and its latest result. `uptime` is the share of `observed_s` in which it was up."""
 
     name: str
     # The node that runs the check.
@@ -58,6 +58,8 @@ class ServiceCheckView(View, frozen=True, kw_only=True):
     reason: str = ""
     response_s: float | None = None
     uptime: float | None = None
+    # For how many seconds of the requested period the check had a result.
+    observed_s: float = 0.0
     step_s: int = 0
     slots: tuple[UptimeSlot, ...] = ()
 

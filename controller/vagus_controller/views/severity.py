@@ -250,9 +250,9 @@ def rate_availability(view: AvailabilityView) -> AvailabilityView:
 
 def _rate_slot(slot: AvailabilitySlot) -> AvailabilitySlot:
     def rate(down_s: float, if_down: Severity) -> Severity:
-        if not slot.observed_s:
-            return Severity.UNKNOWN
-        return if_down if down_s else Severity.OK
+        if down_s:
+            return if_down
+        return Severity.OK if slot.observed_s else Severity.UNKNOWN
 
     traffic = Severity.WARNING if slot.traffic_down_s < _OUTAGE_S else Severity.CRITICAL
     return replace(

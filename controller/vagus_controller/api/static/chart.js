@@ -344,7 +344,7 @@ export class Chart {
     };
     const strip = (one) => {
       const part = extent({ mean: one.mean ?? [] }).mean;
-      return h('tr', { 'data-key': `strip ${one.name}` }, h('th', { scope: 'row' }, h('span.series', {}, icon(one.severity, part ? one.severity : 'unknown', 12), one.name)), h('td', { colspan: 4 }, part === null ? 'not reported' : part === 0 ? 'never in this period' : `${percent(part)} of this period`));
+      return h('tr', { 'data-key': `strip ${one.name}` }, h('th', { scope: 'row' }, h('span.series', {}, icon(one.severity, part ? one.severity : 'unknown', 12), one.name)), h('td', { colspan: 4 }, part === null ? 'not reported' : part === 0 ? 'never in this period' : `${percent(part)} of the recorded time`));
     };
     replaceChildren(
       this.legend,

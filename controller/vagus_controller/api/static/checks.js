@@ -114,7 +114,7 @@ function row(check) {
     h(`span.check-state.status-line.text-${severity}`, {}, icon(shape, severity, 16), word),
     h('div.check-name', {}, h('strong', {}, check.name), check.public && [' ', h('a.tag', { href: '/status' }, 'public')], h('span.muted.below', {}, source)),
     uptimeBar(check),
-    h('span.check-figure.check-uptime', {}, percent(check.uptime), h('span.muted.below', {}, 'uptime')),
+    h('span.check-figure.check-uptime', {}, percent(check.uptime), h('span.muted.below', {}, check.observed_s ? `up over ${duration(check.observed_s)}` : 'uptime')),
     h('span.check-figure.check-response', {}, duration(check.response_s), h('span.muted.below', {}, 'response')),
     !check.in_file && h('button.small.quiet', { type: 'button', 'data-command': true, 'data-check': check.name, 'aria-label': `Change ${check.name}` }, 'Change'),
     check.reason ? h(`p.check-reason.text-${severity}`, {}, withAdvice(closed(check.reason))) : null,

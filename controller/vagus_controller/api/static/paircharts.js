@@ -62,7 +62,7 @@ function describeShares(node, data) {
   const shares = wayLabels().map(([way]) => [way, mean(data.columns.get(`way ${node} ${way}`)?.mean)]).filter(([, value]) => value > 0);
   if (!shares.length) return 'was not recorded in this period.';
   const places = { __proto__: null, direct: `on ${primaryLabel()}`, relayed: `relayed on ${primaryLabel()}`, backup: 'on the backup' };
-  return `was ${joinAnd(shares.map(([way, value]) => `${places[way]} for ${share(value)}`))} of this period.`;
+  return `was ${joinAnd(shares.map(([way, value]) => `${places[way]} for ${share(value)}`))} of the recorded time.`;
 }
 
 // Of what is known, null when nothing is.

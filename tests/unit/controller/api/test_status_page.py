@@ -2,18 +2,17 @@
 
 from __future__ import annotations
 
-import asyncio
 import re
 
 import pytest
 from msgspec.structs import replace
 
 from browser import incident_samples, node_samples, samples
-from browser.fake_charts import FakeCharts
 from browser.samples import BERLIN, HOSTILE, LISBON, OSAKA, VPS, Severity
 from vagus_controller.api import status_page
-from vagus_controller.api.status_page import GroupStatus, StatusPage, group_members, group_status, render, uptime
+from vagus_controller.api.status_page import GroupStatus, StatusPage, group_members, group_status, render
 from vagus_controller.config import PublicStatusConfig, StatusGroup
+from vagus_controller.history.uptime import DAY_S, Uptime, UptimeSummary
 from vagus_controller.models.views import FleetView, VerdictView
 
 HOME_GROUP = StatusGroup(name="Home", nodes=(OSAKA,), sites=("berlin",))
@@ -74,22 +73,13 @@ def test_status_is_unknown_when_the_controller_has_lost_the_broker() -> None:
     assert group_status(samples.healthy(), ()) is GroupStatus.UNKNOWN
 
 
-def test_uptime_ignores_hours_before_a_node_joined_and_hours_without_any_data() -> None:
-    assert uptime([], set()) is None
-    assert uptime([set()], {1, 2}) is None
-    assert uptime([{1, 2, 3, 4}], {1, 2, 3, 4}) == 1.0
-    assert uptime([{1, 2, 4}], {1, 2, 3, 4}) == 0.75
-    assert uptime([{1, 2, 4}], {1, 2, 4}) == 1.0  # No node reported in hour 3, so that hour is not counted.
-    assert uptime([{3, 4}], {1, 2, 3, 4}) == 1.0  # The node joined in hour 3.
-    assert uptime([{1, 2, 3, 4}, {1, 2}, set()], {1, 2, 3, 4}) == 0.75
-
-
 def test_status_page_shows_configured_title_groups_and_uptime() -> None:
-    text = render(SETTINGS, with_states(pi_osaka="node down"), {"Home": 0.99999, "Rented": None}, 1_700_000_000.0)
+    uptimes = {"Home": UptimeSummary(0.99999, 90 * DAY_S, 60), "Rented": None}
+    text = render(SETTINGS, with_states(pi_osaka="node down"), uptimes, 1_700_000_000.0)
     plain_text = re.sub(r"\s+", " ", re.sub(r"<[^>]*>", " ", text))
     assert "Harbour lights" in plain_text
     assert "Some systems are down" in plain_text
-    assert "Home 99.99 % up, 90 days Partial outage" in plain_text
+    assert "Home 99.99 % up over 90 d Partial outage" in plain_text
     assert "Rented No uptime data yet Working" in plain_text
     assert "As of 14 November 2023, 22:13 UTC" in plain_text
 
@@ -132,7 +122,7 @@ def test_status_page_leaks_no_unpublished_fleet_details(groups: tuple[StatusGrou
     brief = incident_samples.brief(incident_samples.osaka_overlay_incident())
     fleet = replace(node_samples.detailed_report(), incidents=(brief,))
     status = PublicStatusConfig(title="Lights", group=groups, uptime_days=30)
-    text = render(status, fleet, {group.name: 0.5 for group in groups}, 1_700_000_000.0)
+    text = render(status, fleet, {group.name: UptimeSummary(0.5, 60, 0) for group in groups}, 1_700_000_000.0)
     # Render a page without fleet data, to ignore words that belong to the template.
     plain = render(replace(status, group=()), samples.broker_lost(), {}, 1_700_000_000.0)
     leaked = {value for value in secrets(fleet) if value in text and value not in plain}
@@ -171,7 +161,7 @@ class CountingOperator:
 
 def test_status_page_is_cached_for_a_few_seconds() -> None:
     operator = CountingOperator()
-    page = StatusPage(PublicStatusConfig(title="x"), operator, FakeCharts(operator.fleet))  # type: ignore[arg-type]
+    page = StatusPage(PublicStatusConfig(title="x"), operator, Uptime())  # type: ignore[arg-type]
     texts = {page.text(100.0 + offset_ms / 1000, 0.0) for offset_ms in range(1000)}
     assert (len(texts), operator.calls) == (1, 1)
     operator.view = samples.broker_lost()
@@ -180,20 +170,21 @@ def test_status_page_is_cached_for_a_few_seconds() -> None:
     assert operator.calls == 2
 
 
-@pytest.mark.slow
-def test_uptime_is_computed_in_the_background_and_then_shown() -> None:
-    async def scenario() -> None:
-        operator = CountingOperator()
-        page = StatusPage(SETTINGS, operator, FakeCharts(lambda: operator.view))  # type: ignore[arg-type]
-        assert "No uptime data yet" in page.text(100.0, 1_700_000_000.0)
-        counting = page._uptime_task
-        assert counting is not None
-        await counting
-        # The sample history has no data from any node for a sixth of the time; those hours are not counted.
-        assert "100 % up" in page.text(200.0, 1_700_000_100.0)
-        assert page._uptime_task is None  # The uptime is still fresh, so it is not recomputed.
-        page.text(100.0 + status_page.UPTIME_TTL_S, 1_700_000_700.0)
-        assert page._uptime_task is not None
-        await page._uptime_task
-
-    asyncio.run(scenario())
+@pytest.mark.parametrize(
+    ("spans", "expected"),
+    [
+        ([(71.95, 72, True)], "100 % up over 3 min<"),
+        ([(0, 24, True), (24, 48, False), (48, 72, True)], "66.66 % up over 3 d<"),
+        ([(0, 24, True), (48, 72, True)], "100 % up over 2 d; no data for 1 d<"),
+        ([(-2400, -2376, False), (71, 72, True)], "100 % up over 1 h<"),
+    ],
+    ids=["new", "home was off", "controller was off", "old outage"],
+)
+def test_uptime_names_the_time_that_was_seen(spans: list[tuple[float, float, bool]], expected: str) -> None:
+    nodes, midnight = Uptime(), 21_000 * DAY_S
+    for start_h, end_h, is_up in spans:
+        for node in (BERLIN, OSAKA):
+            nodes.record(node, midnight + 3600 * start_h, midnight + 3600 * end_h, is_up=is_up)
+    text = StatusPage(SETTINGS, CountingOperator(), nodes).text(0.0, midnight + 3 * DAY_S)
+    assert expected in text
+    assert text.count("No uptime data yet") == 1
