@@ -135,6 +135,11 @@ def _per_item(field: str, name: str, value: str) -> Callable[[Report], Value]:
     return _system(lambda system: dict(map(attrgetter(name, value), getattr(system, field))))
 
 
+def _programs(system: System) -> Value:
+    # The busiest come first, because the history keeps only the first few. A configured process has its own figure.
+    return {process.name: process.cpu for process in (*system.busiest, *system.processes)}
+
+
 def _cpu(system: System) -> Value:
     shares = [part for part in (system.cpu_user, system.cpu_system) if part is not None]
     return min(sum(shares), 1.0) if shares else None
@@ -243,7 +248,7 @@ METRICS: Final = {
     "net_sent": Metric(
         "Sent by each physical interface and each path", BYTES_PER_S, _per_item("net_io", "interface", "sent_bps")
     ),
-    "process": Metric("CPU usage of each configured process", CORES, _per_item("processes", "name", "cpu")),
+    "process": Metric("CPU usage of each configured process, and under load of the busiest", CORES, _system(_programs)),
     # These metrics have one series per link, labelled PEER:PATH.
     "rtt": Metric("Round-trip time", SECONDS),
     "jitter": Metric("Jitter", SECONDS),

@@ -36,7 +36,7 @@ function sourceOf({ troubles, cause }, fleet) {
   const subject = trouble.kind === 'quorum' ? fleet.quorum.members[0]?.node : trouble.subject.split('/')[0];
   if (fleet.pairs.some(({ name }) => name === subject)) return { subject, metrics: ['loss', 'rtt'] };
   const metric = { quorum: 'etcd_read', load: 'load', liveness: 'load' }[trouble.kind] ?? METRICS.get(cause.state) ?? METRICS.get(trouble.state);
-  return metric && fleet.nodes.some(({ name }) => name === subject) ? { subject, metrics: [String(metric)] } : undefined;
+  return metric && fleet.nodes.some(({ name }) => name === subject) ? { subject, metrics: trouble.kind === 'load' ? ['load', 'process'] : [String(metric)] } : undefined;
 }
 
 /** Return the options and the series of one chart. @param {ReturnType<typeof ofNode>} data @param {string} metric */

@@ -32,6 +32,8 @@ const MAIN = ['Load per core', 'CPU by state', 'Memory', 'Disks', 'Network traff
 
 // Nodes beside this one: more lines than these nobody tells apart.
 const MOST_OTHERS = 3;
+// Every spike adds programs to the history, and a chart with more lines than these is unreadable.
+const MOST_PROGRAMS = 8;
 
 export class NodeCharts {
   // The nodes that this one is compared with.
@@ -154,10 +156,17 @@ export class NodeCharts {
   }
 }
 
+// Return the programs that used the most CPU time in the period, in their original order.
+function busiest(columns) {
+  const used = (column) => column.mean.reduce((sum, cores) => sum + (cores ?? 0), 0);
+  const kept = [...columns].sort((a, b) => used(b) - used(a)).slice(0, MOST_PROGRAMS);
+  return columns.filter((column) => kept.includes(column));
+}
+
 // All columns of a metric: one, or one of each disk or program.
 export function seriesOf(data, metric, name, dash) {
   const found = [...data.columns.values()].filter((column) => column.metric === metric && column.peer === undefined);
-  return found.map((column, index) => ({
+  return (metric === 'process' ? busiest(found) : found).map((column, index) => ({
     ...column,
     ...(column.of ? { name: metric === 'process' ? column.of : `${column.of} ${name}`, colour: index + (metric === 'disk_busy' ? 4 : 0), dash } : { name, colour: dash, dash }),
   }));
