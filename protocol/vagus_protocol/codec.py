@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from typing import Final, TypeVar
 
 import msgspec
 
-from vagus_protocol.messages import Payload
+from vagus_protocol.messages import EventKind, LinkState, Payload
 from vagus_protocol.schemas import prepared
+from vagus_protocol.tolerance import from_later_json
 
 MAX_PAYLOAD: Final = 64 * 1024
 # The maximum number of links that fit into one report.
@@ -15,6 +17,9 @@ MAX_LINKS: Final = 160
 # The maximum size in bytes of the two messages that grow with the fleet: `Roster` (all members) and `Orders` (which may
 # list every pair).
 MAX_ORDERS: Final = 1024 * 1024
+
+# An event of an unknown kind is recorded with its text, like a remark about the agent itself.
+_STAND_INS: Final = (LinkState.UNKNOWN.value, EventKind.AGENT.value)
 
 P = TypeVar("P", bound=Payload)
 _encoder = msgspec.json.Encoder()
@@ -35,6 +40,7 @@ def decode(payload: bytes, kind: type[P], max_bytes: int = MAX_PAYLOAD) -> P | R
     """Decode `payload` as `kind`.
 
     Return `Rejected` if the payload exceeds `max_bytes` bytes, is not JSON, has a wrong type or has another version.
+    Unknown values and longer lists are no reason (see `tolerance.py`).
     """
     if len(payload) > max_bytes:
         return Rejected(f"{kind.__name__}: {len(payload)} bytes, more than the {max_bytes} allowed")
@@ -44,4 +50,6 @@ def decode(payload: bytes, kind: type[P], max_bytes: int = MAX_PAYLOAD) -> P | R
     try:
         return decoder.decode(payload)  # type: ignore[return-value]
     except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
+        with suppress(msgspec.MsgspecError):
+            return from_later_json(payload, kind, _STAND_INS)
         return Rejected(f"{kind.__name__}: {str(error)[:300]}")

@@ -2,7 +2,8 @@
 
 Durations are in seconds, and their names end in `_s`. Sizes are in bytes. A share is a fraction from 0 to 1. A missing
 value is None, never 0. Messages carry durations instead of timestamps, because a node's wall clock may be wrong. Every
-payload has a version field `v`. Receivers ignore unknown fields, so consecutive releases are compatible.
+payload has a version field `v`. Receivers ignore unknown fields, and tolerate unknown values and longer lists
+(see `tolerance.py`), so consecutive releases are compatible.
 
 A controller numbers its messages with an epoch and a generation. The epoch increases when a controller becomes the
 leader. The generation counts the changes within one epoch. A receiver compares (epoch, generation) with the last
@@ -207,7 +208,7 @@ class Link(Message, frozen=True, kw_only=True):
     # problem is known.
     obstacle: Text = ""
     # Codes for the problems on this node that block the path (docs/reference/codes.md). The most likely cause comes
-    # first. Agents of release 0.1 send no codes.
+    # first.
     obstacles: tuple[Text, ...] = ()
     # The number of probes since the agent started: `sent` to the peer, `heard` from the peer, and `reordered` (received
     # out of order). Comparing the counters of both nodes shows in which direction packets are lost.
@@ -281,7 +282,7 @@ class Disk(Message, frozen=True, kw_only=True):
     mount: Text
     used: Share
     free_bytes: Count
-    # None if the file system has no fixed number of inodes. Agents before release 0.6 send none of these fields.
+    # None if the file system has no fixed number of inodes.
     inodes_used: Share | None = None
     # True if the file system refuses writes although it should accept them.
     read_only: bool = False
@@ -486,7 +487,6 @@ class System(Message, frozen=True, kw_only=True):
     degraded_raids: tuple[DegradedRaid, ...] = ()
     # The share of the kernel's connection tracking table that is in use.
     conntrack_used: Share | None = None
-    # Agents before release 0.7 send none of the following fields.
     damaged_mounts: tuple[DamagedMount, ...] = ()
     degraded_pools: tuple[DegradedPool, ...] = ()
     worn_disks: tuple[WornDisk, ...] = ()
@@ -535,7 +535,7 @@ class Etcd(Message, frozen=True, kw_only=True):
     reason: Text = ""
     # A hint about why the etcd member does not answer. "gone" means that the member has answered this agent before.
     # "never" means that the member has never answered at this address, and may run elsewhere. "unasked" means that the
-    # agent has no way to query the member. Release 0.1 sends "".
+    # agent has no way to query the member.
     absence: Text = ""
     # How the query failed. "refused" means that the member refused the connection. "late" means that the connection or
     # the reply timed out. The value is "" for other failures.
@@ -578,7 +578,7 @@ class Tailscale(Message, frozen=True, kw_only=True):
     error: Text = ""
     # True if this node uses a Tailscale exit node, so that its default route goes through another node.
     exit_node: bool = False
-    # True if Tailscale is running, but is not connected to its control server. Agents before release 0.5 send False.
+    # True if Tailscale is running, but is not connected to its control server.
     offline: bool = False
     # The name of the path that Tailscale provides.
     path: Text = "overlay"
@@ -737,8 +737,8 @@ class Units(Message, frozen=True, kw_only=True):
     unchanged.
     """
 
-    failed: Annotated[tuple[Text, ...], Meta(max_length=MAX_BROKEN_UNITS)] = ()
-    restarting: Annotated[tuple[Text, ...], Meta(max_length=MAX_BROKEN_UNITS)] = ()
+    failed: tuple[Text, ...] = ()
+    restarting: tuple[Text, ...] = ()
     revision: Count = 0
     active: ActiveServices | None = None
     error: Text = ""

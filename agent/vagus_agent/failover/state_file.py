@@ -11,6 +11,7 @@ import msgspec
 
 from vagus_agent.failover.selector import SelectorState
 from vagus_protocol.json_text import from_json
+from vagus_protocol.tolerance import from_later_json
 from vagus_runtime import text
 from vagus_runtime.json_file import sync, write_atomically
 
@@ -49,7 +50,7 @@ class StateFile:
         except text.UnusableFile as error:
             return SelectorState(), f"{self._path} {error}"
         try:
-            return from_json(text.decode(data), SelectorState), ""
+            return from_later_json(text.decode(data), SelectorState), ""
         except (msgspec.MsgspecError, text.UnusableFile) as error:
             salvaged, aside = _salvage(data), self._path.with_suffix(".damaged")
             try:

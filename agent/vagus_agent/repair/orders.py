@@ -8,8 +8,8 @@ from typing import Final
 import msgspec
 from msgspec import Struct
 
-from vagus_protocol.json_text import from_json
 from vagus_protocol.messages import RestartResult
+from vagus_protocol.tolerance import from_later_json
 from vagus_runtime.json_file import write_atomically
 
 # The number of IDs to keep. The agent rejects much older messages anyway, by their epoch and generation.
@@ -35,7 +35,7 @@ class OrderLog:
     def load(self) -> RestartResult | None:
         """Read the file, and return the result of the last order."""
         try:
-            self._orders = from_json(self._path.read_bytes(), _SavedOrders)
+            self._orders = from_later_json(self._path.read_bytes(), _SavedOrders)
         except FileNotFoundError:
             pass
         except (OSError, msgspec.MsgspecError):

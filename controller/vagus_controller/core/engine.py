@@ -98,7 +98,6 @@ from vagus_controller.models.records import DrillView, LastDrill, LedgerEntry, R
 from vagus_controller.models.row_facts import EventFacts
 from vagus_protocol import topics
 from vagus_protocol.codec import Rejected, decode, encode
-from vagus_protocol.json_text import from_json
 from vagus_protocol.messages import (
     ControllerPresence,
     Event,
@@ -112,6 +111,7 @@ from vagus_protocol.messages import (
     Report,
 )
 from vagus_protocol.signing import open_sealed
+from vagus_protocol.tolerance import from_later_json
 from vagus_protocol.usability import ALIVE
 
 __all__ = ["TICK_S", "Engine", "Outbox", "next_tick"]
@@ -334,7 +334,7 @@ class Engine:
         Return "" on success. If the state is corrupt, restore nothing and return the error.
         """
         try:
-            state = from_json(saved, _EngineState)
+            state = from_later_json(saved, _EngineState)
         except msgspec.MsgspecError as error:
             return str(error)
         self.leadership.record_epoch(state.epoch)

@@ -6,8 +6,11 @@ import getpass
 import os
 import socket
 import ssl
+import sys
 import time
 from collections.abc import Iterator
+from contextlib import suppress
+from functools import cache
 from typing import Any, Final, TypeVar
 
 import httpx2
@@ -15,6 +18,7 @@ import msgspec
 
 from vagus_protocol.json_text import from_json
 from vagus_protocol.path_names import OVERLAY_HEADER, TAILSCALE, name_overlay
+from vagus_protocol.tolerance import from_later_json
 from vagus_runtime import tls
 
 # Request timeout in seconds. It is generous, because the controller's machine may be heavily overloaded.
@@ -185,10 +189,20 @@ def _content_type(response: httpx2.Response) -> str:
 
 def decode(data: bytes | str, kind: type[T]) -> T:
     """Decode a JSON response as `kind`. Raise `CtlError` if it does not match."""
-    try:
+    with suppress(msgspec.MsgspecError):
         return from_json(data, kind)
+    try:
+        # A fault of an unknown kind is shown like any incident.
+        known = from_later_json(data, kind, stand_ins=("unknown", "incident"))
     except msgspec.MsgspecError as error:
         raise CtlError(f"unexpected response ({error}): is this a vagus controller of the same version?") from None
+    _warn_of_newer_controller()
+    return known
+
+
+@cache
+def _warn_of_newer_controller() -> None:
+    sys.stderr.write("vagusctl: the controller is newer than this vagusctl, so some details may be missing\n")
 
 
 def _adopt_overlay_name(response: httpx2.Response) -> None:

@@ -20,9 +20,8 @@ from vagus_controller.core.detect.machine.tracker import FaultRecord
 from vagus_controller.core.incidents import migrations
 from vagus_controller.models.records import Severity
 from vagus_protocol.checks import without_secrets
-from vagus_protocol.json_text import from_json
 from vagus_protocol.messages import Certificate
-from vagus_protocol.schemas import prepared
+from vagus_protocol.tolerance import from_later_json
 
 _CHECKS: Final = {(check.code, check.facts.__name__): check for check in CHECKS}
 
@@ -51,7 +50,7 @@ class _SavedFault(msgspec.Struct, frozen=True):
 
     def record(self, now: float) -> FaultRecord:
         check: Check[Any] = _CHECKS[self.code, self.kind]
-        facts = msgspec.convert(self.problem, prepared(check.facts))
+        facts = from_later_json(msgspec.json.encode(self.problem), check.facts)
         if isinstance(facts, FailingCheck | ExpiringHttpsCertificate):
             # Release 0.9 saves a URL's path, so the check would seem to have changed.
             facts = facts._replace(target=without_secrets(facts.target))
@@ -98,7 +97,7 @@ class OpenFaults:
     def restore(self, state: bytes, now: float) -> str:
         """Restore the result of `dump_state`. If it is corrupt, restore nothing and return the error."""
         try:
-            saved = from_json(migrations.open_faults(state), _Saved)
+            saved = from_later_json(migrations.open_faults(state), _Saved)
             # Skip a fault that only a newer release knows.
             known = (each for each in saved.machines if (each.code, each.kind) in _CHECKS)
             faults = [(each.node, each.record(now)) for each in known]

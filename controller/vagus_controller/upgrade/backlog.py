@@ -9,7 +9,7 @@ from typing import Final
 import msgspec
 
 from vagus_controller.upgrade.batches import MAX_BATCH, is_bad_release
-from vagus_protocol.json_text import from_json
+from vagus_protocol.tolerance import from_later_json
 from vagus_protocol.upgrades import EXPIRED_ID, Order, State
 
 # A node can lose its power or its line during an upgrade, so it gets several attempts.
@@ -39,7 +39,7 @@ class UpgradeBacklog:
 
     def restore(self, saved: bytes | None) -> None:
         try:
-            self._saved = from_json(saved or b"{}", _SavedBacklog)
+            self._saved = from_later_json(saved or b"{}", _SavedBacklog)
         except msgspec.MsgspecError:
             self._saved = _SavedBacklog()
         self._stored = self._encoded()

@@ -15,7 +15,7 @@ import msgspec
 from vagus_controller.config import HttpConfig
 from vagus_controller.models.records import Refused
 from vagus_controller.models.upgrades import RolloutView
-from vagus_protocol.json_text import from_json
+from vagus_protocol.tolerance import from_later_json
 
 _VAGUSCTL: Final = (sys.executable, "-I", "-X", "utf8", "-c", "from vagus_controller.ctl import main; main()")
 _MAX_LINES: Final = 200
@@ -80,7 +80,7 @@ class RolloutProcess:
     def resume(self, saved: bytes | None) -> None:
         """Continue a rollout that the controller's restart has interrupted, unless its release has changed."""
         try:
-            rollout = from_json(saved or b"", _SavedRollout)
+            rollout = from_later_json(saved or b"", _SavedRollout)
         except msgspec.MsgspecError:
             return
         if rollout.version != self._version:

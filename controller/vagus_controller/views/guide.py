@@ -16,7 +16,7 @@ from vagus_controller.core.fleet import monitoring
 from vagus_controller.models.guide import GuideStep, GuideView, StepCode
 from vagus_controller.models.views import ChannelView, HeartbeatView
 from vagus_controller.views.guide_text import STEPS
-from vagus_protocol.json_text import from_json
+from vagus_protocol.tolerance import from_later_json
 
 _MIN_NODES: Final = 2
 # A fleet that only monitors gets these steps when its failover is turned on.
@@ -44,7 +44,7 @@ class Guide:
             self._set(_GuideProgress(closed=not first_start))
             return
         try:
-            self._progress = from_json(saved, _GuideProgress)
+            self._progress = from_later_json(saved, _GuideProgress)
         except msgspec.MsgspecError:
             self.close()
 

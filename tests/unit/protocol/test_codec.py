@@ -101,7 +101,7 @@ def test_oversized_payload_is_rejected_by_its_size() -> None:
         ({"interval_s": 1e13}, "$.interval_s"),
         ({"interval_s": None}, "$.interval_s"),
         ({"links": {}}, "$.links"),
-        ({"links": [{"peer": "b", "path": "overlay", "state": "sideways"}]}, "$.links[0].state"),
+        ({"links": [{"peer": "b", "path": "overlay", "state": 3}]}, "$.links[0].state"),
         ({"links": [{"peer": "b", "path": "overlay", "state": "up", "loss_10s": 1.1}]}, "$.links[0].loss_10s"),
         ({"system": {"cores": 2**70, "load1": 0, "load5": 0, "load15": 0, "uptime_s": 0}}, "$.system.cores"),
     ],

@@ -16,6 +16,7 @@ from vagus_controller.core.incidents.occurrences import Occurrence, Occurrences
 from vagus_controller.core.incidents.saved import SavedTrouble, escape, unescape
 from vagus_controller.core.incidents.spikes import RECURS_S, spike_key
 from vagus_controller.models.records import Severity, rank
+from vagus_protocol.schemas import prepared
 
 # A loss that a release before 0.8 had seen within this many seconds of saving was still known to its channel.
 _SAVED_LOSS_S: Final = 30.0
@@ -46,7 +47,7 @@ def _incidents(state: Any) -> None:
         # Releases 0.7 to 0.9 saved the fault as part of the cause's target.
         if cause[0] == "machine" and "/" in "".join(cause[2:3]):
             cause[2:] = unescape(cause[2]).split("/", 1)
-        troubles = msgspec.convert(incident["troubles"], list[SavedTrouble])
+        troubles = msgspec.convert(incident["troubles"], prepared(list[SavedTrouble]))
         incident["troubles"] = []
         for trouble in troubles:
             if trouble.kind == "machine" and ":" in trouble.subject:
