@@ -34,6 +34,7 @@ from vagus_controller.models.views import (
     PeerSetting,
     QuorumView,
     Steering,
+    SummaryView,
     VerdictView,
 )
 from vagus_controller.views.severity import faults_by_node, rate_failover, rate_node, rate_pair, rate_quorum
@@ -203,6 +204,7 @@ def pair(a: str, b: str, overlay_s: float, backup_s: float) -> PairView:
         since_s=266_400.0,
         paths=(path_view(a, b, "overlay", overlay_s), path_view(a, b, "backup", backup_s)),
         drill=LastDrill(at=AT - 3 * 86_400, ok=True, words="backup: done at both ends", gap_s=0.04),
+        summary=SummaryView(state="ok", text="The overlay is up from both ends."),
     )
 
 
@@ -232,6 +234,11 @@ def moved_pair(a: str, b: str, overlay_s: float, backup_s: float) -> PairView:
             path_view(a, b, "overlay", overlay_s, state=LinkState.DOWN, link_verdict=dead),
             path_view(a, b, "backup", backup_s),
         ),
+        summary=SummaryView(
+            state="failed-over",
+            text="The overlay is down from both ends and the backup is proven.",
+            brief="the overlay is down from both ends and the backup is proven",
+        ),
     )
 
 
@@ -255,6 +262,11 @@ def relayed_pair(a: str, b: str) -> PairView:
             "since_s": 720.0,
             "reason": "wants the backup, for the overlay is relayed; site lisbon is paused by ines: router swap",
             "paths": (relayed, on_primary.paths[1]),
+            "summary": SummaryView(
+                state="blocked",
+                text="The overlay is relayed, but site lisbon is paused by ines: router swap.",
+                brief="site lisbon is paused by ines: router swap",
+            ),
         }
     )
 
@@ -321,7 +333,7 @@ def rated_pair(pair: PairView) -> PairView:
     """Fill in the pair's severities. A sample has no assessment, so its traffic counts as lost on any dead path."""
     dead = {path.path for path in pair.paths if path.unusable}
     is_stranded = not dead.isdisjoint(pair.observed) or 0 < len(dead) == len(pair.paths)
-    lacks_agent = pair.summary is not None and pair.summary.state == "unprotected"
+    lacks_agent = pair.summary.state == "unprotected"
     return rate_pair(replace(pair, cut_off=is_stranded and not lacks_agent))
 
 
@@ -674,6 +686,7 @@ def hostile() -> FleetView:
         | {
             "reason": HOSTILE,
             "status": "toString",
+            "summary": SummaryView(state="unknown", text=HOSTILE, brief=HOSTILE),
             "paths": (path_view(a, b, "overlay", 0.01, link_verdict=bad), base.paths[1]),
         }
     )

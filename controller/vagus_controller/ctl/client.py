@@ -57,10 +57,6 @@ class _ProblemDetail(msgspec.Struct):
     detail: str
 
 
-class UnknownRoute(CtlError):
-    """The controller does not have the requested route, probably because it is older than this vagusctl."""
-
-
 class ApiClient:
     def __init__(self, url: str, token: str, timeout_s: float = _TIMEOUT_S) -> None:
         self._url = url
@@ -167,7 +163,7 @@ class ApiClient:
                 raise CtlError(message, EXIT_UNREACHABLE) from None
             message = f"{self._url} returned {status}: {_WRONG_SERVER_HINT}"
         if response.status_code == 404 and message.startswith(_UNKNOWN_ROUTE_PREFIX):
-            raise UnknownRoute(
+            raise CtlError(
                 f"the controller at {self._url} has no route {response.url.path}: is it older than this vagusctl "
                 "(`sudo vagusctl status` shows its version)? Otherwise check the name"
             )

@@ -66,8 +66,7 @@ def fleet_faults(fleet: FleetView) -> list[FaultLines]:
 
 def node_faults(fleet: FleetView, node: NodeView) -> list[FaultLines]:
     """Return all faults of a node, worst first, with the advice for that node."""
-    # Controllers before release 0.7 send no titles. They describe these faults in `fleet.faults`.
-    health = sorted((fault for fault in node.health if fault.title), key=lambda fault: fault.since_s or 0.0)
+    health = sorted(node.health, key=lambda fault: fault.since_s or 0.0)
     dormant = {fault.incident for fault in node.dormant_faults}
     entries = [
         describe_fault(fleet, fault, node.name)
@@ -149,7 +148,7 @@ def _began(since_s: float) -> str:
 
 
 def _ignore(node: str, rule: str, subject: str) -> str:
-    """Controllers before release 0.8 send no `rule`, and can only ignore a whole subject."""
+    """Incidents that were recorded before release 0.8 have no `rule`, so their advice ignores the whole subject."""
     what = "only this fault" if rule else f"every fault of {subject}"
     name = rule or subject
     return name and f"To ignore {what}, run `sudo vagusctl health ignore {rule_arguments(name, '--node', node)}`."

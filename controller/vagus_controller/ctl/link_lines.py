@@ -11,7 +11,7 @@ from typing import Final, NamedTuple
 
 from rich.text import Text
 
-from vagus_controller.ctl.ratings import pair_severity, path_severity, state_label, status_severity
+from vagus_controller.ctl.ratings import state_label
 from vagus_controller.ctl.styles import text
 from vagus_controller.ctl.symbols import GAP, Symbols, header_row, overflow_line, plural, row, section_title
 from vagus_controller.ctl.tables import duration, percent, transport, worst_measurement
@@ -54,7 +54,7 @@ def render_links(fleet: FleetView, ages: Mapping[str, float], room: int, width: 
 
     `ages` holds the age of each pair's data in seconds.
     """
-    severities = {pair.name: pair_severity(pair) for pair in fleet.pairs}
+    severities = {pair.name: pair.severity for pair in fleet.pairs}
     title = section_title("LINKS", list(severities.values()))
     layout = _fit_layout(fleet.pairs, len(title), width)
     more = f" +{layout.hidden_paths}" if layout.hidden_paths else ""
@@ -109,7 +109,7 @@ def _pair_row(pair: PairView, age: float, severity: Severity, layout: _LinksLayo
             text(pair.name, severity if rank(severity) > rank(Severity.INFO) else None),
             *cells,
             _status_cell(pair, age, symbols),
-            *((text(_reason(pair)),) if layout.has_reason else ()),
+            *((text(pair.summary.brief),) if layout.has_reason else ()),
         ),
         layout.widths,
     )
@@ -123,7 +123,7 @@ def _path_cell(pair: PairView, path: PathView, width: int, symbols: Symbols) -> 
     """
     senders = pair.observed.count(path.path)
     mark = (symbols.proven if path.proven else symbols.unproven, symbols.one_way, symbols.traffic)[senders]
-    severity = path_severity(pair, path)
+    severity = path.severity
     loss = worst_measurement(path, "loss_10s")
     rtt = worst_measurement(path, "rtt_s")
     figures = " ".join(
@@ -146,7 +146,7 @@ def _path_label(path: PathView, room: int) -> str:
 
 
 def _status_cell(pair: PairView, age: float, symbols: Symbols) -> Text:
-    severity = status_severity(pair)
+    severity = pair.status_severity
     if pair.status == "settled" and pair.cut_off:
         return text(f"{symbols.severity[severity]} {'node down' if pair.unreachable else 'cut off'}", severity)
     if pair.status == "settled" and pair.assigned == primary_path(pair):
@@ -159,19 +159,6 @@ def _status_cell(pair: PairView, age: float, symbols: Symbols) -> Text:
     }.get(pair.status, pair.status)
     cell = text(f"{symbols.severity[severity]} {label}", severity)
     return cell.append(f" {duration(pair.since_s + age)}")
-
-
-def _reason(pair: PairView) -> str:
-    if pair.summary is not None:
-        return pair.summary.brief
-    if pair.status != "settled" or is_moved(pair):
-        return pair.reason
-    for path in pair.paths:
-        if path.verdict.severity is not Severity.OK:
-            return f"{path_label(path.path)}: {path.verdict.reason}"
-        if path.unproven:
-            return f"{path_label(path.path)} is not proven: {path.unproven}"
-    return ""
 
 
 # --- site matrix -----------------------------------------------------------------------------------------------------

@@ -27,7 +27,7 @@ from vagus_controller.ctl import (
 from vagus_controller.ctl import watch as watching
 from vagus_controller.ctl.accounts import read_secret, tokens, users
 from vagus_controller.ctl.checks import checks
-from vagus_controller.ctl.client import EXIT_FORBIDDEN, ApiClient, CtlError, UnknownRoute, decode
+from vagus_controller.ctl.client import EXIT_FORBIDDEN, ApiClient, CtlError, decode
 from vagus_controller.ctl.health import health
 from vagus_controller.ctl.heartbeat import heartbeat
 from vagus_controller.ctl.invocation import DEFAULT_TOKEN_FILE, DEFAULT_URL, adapt_hints, invoked_with
@@ -54,7 +54,7 @@ from vagus_controller.ctl.settings import (
 )
 from vagus_controller.ctl.site_summary import ListAll, OnlySite, at_site, check_site_option
 from vagus_controller.ctl.status import print_guide, print_mute, print_pause, print_status
-from vagus_controller.ctl.timeline import as_entry, print_timeline
+from vagus_controller.ctl.timeline import print_timeline
 from vagus_controller.ctl.upgrade import upgrade
 from vagus_controller.ctl.upgrade_steps import fetch_steps, print_steps
 from vagus_controller.ctl.why import print_why
@@ -74,7 +74,6 @@ from vagus_controller.models.records import (
 from vagus_controller.models.survival import KubernetesView, SurvivalView
 from vagus_controller.models.views import (
     ChannelView,
-    EventEntry,
     FleetView,
     NodeView,
     NotificationTest,
@@ -299,8 +298,7 @@ def status(
 
     def render(console: Console, fleet: FleetView) -> None:
         print_status(console, fleet, verbose=verbose)
-        with contextlib.suppress(UnknownRoute):
-            print_guide(console, decode(client.request("GET", "/guide"), GuideView))
+        print_guide(console, decode(client.request("GET", "/guide"), GuideView))
         print_steps(console, fetch_steps(client))
 
     show(json, client.request("GET", "/fleet"), FleetView, render)
@@ -376,13 +374,9 @@ def events(
     if json:
         typer.echo(client.request("GET", "/events", None, limit=limit, subject=subject, **period).decode())
         return
-    try:
-        entries = decode(
-            client.request("GET", "/timeline", None, limit=limit, subject=subject, **period), list[TimelineEntry]
-        )
-    except UnknownRoute:
-        data = client.request("GET", "/events", None, limit=limit, subject=subject, **period)
-        entries = [as_entry(event) for event in decode(data, list[EventEntry])]
+    entries = decode(
+        client.request("GET", "/timeline", None, limit=limit, subject=subject, **period), list[TimelineEntry]
+    )
     if entries or not period:
         print_timeline(new_console(), entries, subject, verbose=verbose)
     if period:

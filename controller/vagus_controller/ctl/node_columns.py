@@ -17,9 +17,7 @@ from vagus_controller.ctl.prose import explain, hint, print_wrapped, verb
 from vagus_controller.ctl.ratings import (
     current_system,
     health_caveat,
-    is_stale,
     node_label,
-    node_severity,
     state_label,
 )
 from vagus_controller.ctl.site_summary import MAX_ROWS, at_site, print_sites, should_shorten
@@ -67,11 +65,11 @@ def _figure(render: Callable[[NodeView, System], Cell]) -> Callable[[NodeView], 
 
 
 def _liveness(node: NodeView) -> Cell:
-    return text(state_label(node.liveness.state), node_severity(node))
+    return text(state_label(node.liveness.state), node.severity)
 
 
 def _condition(node: NodeView) -> Cell:
-    severity = node_severity(node)
+    severity = node.severity
     return text(state_label(node.liveness.state) if severity is Severity.OK else node_label(node), severity)
 
 
@@ -141,10 +139,9 @@ def describe_problems(node: NodeView) -> list[str]:
 
     A problem that was found in outdated metrics is prefixed with "last known".
     """
-    # Controllers before release 0.7 send no titles, and describe all faults in `node.machine`.
-    titles = [fault.title for fault in node.health if fault.title]
+    titles = [fault.title for fault in node.health]
     notes = [
-        f"last known: {verdict.reason}" if is_stale(node) and verdict is not node.liveness else verdict.reason
+        f"last known: {verdict.reason}" if node.stale and verdict is not node.liveness else verdict.reason
         for verdict in node.verdicts
         if verdict.severity is not Severity.OK and not (titles and verdict is node.machine)
     ]
@@ -166,7 +163,7 @@ def print_nodes(console: Console, nodes: Sequence[NodeView], *, every: bool = Fa
     _print_summary(console, nodes)
     console.print()
     if should_shorten(console, len(nodes)):
-        nodes = sorted(nodes, key=lambda node: -rank(node_severity(node)))
+        nodes = sorted(nodes, key=lambda node: -rank(node.severity))
         if not every and site is None:
             _print_large_fleet(console, nodes)
             return
@@ -180,7 +177,7 @@ def print_nodes(console: Console, nodes: Sequence[NodeView], *, every: bool = Fa
 
 
 def _print_large_fleet(console: Console, worst_first: Sequence[NodeView]) -> None:
-    if troubled := [node for node in worst_first if node_severity(node) is not Severity.OK]:
+    if troubled := [node for node in worst_first if node.severity is not Severity.OK]:
         # Show one node with each condition first, so that forty nodes with the same fault hide no other fault.
         examples = {node_label(node): node.name for node in reversed(troubled)}.values()
         names = list(dict.fromkeys([*examples, *(node.name for node in troubled)]))[:MAX_ROWS]
@@ -205,22 +202,22 @@ def _print_table(console: Console, nodes: Sequence[NodeView]) -> None:
 
 
 def _print_summary(console: Console, nodes: Sequence[NodeView]) -> None:
-    troubled = [node for node in nodes if rank(node_severity(node)) > rank(Severity.INFO)]
+    troubled = [node for node in nodes if rank(node.severity) > rank(Severity.INFO)]
     if not troubled:
         subject = "The only node is" if len(nodes) == 1 else f"All {len(nodes)} nodes that have reported are"
         print_wrapped(console, f"{subject} healthy{health_caveat(nodes)}.", Severity.OK)
         return
-    troubled.sort(key=lambda node: -rank(node_severity(node)))
+    troubled.sort(key=lambda node: -rank(node.severity))
     if all(node.liveness.state == "unknown" for node in troubled):
         share = "all" if len(troubled) == len(nodes) > 1 else f"{len(troubled)} of"
         headline = f"The state of {share} {count(len(nodes), 'node')} is unknown."
-        explain(console, headline, node_severity(troubled[0]), "To see why, run `sudo vagusctl status`.")
+        explain(console, headline, troubled[0].severity, "To see why, run `sudo vagusctl status`.")
         return
     share = f"{len(troubled)} of {count(len(nodes), 'node')} {verb(len(troubled), 'has', 'have')}"
     explain(
         console,
         f"{share} a problem: {join_names(node.name for node in troubled)}.",
-        node_severity(troubled[0]),
+        troubled[0].severity,
         f"To see what to do, run `sudo vagusctl why {troubled[0].name}`.",
     )
 
@@ -232,6 +229,6 @@ def _note(node: NodeView) -> str:
     "state" column or the title of a fault already says the same.
     """
     label = node_label(node)
-    is_shown = node_severity(node) is Severity.OK or label == state_label(node.liveness.state)
-    is_shown |= any(fault.title and fault.severity is node_severity(node) for fault in node.health)
+    is_shown = node.severity is Severity.OK or label == state_label(node.liveness.state)
+    is_shown |= any(fault.severity is node.severity for fault in node.health)
     return "; ".join([*(() if is_shown else (label,)), *describe_problems(node)])

@@ -8,7 +8,7 @@ from typing import Final
 from rich.text import Text
 
 from vagus_controller.ctl.node_columns import COLUMNS, Cell, NodeColumn, describe_problems
-from vagus_controller.ctl.ratings import current_system, node_severity
+from vagus_controller.ctl.ratings import current_system
 from vagus_controller.ctl.styles import text
 from vagus_controller.ctl.symbols import GAP, Symbols, header_row, overflow_line, row, section_title
 from vagus_controller.ctl.tables import describe_relaying, duration
@@ -24,7 +24,7 @@ def render_nodes(fleet: FleetView, ages: Mapping[str, float], room: int, width: 
 
     `ages` holds the age of each node's data in seconds.
     """
-    severities = {node.name: node_severity(node) for node in fleet.nodes}
+    severities = {node.name: node.severity for node in fleet.nodes}
     columns = [
         column
         for column in COLUMNS
@@ -58,7 +58,7 @@ def render_nodes(fleet: FleetView, ages: Mapping[str, float], room: int, width: 
 def _cell(column: NodeColumn, node: NodeView, symbols: Symbols) -> Cell:
     if not column.with_symbol:
         return column.cell(node)
-    severity = node_severity(node)
+    severity = node.severity
     return text(f"{symbols.severity[severity]} ", severity).append(column.cell(node))
 
 

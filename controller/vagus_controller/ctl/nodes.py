@@ -69,7 +69,6 @@ def nodes_add(
 
     Run that command on the new node. It works once, and expires after an hour.
     """
-    # Controllers before release 0.7 reject the field `monitored`.
     choices = ({} if monitored is None else {"monitored": monitored}) | upgrade_permission(allow=allow_upgrades)
     choices |= {"frugal": True} if frugal else {}
     data = api_client(context).request(

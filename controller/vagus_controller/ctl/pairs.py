@@ -9,7 +9,6 @@ from typing import Final
 from rich.console import Console
 
 from vagus_controller.ctl.prose import NO_ACTION, explain, heading, hint, print_wrapped, verb
-from vagus_controller.ctl.ratings import pair_severity, pair_summary
 from vagus_controller.ctl.site_summary import MAX_ROWS, should_shorten
 from vagus_controller.ctl.tables import NO_PAIRS, print_copies, print_links, print_verdicts
 from vagus_controller.models.phrases import count, join_and, join_names, path_name
@@ -50,25 +49,23 @@ def print_pairs(console: Console, pairs: Sequence[PairView], *, verbose: bool = 
 
 
 def troubled(pairs: Sequence[PairView]) -> list[PairView]:
-    return [pair for pair in worst_first(pairs) if pair_summary(pair).state != "ok"]
+    return [pair for pair in worst_first(pairs) if pair.summary.state != "ok"]
 
 
 def worst_first(pairs: Sequence[PairView]) -> list[PairView]:
-    return sorted(pairs, key=lambda pair: (-rank(pair_severity(pair)), pair_summary(pair).state == "ok"))
+    return sorted(pairs, key=lambda pair: (-rank(pair.severity), pair.summary.state == "ok"))
 
 
 def print_pair(console: Console, pair: PairView, *extra: str) -> None:
-    summary = pair_summary(pair)
-    # An older controller gives no advice, which does not mean that none is needed.
-    no_advice = NO_ACTION if pair.summary is not None or summary.state == "ok" else ""
-    explain(console, summary.text, pair_severity(pair), summary.advice or no_advice, summary.next, *extra)
+    summary = pair.summary
+    explain(console, summary.text, pair.severity, summary.advice or NO_ACTION, summary.next, *extra)
 
 
 def print_problems(console: Console, pairs: Sequence[PairView]) -> None:
     """Describe the pairs that have a problem. Pairs with the same problem share one description."""
     groups: dict[tuple[str, str], list[PairView]] = {}
     for pair in troubled(pairs):
-        summary = pair_summary(pair)
+        summary = pair.summary
         groups.setdefault((summary.state, summary.brief), []).append(pair)
     problems = list(groups.values())
     for index, (first, *others) in enumerate(problems[:_MAX_PROBLEMS]):

@@ -9,7 +9,6 @@ from rich.console import Console
 from vagus_controller.ctl.fault_lines import FaultLines, describe_fault, describe_health, print_faults
 from vagus_controller.ctl.grid import TableColumn
 from vagus_controller.ctl.prose import NO_ACTION, explain, heading, hint
-from vagus_controller.ctl.ratings import is_stale, member_severity, quorum_severity
 from vagus_controller.ctl.tables import ABSENT, duration, print_verdicts, table
 from vagus_controller.models.phrases import count, sentence
 from vagus_controller.models.records import Severity
@@ -34,13 +33,13 @@ def print_quorum(console: Console, fleet: FleetView, *, verbose: bool = False) -
     elif quorum.verdict.state == "healthy":
         advice = (
             NO_ACTION * (not threats)
-            if quorum_severity(quorum) is Severity.OK
+            if quorum.severity is Severity.OK
             else "etcd needs three members to survive a failure."
         )
-        explain(console, _describe_healthy(quorum), quorum_severity(quorum), advice)
+        explain(console, _describe_healthy(quorum), quorum.severity, advice)
     else:
         reason = sentence(quorum.verdict.reason, {node.name for node in fleet.nodes})
-        explain(console, reason, quorum_severity(quorum))
+        explain(console, reason, quorum.severity)
     if threats:
         console.print()
         print_faults(console, threats)
@@ -51,7 +50,7 @@ def print_quorum(console: Console, fleet: FleetView, *, verbose: bool = False) -
         *(TableColumn("member"), TableColumn("answers"), TableColumn("read time"), TableColumn("raft term", 2)),
         *(TableColumn("raft index", 3), TableColumn("last report", 1), TableColumn("note", wraps=True)),
     )
-    silent = {node.name for node in fleet.nodes if is_stale(node)}
+    silent = {node.name for node in fleet.nodes if node.stale}
     table(console, columns, [_row(member, quorum, is_silent=member.node in silent) for member in quorum.members], "")
     if changes := quorum.leader_changes_1h:
         hint(console, f"The leader changed {'once' if changes == 1 else f'{changes} times'} in the last hour.")
@@ -62,7 +61,7 @@ def print_quorum(console: Console, fleet: FleetView, *, verbose: bool = False) -
 
 def _faults(fleet: FleetView) -> list[FaultView]:
     """Return the faults of etcd itself, or else the faults that have taken a member's node away."""
-    failing = {member.node for member in fleet.quorum.members if member_severity(member) is not Severity.OK}
+    failing = {member.node for member in fleet.quorum.members if member.severity is not Severity.OK}
     return [fault for fault in fleet.faults if fault.kind == "quorum"] or [
         fault for fault in fleet.faults if fault.kind in ("liveness", "link") and not failing.isdisjoint(fault.nodes)
     ]

@@ -16,11 +16,10 @@ from rich.text import Text
 
 from vagus_controller.ctl.link_lines import render_links
 from vagus_controller.ctl.node_lines import render_nodes
-from vagus_controller.ctl.ratings import member_severity, quorum_severity
 from vagus_controller.ctl.styles import text
 from vagus_controller.ctl.symbols import GAP, Symbols, header_row, plural
 from vagus_controller.ctl.tables import duration, format_time, percent
-from vagus_controller.ctl.timeline import as_entry, entry_text
+from vagus_controller.ctl.timeline import entry_text
 from vagus_controller.ctl.watch_state import WatchState
 from vagus_controller.models.hours import with_zone
 from vagus_controller.models.records import Severity
@@ -140,7 +139,7 @@ def _incident_lines(fleet: FleetView, age: float, limit: int, symbols: Symbols) 
 
 def _quorum_lines(fleet: FleetView, width: int, height: int, symbols: Symbols) -> list[Text]:
     quorum = fleet.quorum
-    severity = quorum_severity(quorum)
+    severity = quorum.severity
     if not quorum.members and not quorum.voters:
         return [text(f"QUORUM  {quorum.verdict.reason}")]
     leader = f"{quorum.leader} leads" if quorum.leader else "no leader"
@@ -154,9 +153,9 @@ def _quorum_lines(fleet: FleetView, width: int, height: int, symbols: Symbols) -
     if quorum.verdict.severity is not Severity.OK:
         lines += _wrap_lines(quorum.verdict.reason, width, 2)
     details = [
-        f"{symbols.severity[member_severity(member)]} {member.node}: {_describe_member(fleet, member)}"
+        f"{symbols.severity[member.severity]} {member.node}: {_describe_member(fleet, member)}"
         for member in quorum.members
-        if member_severity(member) is not Severity.OK or height >= _TALL_HEIGHT
+        if member.severity is not Severity.OK or height >= _TALL_HEIGHT
     ]
     details += _slow_disk_warnings(quorum)
     if details:
@@ -175,9 +174,7 @@ def _describe_margin(quorum: QuorumView) -> str:
 
 def _describe_member(fleet: FleetView, member: MemberView) -> str:
     liveness = next((node.liveness.state for node in fleet.nodes if node.name == member.node), "")
-    # An older controller sends no severity. vagusctl then derives the member's symbol from the last report, so the text
-    # must describe the last report too.
-    if liveness in _GONE_MEMBER and member.severity is not None:
+    if liveness in _GONE_MEMBER:
         return _GONE_MEMBER[liveness]
     etcd = member.etcd
     if etcd is None:
@@ -206,7 +203,7 @@ def _slow_disk_warnings(quorum: QuorumView) -> list[str]:
 def _section_lines(
     state: WatchState, fleet: FleetView, width: int, room: int, now: float, at: float, symbols: Symbols
 ) -> list[Text]:
-    entries = state.timeline if state.timeline is not None else tuple(map(as_entry, state.entries))
+    entries = state.timeline
     wants = [max(len(fleet.pairs), 1), max(len(fleet.nodes), 1), max(len(entries), 1)]
     # Each section needs four lines: a heading and three rows. Leave out the sections that do not fit.
     count = max(min(len(wants), room // 4), 0)

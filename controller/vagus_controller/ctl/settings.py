@@ -31,8 +31,7 @@ class VersionRow(Struct):
     at: float
     who: str
     what: str
-    # Controllers before release 0.7 send no summary.
-    summary: str = ""
+    summary: str
 
 
 class TomlExport(Struct):
@@ -117,7 +116,7 @@ def channel_body(
 
 
 def warn_unmatched(context: typer.Context) -> None:
-    # Print the controller's warnings about its settings. Ignore errors, because older controllers lack this API route.
+    # Print the controller's warnings about its settings. Ignore errors, because the change itself has succeeded.
     with suppress(CtlError):
         for warning in decode(api_client(context).request("GET", "/settings/warnings"), list[str]):
             print_wrapped(new_console(stderr=True), f"warning: {warning}")

@@ -39,7 +39,7 @@ Frugal = Annotated[
 
 
 def upgrade_permission(*, allow: bool) -> dict[str, bool]:
-    """Tell the user what the option grants, and return its request field, which controllers before 0.8 reject."""
+    """Tell the user what the option grants, and return its request field."""
     if allow and sys.stderr.isatty():
         typer.echo("This line lets the controller install releases as root on its machines.", err=True)
     return {"allow_upgrades": True} if allow else {}

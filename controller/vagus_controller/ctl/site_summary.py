@@ -13,7 +13,7 @@ from vagus_controller.ctl.client import CtlError
 from vagus_controller.ctl.grid import TableColumn
 from vagus_controller.ctl.output import UNLIMITED_WIDTH
 from vagus_controller.ctl.prose import print_wrapped
-from vagus_controller.ctl.ratings import node_label, node_severity
+from vagus_controller.ctl.ratings import node_label
 from vagus_controller.ctl.styles import text
 from vagus_controller.ctl.tables import table
 from vagus_controller.models.names import same_name
@@ -53,12 +53,12 @@ def at_site(nodes: Sequence[NodeView], site: str) -> list[NodeView]:
 def print_sites(console: Console, nodes: Sequence[NodeView]) -> None:
     """Print a row for each site with a problem, and one paragraph for the healthy sites."""
     sites: defaultdict[str, list[NodeView]] = defaultdict(list)
-    for node in sorted(nodes, key=lambda node: (-rank(node_severity(node)), node.site)):
+    for node in sorted(nodes, key=lambda node: (-rank(node.severity), node.site)):
         sites[node.site or _NO_SITE].append(node)
     rows, healthy = [], []
     for site, members in sites.items():
-        if troubled := [node for node in members if node_severity(node) is not Severity.OK]:
-            name = text(site, worst(map(node_severity, troubled)))
+        if troubled := [node for node in members if node.severity is not Severity.OK]:
+            name = text(site, worst(node.severity for node in troubled))
             labels = join_limited(dict.fromkeys(map(node_label, troubled)), 2)
             rows.append((name, str(len(members) - len(troubled)), str(len(troubled)), labels))
         else:

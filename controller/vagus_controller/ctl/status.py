@@ -10,7 +10,6 @@ from rich.console import Console
 
 from vagus_controller.ctl.fault_lines import fleet_faults, print_faults
 from vagus_controller.ctl.prose import NO_ACTION, explain, heading, hint, print_wrapped, with_stop
-from vagus_controller.ctl.ratings import is_stale, path_severity
 from vagus_controller.ctl.site_summary import MAX_ROWS, should_shorten
 from vagus_controller.ctl.tables import duration, format_time, print_links, print_verdicts
 from vagus_controller.models.guide import GuideView
@@ -25,10 +24,8 @@ _URGENT: Final = (Severity.WARNING, Severity.CRITICAL)
 
 def print_status(console: Console, fleet: FleetView, *, verbose: bool = False) -> None:
     print_overview(console, fleet, every=verbose)
-    # Controllers before release 0.3 send no faults, so their findings are the only explanation.
-    if verbose or (not fleet.faults and fleet.severity in _URGENT):
-        _print_evidence(console, fleet)
     if verbose:
+        _print_evidence(console, fleet)
         broker = f"Its broker is {fleet.broker}." if fleet.broker else "It has no broker."
         hint(
             console,
@@ -114,10 +111,8 @@ def _scope(view: PauseView | WindowView | Mute) -> str:
 def _print_evidence(console: Console, fleet: FleetView) -> None:
     verdicts: list[VerdictView] = [fleet.observer, fleet.quorum.verdict]
     for node in fleet.nodes:
-        verdicts += (node.liveness,) if is_stale(node) else node.verdicts
-    verdicts += [
-        replace(path.verdict, severity=path_severity(pair, path)) for pair in fleet.pairs for path in pair.paths
-    ]
+        verdicts += (node.liveness,) if node.stale else node.verdicts
+    verdicts += [replace(path.verdict, severity=path.severity) for pair in fleet.pairs for path in pair.paths]
     if urgent := [verdict for verdict in verdicts if verdict.severity in _URGENT]:
         heading(console, "Findings")
         print_verdicts(console, urgent, evidence=False)

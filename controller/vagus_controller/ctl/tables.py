@@ -12,7 +12,7 @@ from rich.text import Text
 from vagus_controller.ctl import grid
 from vagus_controller.ctl.grid import TableColumn
 from vagus_controller.ctl.prose import print_wrapped
-from vagus_controller.ctl.ratings import path_severity, state_label
+from vagus_controller.ctl.ratings import state_label
 from vagus_controller.ctl.styles import text
 from vagus_controller.models import durations
 from vagus_controller.models.phrases import count, join_limited, limit_lines, path_label, path_name, rescued_packets
@@ -155,7 +155,7 @@ def _link_row(pair: PairView, path: PathView) -> tuple[Text | str, ...]:
     return (
         pair.name if path is pair.paths[0] else "",
         f"{path_label(path.path)} (metered)" if path.metered else path_label(path.path),
-        text(state_label(path.verdict.state), path_severity(pair, path)),
+        text(state_label(path.verdict.state), path.severity),
         _role(pair, path),
         transport(path) or ABSENT,
         duration(worst_measurement(path, "rtt_s")) if is_measured else ABSENT,

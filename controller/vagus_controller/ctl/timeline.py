@@ -38,20 +38,6 @@ def entry_text(entry: TimelineEntry) -> Text:
     return Text().append(text(f"{entry.title}: ").plain, "bold").append_text(content)
 
 
-def as_entry(row: EventEntry | LedgerEntry) -> TimelineEntry:
-    """Return an entry for a single row. This is for controllers before release 0.4, which have no timeline."""
-    is_event = isinstance(row, EventEntry)
-    return TimelineEntry(
-        key=f"{'event' if is_event else 'ledger'}-{row.id}",
-        at=row.at,
-        kind=row.kind if isinstance(row, EventEntry) else row.action,
-        subject=row.subject,
-        title=row.subject,
-        text=row.text if isinstance(row, EventEntry) else _describe_decision(row),
-        severity=row.severity if isinstance(row, EventEntry) else Severity.INFO,
-    )
-
-
 def _part_text(row: EventEntry | LedgerEntry) -> Text:
     details = row.text if isinstance(row, EventEntry) else "; ".join((_describe_decision(row), *row.evidence))
     source = f" from {row.source}" if isinstance(row, EventEntry) and row.source != "controller" else ""

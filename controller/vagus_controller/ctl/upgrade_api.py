@@ -50,7 +50,7 @@ class UpgradeApi:
                 raise
 
     def change_waiting(self, method: str, body: dict[str, object] | None = None) -> bool:
-        """Add or cancel waiting upgrades. Return False if the controller refuses, as releases before 0.8 do."""
+        """Add or cancel waiting upgrades. Return False if the controller refuses."""
         try:
             self.client.request(method, "/upgrades/waiting", body)
         except CtlError as error:

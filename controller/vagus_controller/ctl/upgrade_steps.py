@@ -7,7 +7,7 @@ from typing import Final
 
 from rich.console import Console
 
-from vagus_controller.ctl.client import ApiClient, UnknownRoute, decode
+from vagus_controller.ctl.client import ApiClient, decode
 from vagus_controller.ctl.prose import heading, hint, print_wrapped
 from vagus_controller.models.phrases import join_limited
 from vagus_controller.models.upgrades import UpgradeStepsView
@@ -16,13 +16,10 @@ from vagus_controller.models.upgrades import UpgradeStepsView
 _WAIT_S: Final = 20
 
 
-def fetch_steps(client: ApiClient, *, wait: bool = False) -> UpgradeStepsView | None:
-    """Return the steps, or None if the controller's release has none. With `wait`, let starting nodes report first."""
+def fetch_steps(client: ApiClient, *, wait: bool = False) -> UpgradeStepsView:
+    """Return the steps. With `wait`, let starting nodes report first."""
     for remaining_s in range(_WAIT_S if wait else 0, -1, -1):
-        try:
-            view = decode(client.request("GET", "/upgrades/steps"), UpgradeStepsView)
-        except UnknownRoute:
-            return None
+        view = decode(client.request("GET", "/upgrades/steps"), UpgradeStepsView)
         if view.is_complete or not remaining_s:
             break
         time.sleep(1)
@@ -44,12 +41,10 @@ def print_steps(console: Console, view: UpgradeStepsView | None) -> None:
     hint(console, f"To hide a step, run `sudo vagusctl upgrade --dismiss STEP`. STEP is {codes} or all.")
 
 
-def print_outcome(console: Console, view: UpgradeStepsView | None) -> None:
+def print_outcome(console: Console, view: UpgradeStepsView) -> None:
     """Print the steps, and say whether the list can be trusted to be complete."""
     print_steps(console, view)
-    if view is None:
-        print_wrapped(console, "The controller runs an older release, which lists no steps. Upgrade it first.")
-    elif view.unchecked:
+    if view.unchecked:
         print_wrapped(console, f"vagus cannot check {join_limited(view.unchecked)} for steps without a report.")
     elif not view.is_complete:
         print_wrapped(console, "vagus cannot check the nodes for steps, because the controller has no broker.")

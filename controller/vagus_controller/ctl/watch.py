@@ -18,20 +18,15 @@ from rich.console import Console
 from rich.live import Live
 
 from vagus_controller.ctl import incident_tables, styles, tables
-from vagus_controller.ctl.client import EXIT_FORBIDDEN, ApiClient, CtlError, UnknownRoute, decode
+from vagus_controller.ctl.client import EXIT_FORBIDDEN, ApiClient, CtlError, decode
 from vagus_controller.ctl.screen import draw
 from vagus_controller.ctl.symbols import ASCII_SYMBOLS, UNICODE_SYMBOLS
-from vagus_controller.ctl.watch_state import HistoryEntry, WatchState, apply_message, with_entries
+from vagus_controller.ctl.watch_state import WatchState, apply_message
 from vagus_controller.models.records import IncidentView, LedgerEntry
 from vagus_controller.models.views import ACCOUNT_ACTIONS, EventEntry, FleetChange, FleetView, TimelineEntry
 
 _RECONNECT_S: Final = (1.0, 2.0, 5.0, 10.0)
-_MESSAGE_TYPES: Final[dict[str, type[FleetView | FleetChange | HistoryEntry]]] = {
-    "fleet": FleetView,
-    "change": FleetChange,
-    "event": EventEntry,
-    "ledger": LedgerEntry,
-}
+_MESSAGE_TYPES: Final[dict[str, type[FleetView | FleetChange]]] = {"fleet": FleetView, "change": FleetChange}
 _INITIAL_ENTRIES: Final = 100
 # The screen is redrawn every `_REDRAW_INTERVAL_S` seconds while new data arrives. Without new data, it is redrawn every
 # `_AGE_REFRESH_S` seconds to update the displayed ages. The terminal's size is checked every `_POLL_INTERVAL_S`
@@ -101,25 +96,20 @@ def watch_lines(client: ApiClient, console: Console, *, json: bool) -> None:
 
 def watch_screen(client: ApiClient, console: Console) -> None:
     """Show the live screen until Ctrl-C or a fatal error, then restore the terminal."""
-    events = decode(client.request("GET", "/events", limit=_INITIAL_ENTRIES), list[EventEntry])
-    ledger = decode(client.request("GET", "/ledger", limit=_INITIAL_ENTRIES), list[LedgerEntry])
+    events = decode(client.request("GET", "/events", limit=1), list[EventEntry])
+    ledger = decode(client.request("GET", "/ledger", limit=1), list[LedgerEntry])
     # Start the stream after the newest entries just fetched, so that entries added in the meantime are not missed.
     last_id = f"{events[0].id if events else 0}-{ledger[0].id if ledger else 0}"
     queue: Queue[_Update] = Queue(1000)
     history_changed = threading.Event()
-    try:
-        timeline = _fetch_timeline(client)
-    except UnknownRoute:
-        timeline = None
-    else:
-        threading.Thread(target=_follow_timeline, args=(client, history_changed, queue), daemon=True).start()
+    state = WatchState(timeline=_fetch_timeline(client), last_message_at=time.monotonic())
+    threading.Thread(target=_follow_timeline, args=(client, history_changed, queue), daemon=True).start()
     threading.Thread(target=_read_stream, args=(client, last_id, history_changed, queue), daemon=True).start()
     for signum in (signal.SIGTERM, signal.SIGHUP):
         signal.signal(signum, lambda signum, _: sys.exit(128 + signum))
     symbols = (
         UNICODE_SYMBOLS if "utf" in console.encoding.lower() and os.environ.get("TERM") != "linux" else ASCII_SYMBOLS
     )
-    state = with_entries(WatchState(timeline=timeline, last_message_at=time.monotonic()), [*events, *ledger])
     drawn, drawn_at, size = None, 0.0, console.size
     with Live(console=console, screen=True, auto_refresh=False, redirect_stdout=False, redirect_stderr=False) as live:
         while True:

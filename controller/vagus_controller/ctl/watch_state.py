@@ -5,19 +5,13 @@ This module does no I/O. All times are monotonic.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Mapping
 from operator import attrgetter
-from typing import Final
 
 from msgspec import Struct
 from msgspec.structs import replace
 
-from vagus_controller.models.records import LedgerEntry
-from vagus_controller.models.views import ACCOUNT_ACTIONS, EventEntry, FleetChange, FleetView, TimelineEntry
-
-HistoryEntry = EventEntry | LedgerEntry
-
-_MAX_ENTRIES: Final = 200
+from vagus_controller.models.views import FleetChange, FleetView, TimelineEntry
 
 
 class WatchState(Struct, frozen=True, kw_only=True):
@@ -33,31 +27,21 @@ class WatchState(Struct, frozen=True, kw_only=True):
     head_at: float = 0.0
     nodes_at: Mapping[str, float] = {}
     pairs_at: Mapping[str, float] = {}
-    # Recent events, decisions and commands, newest first.
-    entries: tuple[HistoryEntry, ...] = ()
-    # The same history with one entry per occurrence, or None if the controller is too old to provide that.
-    timeline: tuple[TimelineEntry, ...] | None = None
+    # The recent history, newest first.
+    timeline: tuple[TimelineEntry, ...] = ()
     last_message_at: float = 0.0
     connection_error: str = ""
 
 
-def apply_message(state: WatchState, message: FleetView | FleetChange | HistoryEntry | None, now: float) -> WatchState:
-    """Return the state with one stream message applied. A `message` of None is a keepalive and carries no data."""
+def apply_message(state: WatchState, message: FleetView | FleetChange | None, now: float) -> WatchState:
+    """Return the state with one stream message applied. A `message` of None only shows that the stream is alive."""
     state = replace(state, last_message_at=now, connection_error="")
     match message:
         case FleetView():
             return _with_fleet(state, message, message, now)
         case FleetChange() if state.fleet is not None:
             return _with_fleet(state, apply_change(state.fleet, message), message, now)
-        case EventEntry() | LedgerEntry():
-            return with_entries(state, (message,))
     return state
-
-
-def with_entries(state: WatchState, entries: Iterable[HistoryEntry]) -> WatchState:
-    fresh = [entry for entry in entries if not (isinstance(entry, LedgerEntry) and entry.action in ACCOUNT_ACTIONS)]
-    newest_first = sorted((*fresh, *state.entries), key=attrgetter("at"), reverse=True)
-    return replace(state, entries=tuple(newest_first[:_MAX_ENTRIES]))
 
 
 def apply_change(fleet: FleetView, change: FleetChange) -> FleetView:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from operator import attrgetter
 from typing import Final
 
 from rich.console import Console
@@ -13,13 +12,13 @@ from vagus_controller.ctl.fault_lines import ignored_faults, node_faults, print_
 from vagus_controller.ctl.grid import TableColumn
 from vagus_controller.ctl.prose import NO_ACTION, explain, heading, hint, print_doubts, print_wrapped, with_stop
 from vagus_controller.ctl.quorum import print_quorum
-from vagus_controller.ctl.ratings import health_caveat, is_stale, node_severity
+from vagus_controller.ctl.ratings import health_caveat
 from vagus_controller.ctl.status import print_overview
 from vagus_controller.ctl.tables import duration, print_copies, print_links, print_verdicts, table
-from vagus_controller.ctl.timeline import as_entry, print_timeline
+from vagus_controller.ctl.timeline import print_timeline
 from vagus_controller.models.phrases import path_name, rescued_packets, sentence
-from vagus_controller.models.records import IncidentView, LedgerEntry, Severity
-from vagus_controller.models.views import CheckView, EventEntry, FleetView, NodeView, PairView, TimelineEntry, WhyView
+from vagus_controller.models.records import IncidentView, Severity
+from vagus_controller.models.views import CheckView, FleetView, NodeView, PairView, WhyView
 
 _RECENT_ENTRIES: Final = 5
 
@@ -29,7 +28,7 @@ def print_why(console: Console, view: WhyView, fleet: FleetView, *, verbose: boo
     if node := next((node for node in fleet.nodes if node.name == view.subject and kinds != {"quorum"}), None):
         _print_node(console, node, fleet, verbose=verbose)
     elif view.pairs:
-        _print_pair(console, view.pairs[0], view.at or fleet.at)
+        _print_pair(console, view.pairs[0], view.at)
     elif kinds == {"quorum"}:
         print_quorum(console, fleet)
     elif kinds:
@@ -42,7 +41,7 @@ def print_why(console: Console, view: WhyView, fleet: FleetView, *, verbose: boo
             _print_incident(console, incident, verbose=verbose)
     if verbose:
         _print_evidence(console, view)
-    if entries := _timeline(view):
+    if entries := view.timeline:
         heading(console, "Recent history")
         print_timeline(console, entries if verbose else entries[:_RECENT_ENTRIES], verbose=verbose)
     if not verbose:
@@ -55,10 +54,10 @@ def _print_node(console: Console, node: NodeView, fleet: FleetView, *, verbose: 
     troubled = pair_text.troubled(pairs)
     if entries := node_faults(fleet, node):
         print_faults(console, entries)
-    elif node_severity(node) is not Severity.OK:
-        verdicts = (node.liveness,) if is_stale(node) else node.verdicts
+    elif node.severity is not Severity.OK:
+        verdicts = (node.liveness,) if node.stale else node.verdicts
         reasons = (sentence(each.reason, {node.name}) for each in verdicts if each.severity is not Severity.OK)
-        explain(console, f"{node.name} needs attention.", node_severity(node), *reasons)
+        explain(console, f"{node.name} needs attention.", node.severity, *reasons)
     elif troubled:
         print_wrapped(console, f"{node.name} is healthy, but not all of its links are.")
     else:
@@ -123,8 +122,3 @@ def _print_checks(console: Console, checks: Sequence[CheckView]) -> None:
     columns = (TableColumn("check"), TableColumn("result"), TableColumn("details", wraps=True))
     rows = [(check.what, "" if check.result == "info" else check.result, check.text) for check in checks]
     table(console, columns, rows, "")
-
-
-def _timeline(view: WhyView) -> Sequence[TimelineEntry]:
-    rows: list[EventEntry | LedgerEntry] = [*view.ledger, *view.events]
-    return view.timeline or sorted(map(as_entry, rows), key=attrgetter("at"), reverse=True)

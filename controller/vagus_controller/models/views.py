@@ -67,10 +67,10 @@ class HealthFaultView(View, frozen=True, kw_only=True):
 
     `title` names the fault and its node. `detail` adds the measurements and the effect, and `advice` says what to do.
     `text` has the measurements and the advice in one line. `incident` is the number of the fault's open incident, once
-    there is one. Controllers before release 0.7 send only the first four fields.
+    there is one.
 
     `rule` is the name of the health rule that would ignore just this fault. For an ignored fault, it names the rule
-    that does so. Controllers before release 0.8 do not send it.
+    that does so.
     """
 
     code: str
@@ -122,8 +122,8 @@ class NodeView(View, frozen=True, kw_only=True):
     machine: VerdictView | None = None
     relaying: tuple[RelayView, ...] = ()
     # `severity` rates the node's worst problem. This includes fleet-wide problems that the node causes. `label` names
-    # the worst problem in a word or two. Controllers before release 0.4 do not send `severity` or any later field.
-    severity: Severity | None = None
+    # the worst problem in a word or two.
+    severity: Severity = Severity.UNKNOWN
     label: str = ""
     # Whether the node has stopped, is down or has long been silent. If so, `report`, `load` and `machine` describe its
     # last known state and must not be shown as current.
@@ -217,7 +217,7 @@ class AgentView(View, frozen=True, kw_only=True):
     services: ActiveServices | None = None
     # The containers and user services, or None if they are unknown.
     workloads: tuple[Workload, ...] | None = None
-    # The names of the board and the operating system, and the kernel's release. Agents up to release 0.8 send none.
+    # The names of the board and the operating system, and the kernel's release.
     model: str = ""
     os: str = ""
     kernel: str = ""
@@ -256,8 +256,8 @@ class PathView(View, frozen=True, kw_only=True):
     # Whether some or all of the pair's traffic would be lost on this path.
     unusable: bool = False
     # How serious the path's state is for the pair's traffic. A dead path that the pair does not need is only a warning
-    # here, although its `verdict` is critical. Controllers before release 0.4 leave this None.
-    severity: Severity | None = None
+    # here, although its `verdict` is critical.
+    severity: Severity = Severity.UNKNOWN
 
 
 class MoveWarning(View, frozen=True, kw_only=True):
@@ -298,7 +298,7 @@ class CopiesView(View, frozen=True, kw_only=True):
     ends: tuple[CopyEnd, CopyEnd]
 
 
-# Do not add values here or to `FaultKind`: the vagusctl of release 0.4 rejects a response with an unknown one.
+# Do not add values here or to `FaultKind`: the vagusctl of release 0.9 rejects a response with an unknown one.
 PairState = Literal[
     "ok",
     "unprotected",
@@ -356,16 +356,14 @@ class PairView(View, frozen=True, kw_only=True):
     # The pair's nodes that are unreachable altogether. Their pairs are counted apart from those that are cut off.
     unreachable: tuple[str, ...] = ()
     # `status_severity` rates only two things: which path the traffic uses, and whether the traffic can move. `severity`
-    # also includes the health of each path. Controllers before release 0.4 leave both None.
-    severity: Severity | None = None
-    status_severity: Severity | None = None
+    # also includes the health of each path.
+    severity: Severity = Severity.UNKNOWN
+    status_severity: Severity = Severity.UNKNOWN
     # The web page rates the whole network by the worst `network_severity` of its pairs. Unlike `severity`, this rating
-    # also counts a standby path that is missing or not proven to work. Controllers before release 0.4 leave this None.
-    network_severity: Severity | None = None
-    # Controllers before release 0.4 leave this None.
+    # also counts a standby path that is missing or not proven to work.
+    network_severity: Severity = Severity.UNKNOWN
     copies: CopiesView | None = None
-    # Controllers before release 0.4 leave this None.
-    summary: SummaryView | None = None
+    summary: SummaryView
     drawn_s: float = 0.0
 
     @property
@@ -377,9 +375,8 @@ class MemberView(View, frozen=True, kw_only=True):
     node: str
     etcd: Etcd | None
     age_s: float | None
-    # The member's health. If its node is down or offline, the last report in `etcd` does not count. Controllers before
-    # release 0.4 do not send `severity` or any later field.
-    severity: Severity | None = None
+    # The member's health. If its node is down or offline, the last report in `etcd` does not count.
+    severity: Severity = Severity.UNKNOWN
     # A disk of the node that is busy enough to delay etcd, and the fraction of the time that the disk is busy.
     busy_disk: str = ""
     busy_share: float | None = None
@@ -398,9 +395,9 @@ class QuorumView(View, frozen=True, kw_only=True):
     members: tuple[MemberView, ...]
     leader_changes_1h: int
     # `margin_severity` rates only `margin`. `severity` is the verdict's severity, raised to a warning if a healthy
-    # cluster would not survive one more failure. Controllers before release 0.4 leave both None.
-    severity: Severity | None = None
-    margin_severity: Severity | None = None
+    # cluster would not survive one more failure.
+    severity: Severity = Severity.UNKNOWN
+    margin_severity: Severity = Severity.UNKNOWN
 
 
 class WindowView(View, frozen=True, kw_only=True):
@@ -620,8 +617,8 @@ class FleetView(View, frozen=True, kw_only=True):
     # The current problems, one per cause, most severe first. `summary` is built from the first three.
     faults: tuple[FaultView, ...] = ()
     # Rates whether this controller is free to move traffic: info on a standby, and a warning during a pause or a
-    # maintenance window. Controllers before release 0.4 leave this None.
-    failover_severity: Severity | None = None
+    # maintenance window.
+    failover_severity: Severity = Severity.UNKNOWN
     # Whether every node only monitors, so that no traffic fails over.
     monitor_only: bool = False
     # The mutes that apply now. They hold back notifications, but do not affect failover.
@@ -714,7 +711,7 @@ class WhyView(View, frozen=True, kw_only=True):
     """The explanation of a subject's state: the current verdicts, and the past decisions and events, newest first.
 
     For a pair, `checks` lists the failover policy's checks in order. `incidents` are the open incidents that involve
-    the subject. `at` is the time of this response. Older controllers leave `at` at 0.0.
+    the subject. `at` is the time of this response.
     """
 
     subject: str
@@ -725,7 +722,7 @@ class WhyView(View, frozen=True, kw_only=True):
     incidents: tuple[IncidentView, ...] = ()
     ledger: list[LedgerEntry]
     events: list[EventEntry]
-    # The recent history, with one entry per occurrence. Controllers before release 0.4 leave this empty.
+    # The recent history, with one entry per occurrence.
     timeline: tuple[TimelineEntry, ...] = ()
 
 

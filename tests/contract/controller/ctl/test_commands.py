@@ -68,7 +68,7 @@ def test_status_lists_pauses_and_maintenance_windows(api_server: ApiServer, ctl:
 
 
 def test_nodes_links_and_quorum_commands_list_every_entry(api_server: ApiServer, ctl: CtlRunner) -> None:
-    view = api_server.operator.view = samples.troubled()
+    view = api_server.operator.view = samples.rated(samples.troubled())
     nodes = ctl("nodes").stdout
     assert all(node.name in nodes and node.site in nodes for node in view.nodes)
     links = ctl("links").stdout
@@ -449,32 +449,6 @@ def test_error_hints_at_wrong_url_when_server_is_not_a_controller(ctl: CtlRunner
         finally:
             server.shutdown()
             thread.join()
-
-
-def test_status_and_events_work_without_the_routes_of_release_0_4(ctl: CtlRunner) -> None:
-    responses = {"fleet": samples.healthy(), "events": samples.events()}
-
-    class OldControllerHandler(BaseHTTPRequestHandler):
-        def do_GET(self) -> None:
-            response = responses.get(self.path.partition("?")[0].removeprefix("/api/v1/"))
-            self.send_response(200 if response else 404)
-            self.end_headers()
-            self.wfile.write(msgspec.json.encode(response or {"detail": "nothing is served here"}))
-
-        def log_message(self, *_: object) -> None:
-            pass
-
-    with HTTPServer(("127.0.0.1", 0), OldControllerHandler) as server:
-        thread = threading.Thread(target=server.serve_forever)
-        thread.start()
-        try:
-            url = f"http://127.0.0.1:{server.server_port}"
-            status, events = ctl("status", VAGUS_URL=url), ctl("events", VAGUS_URL=url)
-        finally:
-            server.shutdown()
-            thread.join()
-    assert (status.returncode, status.stderr) == (0, "")
-    assert all(event.text in events.stdout for event in samples.events())
 
 
 def test_vagusctl_explains_an_unknown_api_route_and_an_http_redirect(ctl: CtlRunner) -> None:

@@ -107,7 +107,7 @@ def test_watch_redraws_when_the_fleet_changes_or_the_terminal_is_resized(
     assert "Before anybody looked" in watcher.screen
     assert "✓ live" in watcher.screen
 
-    api_server.publish("fleet", samples.troubled())
+    api_server.publish("fleet", samples.rated(samples.troubled()))
     watcher.wait_for("PAUSED  site lisbon")
     moved = next(pair for pair in samples.troubled().pairs if pair.assigned == "backup")
     [line] = [line for line in watcher.screen.splitlines() if line.startswith(moved.name)]
@@ -157,7 +157,7 @@ def test_watch_with_unknown_token_fails_before_entering_full_screen(
 
 def test_watch_respects_the_no_color_variable(api_server: ApiServer, terminal: Callable[..., Terminal]) -> None:
     watcher = terminal("watch", NO_COLOR="1")
-    api_server.publish("fleet", samples.troubled())
+    api_server.publish("fleet", samples.rated(samples.troubled()))
     watcher.wait_for("PAUSED  site lisbon")
     assert not re.search(r"\x1b\[[0-9;]*\b(3[0-7]|9[0-7]|38)\b[0-9;]*m", watcher.raw)
 

@@ -16,7 +16,7 @@ from vagus_controller.ctl.incident_tables import print_incident
 from vagus_controller.ctl.node_columns import print_nodes
 from vagus_controller.ctl.status import print_status
 from vagus_controller.models.records import IncidentView
-from vagus_controller.models.views import FleetView, HealthFaultView, NodeView
+from vagus_controller.models.views import FleetView, NodeView
 
 JOBS = tuple(f"backup-{number}.service" for number in range(6))
 
@@ -80,19 +80,3 @@ def test_name_that_looks_like_an_option_can_be_ignored(fleet: SimulatedFleet) ->
     node = replace(node, health=(replace(node.health[0], subject="-a b.mount", rule=""),))
     [entry] = node_faults(replace(fleet.view(), faults=()), node)
     assert "`sudo vagusctl health ignore --node tokyo-1 -- '-a b.mount'`" in entry.details[-1]
-
-
-def test_faults_from_a_controller_of_release_0_6_are_shown(fleet: SimulatedFleet) -> None:
-    view, incident = fleet.view(), disk_incident(fleet)
-    node = node_of(view, "berlin-1")
-    health = tuple(
-        HealthFaultView(code=each.code, subject=each.subject, severity=each.severity, text=each.text)
-        for each in node.health
-    )
-    disk, k3s = paragraphs(print_faults, node_faults(view, replace(node, health=health)))
-    assert "sudo du" in disk
-    assert "journalctl" in k3s
-    troubles = tuple(replace(each, name="", title="", detail="", advice="") for each in incident.troubles)
-    shown = paragraphs(print_incident, replace(incident, troubles=troubles), view.faults)
-    assert "sudo du" in shown[0]
-    assert shown[1] == f"Cause {incident.why}"

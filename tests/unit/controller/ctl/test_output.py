@@ -17,7 +17,6 @@ from rich.console import Console
 from browser import samples
 from browser.reference_fleet import THREE
 from browser.scenes import node_cut, run_scene
-from unit.controller.ctl.old_controller import from_release_0_3
 from vagus_controller.ctl.moves import print_drills
 from vagus_controller.ctl.node_columns import print_nodes
 from vagus_controller.ctl.pairs import print_pairs
@@ -126,14 +125,6 @@ def test_guide_shows_the_next_step_until_there_is_none() -> None:
     guide = GuideView(active=True, steps=(replace(step, done=True), step), next=step)
     assert shown(print_guide, guide)[1:4] == ["Next step (1 of 2 steps done)", step.text, f"  {step.command}"]
     assert shown(print_guide, replace(guide, next=None)) == []
-
-
-def test_older_controller_gets_an_explanation_and_no_false_reassurance(cut: FleetView) -> None:
-    fleet = replace(from_release_0_3(cut), faults=())
-    assert "Findings" in shown(print_status, fleet)
-    for lines in (shown(print_pairs, fleet.pairs), shown(print_why, why(fleet, "austin-1--tokyo-1"), fleet)):
-        assert "Traffic between austin-1 and tokyo-1 is on the backup. The state of Tailscale is 'down'." in lines
-        assert f"  {NO_ACTION}" not in lines
 
 
 @pytest.mark.slow

@@ -16,9 +16,10 @@ from seed_share import examples
 from vagus_controller.ctl.node_columns import print_nodes
 from vagus_controller.ctl.screen import allocate_lines, draw
 from vagus_controller.ctl.symbols import ASCII_SYMBOLS, UNICODE_SYMBOLS, Symbols
-from vagus_controller.ctl.watch_state import WatchState, apply_message, with_entries
+from vagus_controller.ctl.watch_state import WatchState, apply_message
 from vagus_controller.models.records import IncidentBrief, Severity
 from vagus_controller.models.views import FleetView
+from vagus_controller.views.timeline import build_timeline
 
 AT = samples.AT
 
@@ -44,9 +45,8 @@ def bad_hour() -> FleetView:
 
 def watch_state(fleet: FleetView) -> WatchState:
     """Return the state of `vagusctl watch` after it received `fleet` at the time 100 s."""
-    return with_entries(
-        apply_message(WatchState(), samples.rated(fleet), 100.0), [*samples.events(), *samples.ledger()]
-    )
+    timeline = tuple(build_timeline(samples.events(), samples.ledger()))
+    return apply_message(WatchState(timeline=timeline), samples.rated(fleet), 100.0)
 
 
 def render_screen(
@@ -92,10 +92,9 @@ def test_fleet_with_many_problems_is_shown_completely_at_every_screen_size(width
     assert "QUORUM ✓ healthy; 3/3 answer, 1 may fail; pi-berlin leads, term 7; 0 changes/h" in screen
     assert all(pair.name in screen for pair in bad_hour().pairs)
     assert all(f"\n{node.name} " in screen for node in bad_hour().nodes)
-    assert "load spike: 6.3 tasks per core" in screen
-    # Even the smallest screen has room for the five newest events and decisions.
-    assert "traffic is on the backup at both ends, 0.2" in screen
-    assert "pi-osaka--vps-fra: failover by brain-1 (both ends applied" in screen
+    assert "Load spike: 6.3 tasks per core" in screen
+    # Even the smallest screen has room for the newest entries.
+    assert "pi-osaka ↔ 3 peers: Failover: the overlay is down from both ends" in screen
 
 
 def test_link_row_shows_the_path_in_use_and_whether_the_backup_works() -> None:

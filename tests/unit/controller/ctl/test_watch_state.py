@@ -73,15 +73,3 @@ def test_keepalive_clears_connection_error_without_refreshing_data() -> None:
 def test_delta_before_the_first_snapshot_is_ignored() -> None:
     change = FleetChange(head=replace(samples.healthy(), nodes=(), pairs=()), pairs=samples.healthy().pairs)
     assert apply_message(WatchState(), change, 1.0).fleet is None
-
-
-def test_event_list_is_newest_first_limited_and_omits_sign_ins() -> None:
-    state = WatchState()
-    for number in range(300):
-        state = apply_message(state, samples.event(number, "pi-1", "news", samples.Severity.INFO), 1.0)
-    assert state.entries[0].id == 299
-    assert len(state.entries) == 200
-    signed_in = apply_message(state, samples.ledger_entry(900, "sign-in", "ines", "", ""), 1.0)
-    assert signed_in.entries == state.entries
-    decided = apply_message(state, samples.ledger_entry(900, "failover", "a--b", "dead", "done"), 1.0)
-    assert decided.entries[0].id == 900

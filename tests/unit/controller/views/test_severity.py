@@ -165,7 +165,12 @@ def test_node_is_sent_to_the_page_as_soon_as_it_has_a_fault_even_in_a_large_flee
     ("pair", "severity"),
     [
         pytest.param(HEALTHY, OK, id="healthy"),
-        pytest.param(replace(HEALTHY, paths=HEALTHY.paths[:1]), INFO, id="no standby"),
+        pytest.param(replace(HEALTHY, paths=HEALTHY.paths[:1]), OK, id="only monitored"),
+        pytest.param(
+            replace(HEALTHY, paths=HEALTHY.paths[:1], summary=replace(HEALTHY.summary, state="unprotected")),
+            INFO,
+            id="no standby",
+        ),
         pytest.param(replace(MOVED, paths=HEALTHY.paths), INFO, id="waiting to fail back"),
         pytest.param(
             replace(HEALTHY, paths=(HEALTHY.paths[0], replace(HEALTHY.paths[1], proven=False))),
