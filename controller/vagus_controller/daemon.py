@@ -58,7 +58,7 @@ from vagus_controller.models.records import (
 from vagus_controller.mqtt import redirects
 from vagus_controller.mqtt.broker_saves import BrokerSaves
 from vagus_controller.mqtt.client import BrokerSession
-from vagus_controller.mqtt.decompression import ReportExpander
+from vagus_controller.mqtt.decompression import deliver
 from vagus_controller.mqtt.home_assistant import HomeAssistant
 from vagus_controller.notify import resolver
 from vagus_controller.notify.heartbeat import HeartbeatSender
@@ -225,14 +225,13 @@ class Controller:
         self._deliveries = SavedDeliveries(self._store, self.notifications.dispatcher, self._heartbeat, self.clock)
         self._home_assistant = HomeAssistant(config.fleet, config.home_assistant, self._publish_retained)
         self._broker_saves = BrokerSaves(config.http.accounts)
-        self._expander = ReportExpander(self._engine, lambda topic, payload: self.broker.publish(topic, payload, qos=0))
         self._schedule = DrillSchedule(config.drill.schedule) if config.drill.schedule else None
         self.broker = BrokerSession(
             with_standbys(config),
             client_id=f"vagus-{config.fleet}-{config.name}-{session[:6]}",
             subscriptions=(
                 *topics.controller_subscriptions(config.fleet),
-                *self._expander.subscriptions,
+                (topics.compressed(config.fleet, "+"), 0),
                 *self._home_assistant.subscriptions,
                 *self._replica.subscriptions,
             ),
@@ -280,8 +279,8 @@ class Controller:
         self._broker_saves.on_message(topic)
         if self._replica.receive(topic, payload):
             return
-        if not (self._expander.receive(topic, payload, monotonic()) or self._home_assistant.receive(topic, payload)):
-            self._engine.on_message(topic, payload, monotonic())
+        if not self._home_assistant.receive(topic, payload):
+            deliver(self._engine, topic, payload, monotonic())
 
     def _on_session(self, connected: bool, reason: str) -> None:
         self._home_assistant.reset_session()
@@ -393,7 +392,6 @@ class Controller:
             await self.notifications.stop()
             await self._tables.flush(START_TIMEOUT_S)
             self._deliveries.save()
-            self.state.save_incidents_whole()
             self._store.stop()
 
     async def _check_files(self, accounts: asyncio.Future[None]) -> None:

@@ -23,7 +23,7 @@ from vagus_lab.harness.hosts import PathName
 from vagus_lab.harness.services import FLEET, MQTT_PORT, Settings, merge
 from vagus_lab.mosquitto import stop_loop
 from vagus_lab.polling import DEFAULT_TIMEOUT_S
-from vagus_protocol import topics
+from vagus_protocol import compression, topics
 from vagus_protocol.messages import Assignment, Desired
 from vagus_protocol.signing import node_key, open_sealed, seal
 
@@ -366,7 +366,10 @@ class ReceivedMessage(NamedTuple):
 
 
 class LabMqttClient:
-    """An external MQTT client of the lab's broker that logs in with `user`'s password."""
+    """An external MQTT client of the lab's broker that logs in with `user`'s password.
+
+    A subscription to a `report` topic also receives the compressed reports, decompressed.
+    """
 
     def __init__(self, lab: Lab, user: str = "controller", *subscribe: str) -> None:
         broker = lab.host_with_role("broker")
@@ -375,6 +378,7 @@ class LabMqttClient:
         self._port = int(lab.urls["broker"].rpartition(":")[2])
         self._lab = lab
         self._subscribe = subscribe
+        self._expands = [each.removesuffix("report") + "compressed" for each in subscribe if each.endswith("/report")]
         self._ready = threading.Event()
         self.received: list[ReceivedMessage] = []
         self.on_received: Callable[[ReceivedMessage], None] = lambda _: None
@@ -397,12 +401,18 @@ class LabMqttClient:
 
     def _on_connect(self, client: Client, *_: object) -> None:
         if self._subscribe:
-            client.subscribe([(topic, 1) for topic in self._subscribe])
+            client.subscribe([(topic, 1) for topic in {*self._subscribe, *self._expands}])
         else:
             self._ready.set()
 
     def _on_message(self, _client: Client, _data: object, message: MQTTMessage) -> None:
-        received = ReceivedMessage(message.topic, bytes(message.payload), message.retain)
+        source = topics.parse_compressed(message.topic) if self._expands else None
+        if source is None or message.topic in self._subscribe:
+            self._receive(ReceivedMessage(message.topic, bytes(message.payload), message.retain))
+        if source is not None and isinstance(report := compression.expand(message.payload), bytes):
+            self._receive(ReceivedMessage(topics.node(*source), report, message.retain))
+
+    def _receive(self, received: ReceivedMessage) -> None:
         self.received.append(received)
         self.on_received(received)
 

@@ -1,8 +1,6 @@
 """Compresses a node's large reports.
 
-The compressed bytes are wrapped in JSON, because every MQTT payload in vagus is JSON. Other programs and older
-controllers expect all reports uncompressed on the `report` topic. The active controller therefore decompresses each
-compressed report and publishes it there.
+The compressed bytes are wrapped in JSON, because every MQTT payload in vagus is JSON.
 """
 
 from __future__ import annotations

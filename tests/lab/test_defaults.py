@@ -64,7 +64,7 @@ def test_all_pairs_of_a_node_fail_over_even_if_only_one_of_them_carries_traffic(
         assert stream.connections() == 1
 
 
-def test_compressed_reports_are_also_available_as_plain_json(ten: Lab) -> None:
+def test_compression_halves_the_reports_and_loses_none(ten: Lab) -> None:
     plain, compressed = topics.node("lab", "pi03", "report"), topics.compressed("lab", "pi03")
     with LabMqttClient(ten, "controller", plain, compressed) as client:
 

@@ -7,8 +7,6 @@ from functools import partial
 from time import monotonic
 from typing import Final
 
-import msgspec
-
 from vagus_controller.core.engine import Engine
 from vagus_controller.core.moves.plans import OPEN
 from vagus_controller.history import incident_parts
@@ -18,8 +16,6 @@ from vagus_controller.history.saved_uptime import SavedUptime
 from vagus_controller.history.store import HistoryStore
 from vagus_controller.history.uptime import Uptime
 from vagus_controller.views.guide import Guide
-from vagus_protocol.json_text import from_json
-from vagus_protocol.messages import Peering
 
 log = logging.getLogger("vagus")
 
@@ -34,8 +30,6 @@ class StatePersistence:
         self._engine = engine
         self.check_uptime = Uptime()
         self._uptime = SavedUptime(store, availability, self.check_uptime)
-        self._incidents: bytes | None = None
-        self._peering = Peering()
         self._faults = OpenFaults(engine.machines, engine.certificates)
         self.guide = Guide(partial(store.save_state, "guide"))
         self._baselines_due = monotonic() + _BASELINE_SAVE_INTERVAL_S
@@ -47,7 +41,6 @@ class StatePersistence:
         self.guide.restore(load("guide"), first_start=load("controller") is None)
         if (saved := self._load_incidents()) is not None and (error := engine.incidents.restore(saved, monotonic())):
             self._skip("the saved incidents are corrupt (%s): ongoing ones will be reopened", error)
-        self._restore_peering()
         if (saved := load("controller")) is not None and (error := engine.restore(saved, monotonic())):
             self._skip("the saved state is corrupt (%s): starting from the broker's retained messages", error)
         engine.interrupted.add(self._store.open_entries(OPEN))
@@ -63,17 +56,6 @@ class StatePersistence:
         log.error(message, detail)
         self._store.report_damage(message)
 
-    def _restore_peering(self) -> None:
-        """Restore the choice of peers from its own key, because release 0.6 drops it from the engine's state."""
-        if (saved := self._store.load_state("peering")) is None:
-            return
-        try:
-            self._peering = from_json(saved, Peering)
-        except msgspec.MsgspecError as error:
-            self._skip("the saved choice of peers is corrupt (%s): using the one in the engine's state", error)
-        else:
-            self._engine.rosters.peers.adopt(self._peering)
-
     def _load_incidents(self) -> bytes | None:
         if (head := self._store.load_state("incidents")) is None:
             return None
@@ -84,12 +66,8 @@ class StatePersistence:
 
     def save_engine(self) -> None:
         self._store.save_state("controller", self._engine.dump_state(monotonic()))
-        if (peering := self._engine.rosters.peers.state) is not self._peering and peering != self._peering:
-            self._store.save_state("peering", msgspec.json.encode(peering))
-        self._peering = peering
 
     def save_incidents(self, state: bytes) -> None:
-        self._incidents = state
         # Save the open faults now too. Otherwise a power cut could keep an incident but lose its fault, and the next
         # start would announce a recovery.
         if self._faults.has_changed():
@@ -97,11 +75,6 @@ class StatePersistence:
         if self._engine.load.has_unsaved_news:
             self._store.save_state("load", self._engine.load.dump_state(monotonic()))
         self._store.save_state("incidents", state, incident_parts.split)
-
-    def save_incidents_whole(self) -> None:
-        """Save the last incident state in one piece, so that it survives a rollback to a release before 0.6."""
-        if self._incidents is not None:
-            self._store.save_state("incidents", self._incidents)
 
     def wait_for_incidents(self, timeout_s: float) -> bool:
         """Wait up to `timeout_s` for the incident state to reach the disk. Return True if the state is on disk."""

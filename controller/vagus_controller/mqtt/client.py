@@ -28,7 +28,6 @@ from typing import Any, Final
 import paho.mqtt.client as mqtt
 from paho.mqtt.enums import MQTTErrorCode
 from paho.mqtt.reasoncodes import ReasonCode
-from paho.mqtt.subscribeoptions import SubscribeOptions
 
 from vagus_controller import config
 from vagus_protocol.brokers import PING_AFTER_S, RETURN_SOON_S, Rotation
@@ -139,13 +138,6 @@ class _BufferedMqttClient(MqttConnection):
         """Return the seconds until the watchdog or MQTT's keepalive needs attention, if the connection stays idle."""
         # The keepalive stays overdue while the socket accepts no data, which must not cause a busy loop.
         return min(self.watchdog.deadline() - now, max(self._last_msg_out + self._keepalive_s - now, _POLL_S))
-
-    def subscribe_to(self, subscriptions: tuple[tuple[str, int], ...]) -> None:
-        """With MQTT 5, ask the broker not to send back the reports that this client publishes."""
-        if self._protocol != mqtt.MQTTv5:
-            self.subscribe(list(subscriptions))
-            return
-        self.subscribe([(name, SubscribeOptions(qos, noLocal=name.endswith("/report"))) for name, qos in subscriptions])
 
 
 class BrokerSession:
@@ -373,7 +365,7 @@ class BrokerSession:
         client.on_socket_close = on_close
         self._client = client
         loop.add_reader(fd, self._on_readable, client)
-        client.subscribe_to(self._subscriptions)
+        client.subscribe(list(self._subscriptions))
         if client.buffered:
             self._drain(client)
 

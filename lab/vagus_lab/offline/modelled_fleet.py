@@ -28,7 +28,7 @@ from vagus_controller.joining.settings import agent_toml
 from vagus_controller.maintenance.fleet_settings import FleetOptions, new_settings
 from vagus_controller.models.records import LedgerEntry
 from vagus_controller.models.views import FleetView
-from vagus_controller.mqtt.decompression import ReportExpander
+from vagus_controller.mqtt.decompression import deliver
 from vagus_controller.settings.loader import load
 from vagus_controller.views.snapshot import EngineSnapshot
 from vagus_lab.offline.modelled_agent import ModelledAgent
@@ -93,7 +93,6 @@ class ModelledFleet:
         """Start a new controller from the state `saved` and the broker's retained messages."""
         config = replace(self.config, name=name or self.config.name)
         self.engine = Engine(config, _KEY, f"session-{next(self._numbers)}", self, self.now)
-        self._expander = ReportExpander(self.engine, self._echo)
         self._restore(saved)
         self._set_records()
         self.engine.on_session(True, "broker", self.now)
@@ -176,8 +175,7 @@ class ModelledFleet:
         self.after(_LATENCY_S, self._measured, self._deliver, topic, payload)
 
     def _deliver(self, topic: str, payload: bytes) -> None:
-        if not self._expander.receive(topic, payload, self.now):
-            self.engine.on_message(topic, payload, self.now)
+        deliver(self.engine, topic, payload, self.now)
 
     # --- the engine's outbox -----------------------------------------------------------------------------------------
 

@@ -62,7 +62,6 @@ class RestartingController(MemoryOutbox):
         self._state.save_engine()
         self._state.save_baselines(self.now)
         self._engine.incidents.save(self.now, final=True)
-        self._state.save_incidents_whole()
         self._store.flush()
         self.crash()
 

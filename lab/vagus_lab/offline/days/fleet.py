@@ -156,7 +156,6 @@ class _ScheduledFleet(ModelledFleet):
             self._state.save_engine()
             self._state.save_baselines(self.now)
             self.engine.incidents.save(self.now, final=True)
-            self._state.save_incidents_whole()
         self._store.flush()
         self.publish(*self.engine.presence(online=False))
         self._is_running = False

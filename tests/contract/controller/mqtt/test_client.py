@@ -130,20 +130,6 @@ def test_broker_retains_the_leaders_state_message_even_at_its_maximum_size(
         asyncio.run(run())
 
 
-def test_republished_report_reaches_other_programs_but_is_not_sent_back() -> None:
-    async def run() -> None:
-        async with broker_session(local_broker(broker.port)) as (session, recorder):
-            await asyncio.wait_for(session.barrier(), DEFAULT_TIMEOUT_S)
-            assert session.publish(REPORT, b"expanded", qos=0)
-            assert session.publish(EVENT, b"after it", qos=0)
-            await recorder.until(lambda: (EVENT, b"after it", False) in recorder.messages, "message after the report")
-            assert REPORT not in [topic for topic, _, _ in recorder.messages]
-
-    with Mosquitto() as broker, MqttRecorder(broker.port, REPORT) as other:
-        asyncio.run(run())
-        assert other.wait_for(lambda message: message.topic == REPORT, "report").payload == b"expanded"
-
-
 @pytest.mark.parametrize("protocol", ["5", "3.1.1"])
 def test_payloads_arrive_intact_with_any_qos_and_properties(
     protocol: Literal["5", "3.1.1"],

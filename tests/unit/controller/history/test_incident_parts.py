@@ -94,13 +94,6 @@ def test_whole_state_is_restored_after_a_crash(
         assert restored_ids(store) == incident_ids(state)
 
 
-def test_state_is_in_one_piece_after_a_stop(states: list[bytes], opened: StoreOpener, database: DatabaseFile) -> None:
-    store = opened(database)
-    save(store, states[0]).save_incidents_whole()
-    store.stop()
-    assert database.query("select key, value from state") == [("incidents", states[0])]
-
-
 def test_damaged_part_loses_only_its_own_incident(
     states: list[bytes], opened: StoreOpener, database: DatabaseFile, caplog: pytest.LogCaptureFixture
 ) -> None:

@@ -1,11 +1,11 @@
-"""Tests that the controller processes a compressed report once, and that the leader republishes it uncompressed."""
+"""Tests that the controller processes a compressed report once."""
 
 import zlib
 
 import pytest
 
 from unit.controller.core.engine_harness import ControllerHarness
-from vagus_controller.mqtt.decompression import ReportExpander
+from vagus_controller.mqtt.decompression import deliver
 from vagus_lab.offline import messages as build
 from vagus_protocol import compression, topics
 from vagus_protocol.codec import MAX_PAYLOAD, encode
@@ -19,17 +19,15 @@ def test_dictionary_never_changes():
     assert zlib.adler32(DICTIONARY) == 0x8834FAC9
 
 
-@pytest.mark.parametrize("leads", [True, False])
-def test_compressed_report_is_processed_once_and_republished_only_by_leader(leads):
-    harness, published = ControllerHarness(), []
-    harness.engine.leadership.leads = leads
-    expander = ReportExpander(harness.engine, lambda *message: published.append(message))
+def test_compressed_report_is_processed_once_although_a_leader_of_the_previous_release_repeats_it():
+    harness = ControllerHarness()
     report = encode(build.report("a", 1000, links=harness.links("a")))
-    assert expander.receive(COMPRESSED, compression.compress(report), harness.now)
-    assert harness.engine.fleet.nodes["a"].seq == 1000
-    assert published == [(PLAIN, report)] * leads
-    assert expander.receive(PLAIN, report, harness.now), "the leader's uncompressed copy must be consumed"
-    assert not expander.receive(PLAIN, encode(build.report("a", 1001)), harness.now)
+    deliver(harness.engine, COMPRESSED, compression.compress(report), harness.now)
+    deliver(harness.engine, PLAIN, report, harness.now + 0.1)
+    node = harness.engine.fleet.nodes["a"]
+    assert (node.seq, node.report_at) == (1000, harness.now)
+    deliver(harness.engine, PLAIN, encode(build.report("a", 1001)), harness.now + 0.2)
+    assert node.seq == 1001
 
 
 @pytest.mark.parametrize(
@@ -45,12 +43,10 @@ def test_compressed_report_is_processed_once_and_republished_only_by_leader(lead
     ids=lambda value: value if isinstance(value, str) else "",
 )
 def test_invalid_compressed_report_is_dropped_with_a_warning(payload, expected):
-    harness, published, warnings = ControllerHarness(), [], []
+    harness, warnings = ControllerHarness(), []
     harness.outbox.warn = lambda *warning: warnings.append(warning)
-    expander = ReportExpander(harness.engine, lambda *message: published.append(message))
-    assert expander.receive(COMPRESSED, payload, harness.now)
-    assert expander.receive(COMPRESSED, b"", harness.now)
+    deliver(harness.engine, COMPRESSED, payload, harness.now)
+    deliver(harness.engine, COMPRESSED, b"", harness.now)
     [(source, text)] = warnings
     assert source == "a"
     assert expected in text
-    assert not published
