@@ -75,7 +75,8 @@ class ControllerProcess:
         assert self.process.poll() is None, self.log
         if not is_listening(self.port):
             return ""
-        response = httpx2.get(f"http://127.0.0.1:{self.port}/healthz", timeout=DEFAULT_TIMEOUT_S)
+        headers = {"Authorization": f"Bearer {TOKEN}"}
+        response = httpx2.get(f"http://127.0.0.1:{self.port}/healthz", headers=headers, timeout=DEFAULT_TIMEOUT_S)
         assert response.status_code != 500, self.log
         return response.text
 

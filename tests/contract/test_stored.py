@@ -16,7 +16,6 @@ import sqlite3
 import subprocess
 import sys
 import tarfile
-import urllib.request
 from pathlib import Path
 from typing import Any
 
@@ -352,8 +351,7 @@ def test_downgraded_controller_runs_and_leaves_newer_files_untouched(folder: Pat
             return [item["severity"] for item in events if wording.NEWER_FORMAT in item["text"]]
 
         until(lambda: warning_severities() == ["warning"] * 3, "three warnings about the newer format")
-        with urllib.request.urlopen(f"http://127.0.0.1:{controller.port}/healthz", timeout=10) as response:
-            notes = json.load(response)["notes"]
+        notes = record.fetch_responses(controller, ["/healthz"])["/healthz"]["notes"]
         for name, note in zip(("vagus.db", "vagus-history.db", "accounts.json"), notes, strict=True):
             assert f"{state_dir / name}: {wording.NEWER_FORMAT}" in note
             assert note in controller.log

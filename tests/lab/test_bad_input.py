@@ -12,7 +12,7 @@ import time
 from collections.abc import Callable
 from typing import Any
 from urllib.error import HTTPError
-from urllib.request import urlopen
+from urllib.request import Request, urlopen
 
 import msgspec
 
@@ -432,8 +432,9 @@ def _memory_only_events(lab: Lab) -> list[Any]:
 
 
 def _problems(lab: Lab) -> list[str]:
+    request = Request(f"{lab.urls['controller']}/healthz", headers={"Authorization": f"Bearer {lab.token}"})
     try:
-        with urlopen(f"{lab.urls['controller']}/healthz", timeout=5) as response:
+        with urlopen(request, timeout=5) as response:
             assert json.loads(response.read())["problems"] == []
             return []
     except HTTPError as error:

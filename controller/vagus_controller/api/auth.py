@@ -1,7 +1,8 @@
 """Authenticates and authorises requests, by bearer token or by session cookie.
 
 Every route requires authentication unless it sets `opt={"public": True}`. Viewers can read. Requests that change
-something require the operator role, unless the route sets `opt={"viewer": True}`.
+something require the operator role, unless the route sets `opt={"viewer": True}`. A public route can ask
+`is_signed_in` before it shows details.
 """
 
 from __future__ import annotations
@@ -151,6 +152,11 @@ def get_identity(request: ApiRequest) -> Identity:
     return caller
 
 
+def is_signed_in(request: ApiRequest) -> bool:
+    """Return whether a request to a public route has a valid token or session."""
+    return request.state.authenticate() is not None
+
+
 def can_see_accounts(request: ApiRequest) -> bool:
     """Return whether the caller may see other users' accounts and sign-ins, on any route."""
     return get_identity(request).role == "operator"
@@ -194,7 +200,9 @@ class AuthMiddleware:
     def __call__(self, app: ASGIApp) -> ASGIApp:
         async def guarded(scope: Scope, receive: Receive, send: Send) -> None:
             opt = scope["route_handler"].opt
-            if scope["type"] == ScopeType.HTTP and not opt.get("public"):
+            if opt.get("public"):
+                scope["state"]["authenticate"] = self._make_authenticator(Headers.from_scope(scope))
+            elif scope["type"] == ScopeType.HTTP:
                 headers = Headers.from_scope(scope)
                 authenticate = self._make_authenticator(headers)
                 caller = authenticate()

@@ -17,7 +17,7 @@ from litestar.response.base import ASGIResponse
 from msgspec import Meta, Struct
 
 from vagus_controller.api import metrics
-from vagus_controller.api.auth import ApiRequest, can_see_accounts
+from vagus_controller.api.auth import ApiRequest, can_see_accounts, is_signed_in
 from vagus_controller.api.paging import (
     FILTER_DEPENDENCIES,
     LINK_HEADER,
@@ -83,6 +83,7 @@ from vagus_protocol.messages import Name
 
 ProblemSource = Callable[[], list[str]]
 
+_UNNAMED_PROBLEM: Final = "sign in or send a token to see the problems"
 _WHY_HISTORY_LIMIT: Final = 20
 _MAX_PAIRS: Final = 1000
 # If a user mistypes a name, the error suggests known names. A name is suggested for containing the typed text only if
@@ -449,9 +450,14 @@ def monitoring_routes(
     checks: Callable[[], Sequence[ServiceCheckView]],
 ) -> tuple[HTTPRouteHandler, ...]:
     @get("/healthz", sync_to_thread=False, include_in_schema=False, opt={"public": True})
-    def healthz() -> Response[HealthView]:
-        current_problems = problems()
-        health = HealthView(status="trouble" if current_problems else "ok", problems=current_problems, notes=notes())
+    def healthz(request: ApiRequest) -> Response[HealthView]:
+        current_problems, current_notes = problems(), notes()
+        if not is_signed_in(request):
+            # The details name channels, nodes, users and files.
+            current_problems, current_notes = [_UNNAMED_PROBLEM] if current_problems else [], []
+        health = HealthView(
+            status="trouble" if current_problems else "ok", problems=current_problems, notes=current_notes
+        )
         return Response(health, status_code=503 if current_problems else 200)
 
     @get("/metrics", include_in_schema=False, media_type=metrics.CONTENT_TYPE)

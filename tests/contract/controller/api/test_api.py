@@ -439,13 +439,19 @@ def test_requests_without_valid_credentials_are_rejected(
     assert api_server.operator.calls == []
 
 
-def test_healthz_needs_no_token_and_reports_problems(api_server: ApiServer, anonymous: httpx2.Client) -> None:
+def test_healthz_names_problems_only_to_those_who_sign_in(
+    api_server: ApiServer, anonymous: httpx2.Client, client: httpx2.Client
+) -> None:
     response = anonymous.get("/healthz")
     assert (response.status_code, response.json()) == (200, {"status": "ok", "problems": [], "notes": []})
     api_server.notes.append("charts are kept elsewhere")
     assert anonymous.get("/healthz").status_code == 200
     api_server.problems.append("no broker session")
-    response = anonymous.get("/healthz")
+    for headers in ({}, {"Authorization": "Bearer wrong"}):
+        response = anonymous.get("/healthz", headers=headers)
+        assert (response.status_code, response.json()["status"], response.json()["notes"]) == (503, "trouble", [])
+        assert response.json()["problems"] == ["sign in or send a token to see the problems"]
+    response = client.get("/healthz")
     expected = {"status": "trouble", "problems": ["no broker session"], "notes": ["charts are kept elsewhere"]}
     assert (response.status_code, response.json()) == (503, expected)
 
