@@ -39,7 +39,7 @@ def test_alarm_of_a_full_database_is_notified(version: str, tmp_path: Path) -> N
         fleet = WatchedCluster(cluster)
         assert {etcd.version[:3] for etcd in fleet.probe()} == {version}
         until(lambda: all(etcd.alarms for etcd in fleet.probe()), "the alarm")
-    assert "NOSPACE on pi-" in "".join(fleet.collect_notifications(90))
+    assert "etcdctl alarm disarm" in "".join(fleet.collect_notifications(90))
 
 
 @pytest.mark.usefixtures("version")

@@ -12,6 +12,7 @@ from typing import Final
 import psutil
 
 from vagus_protocol.health import ETCD, K3S
+from vagus_runtime.system_files import process_stat
 
 # Seconds for which a program must have run. Discovery looks every five minutes, so it gets the first chance.
 _MIN_AGE_S, _MIN_AGE_WITH_DISCOVERY_S = 15.0, 360.0
@@ -54,14 +55,20 @@ class UnwatchedCluster:
         min_age_s = _MIN_AGE_WITH_DISCOVERY_S if os.path.lexists(_DISCOVERY_TIMER) else _MIN_AGE_S
         running, others = set(), set()
         for pid in psutil.pids():
-            with suppress(OSError, psutil.Error):
+            with suppress(OSError):
                 is_skipped = pid in self._other_pids and (pid + self._searches) % _SLICES
                 if is_skipped or not (program := _program(pid)):
                     others.add(pid)
-                elif time.time() - psutil.Process(pid).create_time() >= min_age_s:
+                elif _age_s(pid) >= min_age_s:
                     running.add(program)
         self._other_pids = others
         return running
+
+
+def _age_s(pid: int) -> float:
+    """Return for how long a process has run. The 20th field after its name is the start, in ticks since boot."""
+    started = int(process_stat(Path(f"/proc/{pid}/stat").read_text())[1][19])
+    return time.clock_gettime(time.CLOCK_BOOTTIME) - started / os.sysconf("SC_CLK_TCK")
 
 
 def _program(pid: int) -> str:

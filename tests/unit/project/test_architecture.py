@@ -214,7 +214,7 @@ BANS: list[tuple[str, tuple[str, ...], str, tuple[str, ...]]] = [
         AGENT,
         ("psutil",),
         "few modules depend on psutil",
-        within(AGENT, "collectors.system kernel.host diagnostics.facts"),
+        within(AGENT, "collectors.system collectors.unwatched kernel.host diagnostics.facts"),
     ),
     (
         AGENT,
@@ -466,9 +466,7 @@ _PARSING_METHODS = {
     *("partition", "rpartition", "split", "rsplit", "splitlines", "startswith", "endswith", "find", "index", "count"),
     *("removeprefix", "removesuffix", "replace", "search", "match", "fullmatch", "findall", "finditer", "sub"),
 }
-TEXT_PARSING_EXEMPTIONS = {
-    "vagus_controller.core.detect.quorum.members:_absence_from_text": "agents of release 0.1 send no code",
-}
+TEXT_PARSING_EXEMPTIONS = {}
 
 
 def find_text_parsing(code: ast.AST) -> Iterator[tuple[str, int, str]]:

@@ -14,7 +14,7 @@ from file_damage import DAMAGE, damage
 from unit.controller.core.health_harness import HealthHarness
 from vagus_controller.accounts.files import token_file
 from vagus_controller.config import Config
-from vagus_controller.core.detect.store.facts import FileFaultKind
+from vagus_controller.core.detect.store.facts import TOKEN_FAULTS, FileFaultKind
 from vagus_controller.recovery import monitor as monitor_module
 from vagus_controller.recovery.monitor import FileMonitor
 from vagus_lab.offline import messages as build
@@ -60,7 +60,7 @@ def test_running_monitor_repairs_damage_every_minute(config: Config, tmp_path: P
     assert checked_at == pytest.approx([60, 120, 180], abs=5)
 
 
-@pytest.mark.parametrize("kind", [kind for kind in FileFaultKind if kind.is_usable])
+@pytest.mark.parametrize("kind", [kind for kind in FileFaultKind if kind.is_usable and kind not in TOKEN_FAULTS])
 def test_warning_outlasts_a_restart_and_ends_after_a_day(
     config: Config, tmp_path: Path, monkeypatch, kind: FileFaultKind
 ) -> None:

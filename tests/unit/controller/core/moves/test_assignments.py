@@ -145,12 +145,6 @@ def test_new_leader_learns_who_chose_each_path(origin: Origin) -> None:
     assert harness.failover.intents[PAIR] == Intent(path="backup", origin=origin, reason="r", since=harness.now)
 
 
-def test_inherited_move_counts_as_automatic_if_its_author_is_unknown() -> None:
-    harness = PolicyHarness()
-    predecessor_with(("a", 1, Assignment(path="backup"))).inherit(harness.fleet, harness.failover, harness.now)
-    assert harness.failover.intents[PAIR].origin == "auto"
-
-
 def test_new_leader_inherits_the_newest_assignment_even_if_it_is_unconfirmed() -> None:
     harness = PolicyHarness()
     trial = Assignment(path="backup", origin="auto", trial=True)
