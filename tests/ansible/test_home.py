@@ -115,6 +115,14 @@ def test_monitoring_reports_load_quorum_and_links_and_leaves_the_network_alone(h
     assert (warnings_in_logs(home.hosts), past_incidents(home.hosts[CONTROLLER])) == ([], [])
 
 
+def test_monitoring_controller_answers_nobody_on_the_lan(home: Home) -> None:
+    controller, connect = home.hosts[CONTROLLER], "curl -sk -m 10 -o /dev/null https://{}:8119/"
+    listeners = home.run_on(CONTROLLER, "ss -Hltn sport = 8883").splitlines()
+    assert {line.split()[3] for line in listeners} == {"127.0.0.1:8883", f"{controller.service}:8883"}
+    home.run_on("pi2", connect.format(controller.service))
+    home.run_on("pi2", connect.format(controller.underlay), fails=True)
+
+
 def test_status_and_doctor_do_not_miss_the_backup(home: Home) -> None:
     status = home.run_on(CONTROLLER, "vagusctl status")
     home.run_on("pi2", "vagus-agent doctor")
