@@ -13,7 +13,7 @@ from typing import IO, Final, NamedTuple
 
 from vagus_controller.accounts.files import SESSIONS_FILE
 from vagus_controller.config import Config
-from vagus_controller.history import restore_marker
+from vagus_controller.history import backup_incidents, restore_marker
 from vagus_controller.joining import registry_file
 from vagus_controller.joining.provision import Printer, is_managed_by_ansible
 from vagus_controller.maintenance import backup_file, keys, live, machine, newer_state
@@ -88,6 +88,9 @@ def restore(file: Path, address: str, release: Path, echo: Printer, *, force: bo
         if not plan.manifest.standby:
             with machine.as_owner_of(plan.config.http.accounts):
                 restore_marker.write(plan.config.http.accounts)
+        if databases := [Path(item.path) for item in plan.manifest.items if item.database]:
+            with machine.as_owner_of(databases[0].parent):
+                backup_incidents.close(plan.config.store)
     echo("3/4  Starting broker and controller")
     _start_services(plan, release, lambda text: echo(f"     {text.strip()}"))
     live.wait_until_started(plan.config)
@@ -339,7 +342,7 @@ def _await_nodes(plan: RestorePlan, echo: Printer) -> bool:
         return True
     echo(f"The controller runs. Not back yet: {', '.join(missing)}.")
     if plan.former_address:
-        echo("It keeps sending them its new address, over Tailscale. On a node with release 0.2, or out of reach, run:")
+        echo("It keeps sending them its new address, over Tailscale. On a node that is out of reach, run:")
         echo(f'  sudo sed -i \'s/"{plan.former_address}"/"{plan.address}"/\' /etc/vagus/agent.toml')
         echo("  sudo systemctl restart vagus-agent")
     else:
