@@ -177,9 +177,9 @@ def _describe(view: IncidentView) -> str:
 
 def _describe_times(view: IncidentView, *, has_start: bool) -> str:
     """`has_start` is whether the lines of the cause already say when it began."""
-    if len(view.occurrences) > 1:
-        return ""
     lasted = f"{'has lasted' if view.state == 'open' else 'lasted'} {_open_for(view)}"
+    if len(view.occurrences) > 1:
+        return f"It began on {format_time(_start(view))} UTC, and {lasted} on and off."
     reopened = f" It has reopened {count(view.reopened, 'time')}." if view.reopened else ""
     return reopened.lstrip() if has_start else f"It began on {format_time(_start(view))} UTC, and {lasted}.{reopened}"
 
@@ -225,7 +225,7 @@ def _print_steps(console: Console, view: IncidentView) -> None:
 def incident_line(view: IncidentView) -> Text:
     state = "" if view.state == "open" else f", {view.state}"
     return text(
-        f"{format_time(view.ended_at or view.began_at or view.at)} UTC incident {view.id}{state}: {view.title}",
+        f"{format_time(view.ended_at or _start(view))} UTC incident {view.id}{state}: {view.title}",
         view.severity,
     )
 
@@ -270,17 +270,12 @@ def print_channels(console: Console, views: Sequence[ChannelView]) -> None:
 
 
 def _start(view: IncidentView) -> float:
-    """Return when the cause began. A recurring fault starts with its first occurrence."""
-    if view.recurring:
-        return min((view.at, *(each.at for each in view.occurrences)))
-    return view.began_at or view.at
+    """In the records of releases before 0.10, the cause can begin before `at`."""
+    return min(view.at, view.began_at or view.at)
 
 
 def _open_for(view: IncidentView) -> str:
-    """Leave out the time before a reopening, which can be days."""
-    if view.began_at is None and view.lasted_s is not None and not view.recurring:
-        return duration(view.lasted_s)
-    return duration(max(view.at + view.duration_s - _start(view), 0.0))
+    return duration(view.at - _start(view) + view.duration_s)
 
 
 def _state_cell(view: IncidentView) -> Text:

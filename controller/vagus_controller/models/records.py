@@ -235,8 +235,9 @@ class CauseView(View, frozen=True, kw_only=True):
 class TroubleView(View, frozen=True, kw_only=True):
     """One problem within an incident: either the incident's cause (`is_cause`) or a consequence.
 
-    `over` is true once the problem has cleared. For a consequence, `because` names what led to the problem, or is "" if
-    that is unknown. The possible values are:
+    `since_s` counts from the problem's start to now, or to the end of a closed incident. `over` is true once the
+    problem has ended, and `recovered` is false if it ended without being seen to recover. For a consequence, `because`
+    names what led to the problem, or is "" if that is unknown. The possible values are:
 
       - "silent node": one end of the link, or the link's relay, is silent.
       - "busy node": one end of the link is busy.
@@ -265,6 +266,7 @@ class TroubleView(View, frozen=True, kw_only=True):
     detail: str = ""
     advice: str = ""
     rule: str = ""
+    recovered: bool = True
 
 
 class IncidentStep(View, frozen=True, kw_only=True):
@@ -325,12 +327,13 @@ class IncidentBrief(View, frozen=True, kw_only=True):
 class IncidentView(View, frozen=True, kw_only=True):
     """An incident: a group of problems that share a cause.
 
-    `at` is the time at which it opened, and `subject` names what is affected, such as a node or a link. `state` is
-    "open", "over" (all problems cleared), "resolved" (by an operator, with the reason in `resolution`) or "merged"
-    (into the incident `merged_into`).
+    `subject` names what is affected, such as a node or a link. `state` is "open", "over" (all problems cleared),
+    "resolved" (by an operator, with the reason in `resolution`) or "merged" (into the incident `merged_into`). A closed
+    incident changes only by a note, or by reopening.
 
-    `began_at` is the start that people are shown: when the cause began, or began again. It can be minutes before `at`,
-    because some faults must last a while to count. It is None if an older controller wrote the record.
+    `at` is the start: when the cause first began, which can be minutes before vagus was sure of it. `ended_at` is when
+    the last problem ended, and `duration_s` is the time from the start to the end, or to now. `began_at` equals `at`,
+    except in the records of releases before 0.10.
 
     `why` gives the chain of cause and effect, cause first. `doubts` lists what the evidence leaves open, and how to
     find out. `worst` is the highest severity ever reached. `severity` is the highest current severity, or equals
@@ -338,8 +341,8 @@ class IncidentView(View, frozen=True, kw_only=True):
 
     `troubles` holds at most 50 of the `troubles_total` problems, causes first and then by severity. `causes_total`
     counts the causes, and is None if an older controller wrote the record. `quorum_lost` is true while etcd's quorum is
-    lost as part of the incident. `reopened` counts how often the incident was reopened, and `lasted_s` is how long it
-    has lasted since it last opened.
+    lost as part of the incident. `reopened` counts how often the incident was reopened. `lasted_s` equals
+    `duration_s`, unless the cause has come back, and then counts from its latest return.
 
     `rescued` counts the packets that the failed links lost, and that arrived as copies over another path. The agents
     report these packets up to two report intervals late. `not_notified` says why channels got no notification.

@@ -9,7 +9,7 @@ import { faultList } from './faultlist.js';
 import { atMost, clock, closed, known, plural, sentence, subjectWords } from './format.js';
 import { onRuleClick } from './health.js';
 import { entryBody, entrySummary, when } from './history.js';
-import { causesOf, describeStart, isMachineFault, machineRows, severityOf, standing, subjectLink, troubleList } from './incidentlines.js';
+import { causesOf, describeStart, isMachineFault, machineRows, severityOf, standing, startOf, subjectLink, troubleList } from './incidentlines.js';
 import { labelOf } from './labels.js';
 import { incidentTargets, muteButton, muteList, mutesOf, onMuteClick } from './mutes.js';
 import { isDormant, occurrenceList } from './occurrences.js';
@@ -85,7 +85,7 @@ function standingBody(fleet) {
   // If a machine's fault is the cause, its row has the explanation, the time and the advice.
   const hasCauseRow = incident.troubles.some((one) => one.is_cause && isMachineFault(one));
   const why = hasCauseRow ? '' : explanation();
-  const times = describeTimes(hasCauseRow ? causesOf(incident) > 1 : !why.includes(clock(incident.began_at ?? incident.at)), severity);
+  const times = describeTimes(hasCauseRow ? causesOf(incident) > 1 : !why.includes(clock(startOf(incident))), severity);
   const rows = machineRows(incident, fleet);
   const faults = fleet.faults.filter(belongsToIncident);
   const pairs = incident.troubles.map(({ subject }) => named(fleet.pairs, subject.split('/')[0])).filter(Boolean);
@@ -147,7 +147,7 @@ function drawCause(fleet) {
   const causesLeft = causesOf(incident) - listedCauses;
   const isListedAbove = listedCauses > 0 && !causes.length;
   const similar = Math.max(causes.length - CAUSES_SHOWN, 0) + causesLeft;
-  const list = (troubles) => troubleList(troubles, fleet, heard, known(incident.state === 'open' ? incident.severity : incident.worst), isDormant(incident));
+  const list = (troubles) => troubleList(troubles, fleet, heard, known(incident.state === 'open' ? incident.severity : incident.worst), isDormant(incident), incident.state !== 'open');
   const left = incident.troubles_total - incident.troubles.length - causesLeft;
   place('cause-card').hidden = isListedAbove && !(others.length + left + similar);
   place('cause-title').textContent = isListedAbove ? 'Other problems' : 'Cause';

@@ -21,23 +21,21 @@ export function subjectLink(subject, fleet) {
   return fleet?.nodes.some((node) => node.name === subject) ? h('a', { href: `/nodes/${encodeURIComponent(subject)}` }, labelOf(subject)) : subject;
 }
 
-// When the incident began. Every list and page shows this one time.
-export function describeStart({ at, began_at: beganAt, recurring, occurrences }) {
-  return recurring && occurrences.length > 1 ? ['Last occurred at ', when(occurrences.at(-1).at)] : ['Began at ', when(beganAt ?? at)];
-}
+// In the records of releases before 0.10, the cause can begin before `at`.
+export const startOf = ({ at, began_at: beganAt }) => Math.min(at, beganAt ?? at);
 
-// A recurring fault counts from its first occurrence. Records from before release 0.8 lack `began_at`.
-function lasted({ at, began_at: beganAt, duration_s: durationS, lasted_s: lastedS, recurring, occurrences }) {
-  const start = recurring ? Math.min(at, occurrences[0]?.at ?? at) : beganAt;
-  return start == null ? lastedS ?? durationS : Math.max(at + durationS - start, 0);
+export function describeStart(incident) {
+  const { recurring, occurrences } = incident;
+  return ['Began at ', when(startOf(incident)), recurring && occurrences.length > 1 && [', and last occurred at ', when(occurrences.at(-1).at)]];
 }
 
 // How it stands: "open for 3 min", "ended after 5 min".
 export function standing(incident, heard) {
-  const lastedS = lasted(incident);
-  if (incident.state === 'open') return ['open for ', since(lastedS, heard)];
+  const lastedS = incident.at - startOf(incident) + incident.duration_s;
+  const onAndOff = incident.reopened > 0 && incident.duration_s - (incident.lasted_s ?? Infinity) > 1 ? ' on and off' : '';
+  if (incident.state === 'open') return ['open for ', since(lastedS, heard), onAndOff];
   if (incident.state === 'merged') return ['part of ', h('a', { href: incidentUrl(incident.merged_into) }, `incident ${incident.merged_into}`)];
-  const after = ` after ${duration(lastedS)}`;
+  const after = ` after ${duration(lastedS)}${onAndOff}`;
   return incident.state === 'resolved' ? [`resolved by ${incident.resolved_by}${after}`] : [`ended${after}`];
 }
 
@@ -110,11 +108,13 @@ function describeOwnStart(one, { state, at, duration_s: durationS, troubles }) {
 }
 
 // No icon is worse than `limit`: a link that is down counts as critical on its own, even if its traffic has moved.
-export function troubleList(troubles, fleet, heard, limit, mayReturn = false) {
-  return h('ul.incident-lines', {}, troubles.map((one) => trouble(one, fleet, heard, limit, mayReturn)));
+export function troubleList(troubles, fleet, heard, limit, mayReturn = false, isClosed = false) {
+  return h('ul.incident-lines', {}, troubles.map((one) => trouble(one, fleet, heard, limit, mayReturn, isClosed)));
 }
 
-function trouble(one, fleet, heard, limit, mayReturn) {
+const describeEnd = (one, mayReturn) => (one.recovered === false ? 'was not seen to recover' : mayReturn ? 'is fine for now' : 'has recovered');
+
+function trouble(one, fleet, heard, limit, mayReturn, isClosed) {
   const severity = one.over ? 'ok' : atMost(known(one.severity), limit);
   return h(
     'li',
@@ -123,7 +123,7 @@ function trouble(one, fleet, heard, limit, mayReturn) {
     h(
       'div',
       {},
-      h('p', { class: one.over ? 'over' : null }, h('strong', {}, one.kind === 'quorum' ? 'etcd' : one.kind === 'controller' ? 'The controller' : subjectLink(one.subject, fleet)), ' ', h('span.muted', {}, one.over ? (mayReturn ? 'is fine for now' : 'has recovered') : ['has had this problem for ', since(one.since_s, heard), ':'])),
+      h('p', { class: one.over ? 'over' : null }, h('strong', {}, one.kind === 'quorum' ? 'etcd' : one.kind === 'controller' ? 'The controller' : subjectLink(one.subject, fleet)), ' ', h('span.muted', {}, one.over ? describeEnd(one, mayReturn) : isClosed ? 'still had this problem when the incident was closed:' : ['has had this problem for ', since(one.since_s, heard), ':'])),
       h('p', { class: one.over ? 'over' : null }, withCode(closed(one.over ? `Before that, vagus reported “${one.reason}”` : sentence(one.reason, one.subject)))),
     ),
   );

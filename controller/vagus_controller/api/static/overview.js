@@ -36,7 +36,7 @@ function incidentLine(one, fleet) {
     h(
       'div',
       {},
-      h('p', {}, h('a', { href: `/incidents/${one.id}` }, withCode(closed(sentence(one.title)))), ' ', h('span.muted', {}, 'Began ', since(one.age_s + one.at - (one.began_at ?? one.at), fleet.heard, 'ago'))),
+      h('p', {}, h('a', { href: `/incidents/${one.id}` }, withCode(closed(sentence(one.title)))), ' ', h('span.muted', {}, 'Began ', since(one.age_s, fleet.heard, 'ago'))),
       h('p.muted', {}, one.did && withCode(`${closed(sentence(one.did))} `), one.acknowledged_by && `${one.acknowledged_by} is on it.`),
     ),
   );

@@ -56,7 +56,7 @@ _OOM_EXPLAINS_S: Final = 30.0
 StepKind = Literal["verdict", "action", "person", "incident"]
 IncidentState = Literal["open", "over", "resolved", "merged"]
 T = TypeVar("T", "IncidentRecord", IncidentView)
-L = TypeVar("L", IncidentStep, NoteView)
+L = TypeVar("L", IncidentStep, NoteView, OccurrenceView)
 
 
 class IncidentRecord(msgspec.Struct, kw_only=True):
@@ -68,10 +68,8 @@ class IncidentRecord(msgspec.Struct, kw_only=True):
     id: int = 0
     cause: IncidentCause
     state: IncidentState = "open"
+    # The incident's start. It can only move to an earlier time.
     at: float = 0.0
-    # When the cause began, as `why` and `peak_why` state it.
-    began_at: float | None = None
-    peak_began_at: float | None = None
     ended_at: float | None = None
     worst: Severity = Severity.OK
     title: str = ""
@@ -129,11 +127,9 @@ class IncidentRecord(msgspec.Struct, kw_only=True):
 
 def shift_timestamps(record: T, by_s: float, since: float = 0.0) -> T:
     """Return a copy of `record` with `by_s` seconds added to every timestamp that is at or after `since`."""
-    times = {
-        name: getattr(record, name, None) for name in ("at", "began_at", "peak_began_at", "ended_at", "acknowledged_at")
-    }
+    times = {name: getattr(record, name, None) for name in ("at", "began_at", "ended_at", "acknowledged_at")}
     changes: dict[str, Any] = {name: at + by_s for name, at in times.items() if at is not None and at >= since}
-    for name in ("timeline", "notes"):
+    for name in {"timeline", "notes", "occurrences"}.intersection(record.__struct_fields__):
         lines = getattr(record, name)
         changes[name] = type(lines)(_shift_entry(line, by_s, since) for line in lines)
     return msgspec.structs.replace(record, **changes)
@@ -146,15 +142,16 @@ def _shift_entry(line: L, by_s: float, since: float) -> L:
 class Incident:
     """A group of troubles (ongoing problems of nodes, links or the etcd quorum) with a common cause.
 
-    `opened` is the monotonic time of the first trouble. `moved` holds the pairs that left their primary path during the
-    incident.
+    `opened` is the incident's start in monotonic time. `moved` holds the pairs that left their primary path during the
+    incident. `closed` is the incident as it was when it closed, without the timeline and the notes.
     """
 
     def __init__(self, cause: IncidentCause, now: float, at: float) -> None:
         self.record = IncidentRecord(cause=cause, at=at)
         self.opened = now
-        # When the incident was opened or last reopened.
+        # When the cause last came back, or else the same as `opened`.
         self.since = now
+        self.closed: IncidentView | None = None
         self.ended: float | None = None
         self.troubles: dict[Key, Trouble] = {}
         self.pairs: set[tuple[str, str]] = set()
@@ -216,6 +213,7 @@ class Incident:
     def shift_time(self, by_s: float, since: float) -> None:
         """Add `by_s` seconds to every timestamp at or after `since`. Call this when the wall clock was corrected."""
         self.record = shift_timestamps(self.record, by_s, since)
+        self.closed = self.closed and shift_timestamps(self.closed, by_s, since)
         for steps in self._steps.values():
             steps[:] = [_shift_entry(step, by_s, since) for step in steps]
 
@@ -314,8 +312,15 @@ class Incident:
 
     def _explain(self, troubles: list[Trouble]) -> None:
         self.record.why = text.cause_chain(self.cause, troubles, self.is_cause, self._format_time, self._size)
-        if roots := list(filter(self.is_cause, troubles)):
-            self.record.began_at = self._wall_time(text.cause_start(self.cause, roots))
+
+    def backdate(self) -> None:
+        """Move the start of an announced incident to when its cause began, which is before vagus noticed it."""
+        if causes := list(filter(self.is_cause, self.troubles.values())):
+            self.since = min(self.since, text.cause_start(self.cause, causes))
+        start = min(
+            self.opened, self.since, self.series.first_at if self.record.recurring and self.series.times else math.inf
+        )
+        self.record.at, self.opened = self._wall_time(start), start
 
     def refresh(self, fleet: Fleet, scopes: Scopes) -> None:
         """Update the incident's severity, title and explanation."""
@@ -375,7 +380,7 @@ class Incident:
             extent = self._extent(active)
             spread = height[:2] == record.peak[:2] and extent > self._peak_extent
             if renamed or explained or spread or (bool(causes), *height) > (record.peak[1] > 0, *record.peak):
-                self._peak_extent, record.peak_began_at = extent, record.began_at
+                self._peak_extent = extent
                 record.peak, record.peak_title = height, self._title(active if causes else [], whole=True)
                 record.peak_why, record.peak_doubts, record.peak_called = record.why, record.doubts, record.called
 
@@ -428,8 +433,9 @@ class Incident:
         """Give an ended incident the title and explanation that it had when it was at its worst."""
         record = self.record
         record.title, record.why = record.peak_title or record.title, record.peak_why or record.why
-        record.doubts, record.called = record.peak_doubts, record.peak_called or record.called
-        record.began_at = record.peak_began_at or record.began_at
+        # A node that is back has shown whether it restarted.
+        record.doubts = () if self.cause.kind == "liveness" else record.peak_doubts
+        record.called = record.peak_called or record.called
         self.changed = True
 
     def take_over(self, other: Incident) -> None:
@@ -451,10 +457,7 @@ class Incident:
         """Give this new incident the ID and history of `past`, which was about the same fault."""
         record, previous = self.record, past.record
         record.id, record.reopened, record.notes = previous.id, previous.reopened + (not past.is_open), previous.notes
-        if previous.spike_causes:
-            # Each harmless spike has its own start and chart, and only shares the ID.
-            record.spike_causes, record.timeline = previous.spike_causes, previous.timeline[-_FIRST_STEPS:]
-            return
+        record.spike_causes = previous.spike_causes
         record.at, self.opened = previous.at, past.opened
         record.timeline, record.worst, record.rescued = previous.timeline, previous.worst, previous.rescued
         record.recurring = record.recurring or (past.is_open and previous.recurring)
@@ -520,16 +523,28 @@ class Incident:
 
     def resolve(self, who: str, note: str, now: float, at: float) -> None:
         record = self.record
-        record.state, record.resolved_as = "resolved", self._max_severity()
-        record.resolved_by, record.resolution = who, note
-        record.ended_at, self.ended, self.joined = at, now, False
+        record.resolved_as, record.resolved_by, record.resolution, self.joined = self._max_severity(), who, note, False
         self.add_event(IncidentEvent.RESOLVED, at, who=who, detail=note)
+        self.close("resolved", now, at)
+
+    def close(self, state: IncidentState, now: float, at: float) -> None:
+        """End the incident with its last problem, or now if one continues. Only notes are added after this."""
+        ends = (now if each.ended_at is None else each.ended_at for each in self.troubles.values())
+        end = max(max(ends, default=now - self.idle_s(now)), self.since)
+        if state != "resolved" or not self.active_troubles():
+            self.conclude()
+        self.flush_steps()
+        self.record.state, self.record.ended_at, self.ended = state, at - (now - end), now - self.idle_s(now)
+        self.seal(end)
+
+    def seal(self, end: float) -> None:
+        self.closed = msgspec.structs.replace(self.view(end), timeline=(), notes=())
 
     def reopen(self) -> None:
         record = self.record
         record.state, record.reopened, record.ended_at, self.ended = "open", record.reopened + 1, None, None
         record.acknowledged_by, record.acknowledged_at, record.resolved_by, record.resolution = "", None, "", ""
-        record.restarts = ()
+        record.restarts, self.closed = (), None
 
     def is_worse_than_resolved(self) -> bool:
         return bool(self.active_troubles()) and (
@@ -598,12 +613,14 @@ class Incident:
         self._pair_entries[kind, topic] = entry, by_subject
 
     def flush_steps(self) -> None:
-        """Append the queued steps to the timeline, combining similar steps."""
-        for (kind, topic), steps in self._steps.items():
+        """Append the queued steps to the timeline, combining similar steps. A closed incident drops them."""
+        for (kind, topic), steps in () if self.closed else self._steps.items():
             if kind in ("verdict", "action") and all("--" in step.subject for step in steps):
                 self._add_pair_steps(kind, topic, steps)
             else:
                 self.record.timeline += [self._combine(topic, steps)] if len(steps) > _MAX_UNGROUPED_STEPS else steps
+        if self._steps:
+            self.record.timeline.sort(key=lambda step: step.at)
         self._steps.clear()
         if len(self.record.timeline) > _MAX_STEPS:
             del self.record.timeline[_FIRST_STEPS : _FIRST_STEPS + len(self.record.timeline) - _MAX_STEPS]
@@ -617,12 +634,14 @@ class Incident:
 
     def view(self, now: float) -> IncidentView:
         record = self.record
+        if self.closed is not None:
+            return msgspec.structs.replace(self.closed, timeline=tuple(record.timeline), notes=tuple(record.notes))
         shown = heapq.nsmallest(_MAX_TROUBLES, self.troubles.values(), key=self._sort_key)
         stuck = {node for trouble in self.active_troubles() for node in stuck_tailscaled(trouble.facts)}
         return IncidentView(
             id=record.id,
             at=record.at,
-            began_at=record.began_at,
+            began_at=record.at,
             subject=record.cause.subject,
             title=self._shown_title(),
             severity=self.severity if record.state == "open" else record.worst,
@@ -632,8 +651,8 @@ class Incident:
             why=record.why,
             doubts=record.doubts,
             did=record.did,
-            duration_s=max((now if self.ended is None else self.ended) - self.opened, 0.0),
-            lasted_s=max((now if self.ended is None else self.ended) - self.since, 0.0),
+            duration_s=max(now - self.opened, 0.0),
+            lasted_s=max(now - self.since, 0.0),
             ended_at=record.ended_at,
             reopened=record.reopened,
             acknowledged_by=record.acknowledged_by,
@@ -726,7 +745,7 @@ class Incident:
             title=self._shown_title(),
             severity=self.severity,
             at=record.at,
-            began_at=record.began_at,
+            began_at=record.at,
             age_s=max(now - self.opened, 0.0),
             cause=record.cause.view(record.called),
             did=record.did,
@@ -758,9 +777,8 @@ class Incident:
     def _occurrence_view(self, occurrence: Occurrence, now: float) -> OccurrenceView:
         ongoing = self.occurrence is not None and occurrence.includes(self.occurrence.began)
         lasted_s = (now if ongoing else occurrence.ended) - occurrence.began
-        return OccurrenceView(
-            at=self._wall_time(occurrence.began), lasted_s=lasted_s, severity=occurrence.severity, ongoing=ongoing
-        )
+        at, ongoing = self._wall_time(occurrence.began), ongoing and self.is_open
+        return OccurrenceView(at=at, lasted_s=lasted_s, severity=occurrence.severity, ongoing=ongoing)
 
     def _sort_key(self, trouble: Trouble) -> tuple[bool, bool, int]:
         return (trouble.ended_at is not None, not self.is_cause(trouble), -SEVERITY_ORDER.index(trouble.severity))
@@ -774,6 +792,7 @@ class Incident:
             reason=trouble.verdict.reason if trouble.verdict is not None else timeline.NOT_REPORTED,
             since_s=max(now - trouble.started_at, 0.0),
             over=trouble.ended_at is not None,
+            recovered=trouble.ending is None,
             is_cause=self.is_cause(trouble),
             because="" if self.is_cause(trouble) else trouble.because,
         )

@@ -18,7 +18,8 @@ even when the controller has lost contact. If the reports of some members are ov
 `_VERDICT_WAIT_S` seconds to learn whether those members are dead.
 
 An incident ends when all its problems have been over for `HOLD_S` seconds, and reopens if its cause returns within
-days. If the cause keeps returning (`recurrence.py`), the incident stays open in between (`past.py`).
+days. If the cause keeps returning (`recurrence.py`), the incident stays open in between (`past.py`). A closed
+incident changes only by a note, or by reopening.
 
 A consequence can last longer than its cause. For example, a link may stay dead after its node is back. Such a
 consequence gets its own incident.
@@ -142,7 +143,7 @@ class Incidents:
         self._last_id = 0
         self._correlation = Correlation(fleet, failover, members, missing)
         self._past = PastIncidents()
-        self._rescues = RescueCounter(fleet, failover, self._correlation, self._past, MAX_SETTLE_S)
+        self._rescues = RescueCounter(fleet, failover, self._correlation, MAX_SETTLE_S)
         self._recurrences = Recurrences(fleet, in_maintenance)
         self.occurrences = self._recurrences.memory
         self._brief_events: list[Trouble] = []
@@ -474,14 +475,12 @@ class Incidents:
                 return
         elif record.state == "resolved" and incident.is_worse_than_resolved():
             incident.reopen()
-            incident.since = now
             incident.moved = {pair for pair in incident.moved if not self._is_on_primary(pair)}
             incident.add_event(IncidentEvent.GREW, at, incident.severity)
         if record.id and quiet_s is not None and quiet_s >= HOLD_S and not self._may_continue(incident, now):
             self._correlation.drop(incident)
             if record.state != "open":
                 self._past.add(incident)
-                incident.conclude()
             elif record.recurring:
                 self._make_dormant(incident, now, at)
             else:
@@ -500,6 +499,8 @@ class Incidents:
             incident.end_acknowledgement(at)
         if (record.recurring, record.crashed) != before:
             incident.refresh(self._fleet, self._correlation.scopes)
+        if record.id:
+            incident.backdate()
 
     def _may_continue(self, incident: Incident, now: float) -> bool:
         """Return whether a problem may be back unseen, or continues in an incident that is not announced yet."""
@@ -595,19 +596,15 @@ class Incidents:
         return intent is None or intent.path in self._fleet.paths_of(pair)[:1]
 
     def _close_as_over(self, incident: Incident, now: float, at: float) -> None:
-        idle_s = incident.idle_s(now)
         event = IncidentEvent.QUIET if incident.record.recurring else IncidentEvent.OVER
-        incident.add_event(event, at, Severity.OK, duration_s=idle_s)
-        self._close(incident, "over", now - idle_s, at - idle_s)
+        incident.add_event(event, at, Severity.OK, duration_s=incident.idle_s(now))
+        self._close(incident, "over", now, at)
 
     def _close(self, incident: Incident, state: IncidentState, now: float, at: float) -> None:
-        record = incident.record
-        record.state, record.ended_at, incident.ended = state, at, now
-        incident.conclude()
-        incident.flush_steps()
+        incident.close(state, now, at)
         incident.changed = False
         self._past.add(incident)
-        self._changed[record.id] = incident
+        self._changed[incident.record.id] = incident
 
     def _close_merged(self, now: float, at: float) -> None:
         merged, self._correlation.merged = self._correlation.merged, []
@@ -688,19 +685,14 @@ class Incidents:
     def _apply_actions(self, now: float, at: float) -> None:
         actions, self._actions = self._actions, []
         for queued_at, entry in actions:
-            incident = self._incident_for_pair(entry.subject, now)
+            incident = self._incident_for_pair(entry.subject)
             if incident is None:
-                if now - queued_at < _ACTION_WAITS_S:
+                if entry.action != "failback" and entry.who == "vagus" and now - queued_at < _ACTION_WAITS_S:
                     self._actions.append((queued_at, entry))
                 continue
             incident.acted = incident.acted or (entry.action in _MOVES and entry.who == "vagus")
             severity = Severity.WARNING if entry.action in ("hold", "refuse") else Severity.INFO
             incident.add_step("action", entry.action, entry.subject, timeline_text.action(entry), severity, at)
-            if id(incident) not in self._correlation.live:
-                incident.record.did = self._describe_response(incident)
-                incident.flush_steps()
-                incident.changed = False
-                self._changed[incident.record.id] = incident
 
     def _apply_restarts(self, at: float) -> None:
         while self._restarts:
@@ -708,15 +700,14 @@ class Incidents:
             if incident := restarts.find_incident(self._fleet, self._correlation.live.values(), restart.node):
                 restarts.add_result(incident, restart, at, will_retry=will_retry)
 
-    def _incident_for_pair(self, subject: str, now: float) -> Incident | None:
+    def _incident_for_pair(self, subject: str) -> Incident | None:
         pair, _ = parse_link(subject)
         paths = self._fleet.paths_of(pair)
         keys: list[Key] = [("stuck", subject), *(("link", f"{subject}/{path}") for path in paths)]
         for key in (*keys, ("liveness", pair[0]), ("liveness", pair[1])):
             if self._correlation.active_trouble(key) is not None:
                 return self._correlation.incident_for(key)
-        incidents = [*self._correlation.live.values(), *self._past.recent(now)]
-        return next((incident for incident in incidents if pair in incident.moved), None)
+        return next((incident for incident in self._correlation.live.values() if pair in incident.moved), None)
 
     def _describe_response(self, incident: Incident) -> str:
         """Note which of the incident's pairs have moved or await approval, and describe that in a sentence."""
@@ -734,8 +725,8 @@ class Incidents:
             waiting = self._failover.waiting(pair)
             if waiting is not None and waiting.kind == "recommend":
                 awaiting_approval.add(pair)
-            if intent is not None and paths and intent.path != paths[0] and intent.origin != "operator":
-                if intent.since >= started_at - SETTLE_S:
+            if intent is not None and paths and intent.path != paths[0]:
+                if pair in incident.moved or (intent.origin != "operator" and intent.since >= started_at - SETTLE_S):
                     incident.moved.add(pair)
                     if intent.trial_from:
                         trial += 1
@@ -773,19 +764,17 @@ class Incidents:
         return self._commit(incident, now)
 
     def remark(self, incident_id: int, text: str, at: float) -> None:
-        """Add a line to the incident's timeline. Do nothing if the incident is unknown."""
-        try:
-            incident = self._get(incident_id)
-        except KeyError:
-            return
-        incident.add_step("incident", text, incident.cause.subject, text, Severity.INFO, at)
-        incident.flush_steps()
-        self._changed[incident_id] = incident
+        """Add a line to the incident's timeline. Do nothing if the incident is unknown or closed."""
+        with suppress(KeyError, Refused):
+            incident = self._get_open(incident_id)
+            incident.add_step("incident", text, incident.cause.subject, text, Severity.INFO, at)
+            incident.flush_steps()
+            self._changed[incident_id] = incident
 
     def set_not_notified(self, incident_id: int, reasons: tuple[str, ...]) -> None:
-        """Record why channels were not notified of the incident. Do nothing if the incident is unknown."""
-        with suppress(KeyError):
-            incident = self._get(incident_id)
+        """Record why channels were not notified of the incident. Do nothing if the incident is unknown or closed."""
+        with suppress(KeyError, Refused):
+            incident = self._get_open(incident_id)
             if incident.record.not_notified != reasons:
                 incident.record.not_notified, self._changed[incident_id] = reasons, incident
 
@@ -923,7 +912,11 @@ class Incidents:
                 self._correlation.restore(incident, now)
                 incident.refresh(self._fleet, self._correlation.scopes)
                 self._recurrences.update(incident, now)
-            incident.changed = incident.joined = False
+            incident.closed, incident.changed, incident.joined = entry.closed, False, False
+            if incident.ended is not None and entry.closed is None:
+                # Releases before 0.10 saved no view of a closed incident.
+                incident.backdate()
+                incident.seal(incident.ended)
         return ""
 
     def pop_restored(self) -> list[Verdict]:
@@ -942,6 +935,7 @@ class Incidents:
             for trouble in restored:
                 trouble.started_at -= downtime_s
                 trouble.active_since -= downtime_s
+                trouble.ended_at = None if trouble.ended_at is None else trouble.ended_at - downtime_s
             if incident.is_open:
                 self._changed[incident.record.id] = incident
 

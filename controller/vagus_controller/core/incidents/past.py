@@ -12,7 +12,7 @@ from vagus_controller.core.incidents import spikes
 from vagus_controller.core.incidents.incident import Incident
 from vagus_controller.core.incidents.occurrences import REMEMBER_S
 
-# For this many seconds, every ended incident accepts notes, and records late actions such as a failback.
+# For this many seconds, every ended incident accepts notes, and a harmless load spike with the same cause reopens one.
 _RECENT_S: Final = 3600.0
 _MAX_ENDED: Final = 200
 
@@ -28,10 +28,6 @@ class PastIncidents:
     def dormant(self) -> list[Incident]:
         return [incident for incident in self.by_id.values() if incident.is_open]
 
-    def recent(self, now: float) -> list[Incident]:
-        """Return the incidents whose problems have ended lately, newest first."""
-        return [incident for incident in reversed(self.by_id.values()) if incident.idle_s(now) <= _RECENT_S]
-
     def predecessor(self, incident: Incident) -> Incident | None:
         """Return the earlier incident about the same fault, or None."""
         same = [past for past in reversed(self.by_id.values()) if _continues(incident, past)]
@@ -41,7 +37,7 @@ class PastIncidents:
         ended = [past for past in self.by_id.values() if not past.is_open]
         for index, past in enumerate(reversed(ended)):
             record = past.record
-            keep_s = spikes.RECURS_S if record.spike_causes else REMEMBER_S if record.series else _RECENT_S
+            keep_s = REMEMBER_S if record.series else _RECENT_S
             if index >= _MAX_ENDED or past.idle_s(now) > keep_s:
                 del self.by_id[record.id]
 

@@ -134,6 +134,11 @@ class IncidentReport(IncidentView, frozen=True, kw_only=True):
         return self.state == "open" and self.recurring and not self.faults
 
     @property
+    def has_returned(self) -> bool:
+        """Whether the cause was gone for a part of the incident's length."""
+        return bool(self.reopened or self.recurring) and self.duration_s - (self.lasted_s or 0.0) > 1.0
+
+    @property
     def unstable(self) -> list[str]:
         """The keys of the problems that keep failing briefly while the incident's cause continues."""
         return [key for key, each in self.relapses.items() if each.adds_up and each.latest[-1].is_brief]

@@ -11,7 +11,6 @@ from vagus_controller.core.failover.policy import FailoverPolicy
 from vagus_controller.core.fleet.fleet import Fleet, Pair
 from vagus_controller.core.incidents.correlation import Correlation
 from vagus_controller.core.incidents.incident import Incident
-from vagus_controller.core.incidents.past import PastIncidents
 
 # Packets that copies rescued wait this many seconds for a link problem that explains them.
 _RESCUE_WAITS_S: Final = 10.0
@@ -25,13 +24,10 @@ _RECOUNT_S: Final = 15.0
 class RescueCounter:
     """`settle_s` is the longest time for which a new incident stays hidden."""
 
-    def __init__(
-        self, fleet: Fleet, failover: FailoverPolicy, correlation: Correlation, past: PastIncidents, settle_s: float
-    ) -> None:
+    def __init__(self, fleet: Fleet, failover: FailoverPolicy, correlation: Correlation, settle_s: float) -> None:
         self._fleet = fleet
         self._failover = failover
         self._correlation = correlation
-        self._past = past
         self._settle_s = settle_s
         # The IDs of the incidents whose count of rescued packets has grown, and the earliest time to publish them.
         self._recounted: set[int] = set()
@@ -69,22 +65,15 @@ class RescueCounter:
             in_use = self._carries(pair, path) and (trouble.ended_at is None or now - trouble.ended_at <= lag_s)
             if in_use or pair in incident.moved or now - trouble.detected_at <= lag_s + self._settle_s:
                 candidates.append((in_use, trouble.detected_at, incident))
-        if candidates:
-            return max(candidates, key=lambda candidate: candidate[:2])[2]
-        # If a node reports rarely, its count can arrive after the incident has ended.
-        for past in self._past.recent(now):
-            if pair in past.moved and past.record.state != "merged" and past.idle_s(now) <= lag_s:
-                return past
-        return None
+        return max(candidates, key=lambda candidate: candidate[:2])[2] if candidates else None
 
     def pop_recounted(self, now: float) -> Iterator[Incident]:
         """Yield the incidents that must be published only because their count has grown."""
         if not self._recounted or now < self._recount_at:
             return
-        for incident in (*self._correlation.live.values(), *self._past.by_id.values()):
-            # The tracker publishes a live incident that has other changes, and may be holding it back.
-            is_held_back = incident.changed and id(incident) in self._correlation.live
-            if incident.record.id in self._recounted and not is_held_back:
+        for incident in self._correlation.live.values():
+            # The tracker publishes an incident that has other changes, and may be holding it back.
+            if incident.record.id in self._recounted and not incident.changed:
                 yield incident
         self._recounted.clear()
         self._recount_at = now + _RECOUNT_S

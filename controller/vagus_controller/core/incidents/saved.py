@@ -11,9 +11,7 @@ from vagus_controller.core.fleet.fleet import Pair
 from vagus_controller.core.incidents.incident import Incident, IncidentRecord
 from vagus_controller.core.incidents.report import Ending
 from vagus_controller.core.incidents.scopes import Trouble
-from vagus_controller.models.records import (
-    Severity,
-)
+from vagus_controller.models.records import IncidentView, Severity
 
 
 class SavedTrouble(msgspec.Struct, array_like=True):
@@ -43,6 +41,7 @@ class SavedIncident(msgspec.Struct):
     severity: Severity = Severity.OK
     dormant: bool = False
     planned: bool = False
+    closed: IncidentView | None = None
 
 
 def escape(name: str) -> str:
@@ -97,4 +96,5 @@ def to_saved(incident: Incident, now: float) -> SavedIncident:
         severity=incident.severity,
         dormant=incident.is_dormant,
         planned=incident.is_planned,
+        closed=incident.closed,
     )

@@ -18,6 +18,8 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 
+from msgspec.structs import replace
+
 from vagus_controller.config import Channel, NotifyConfig, SshTunnel
 from vagus_controller.core.assessment.problem import Assessment
 from vagus_controller.core.failover.windows import Windows
@@ -230,7 +232,7 @@ class NotificationPolicy:
         changes = self._news.changes(channel, view, kind, sent, now)
         if kind == "over" and not (sent.missed or view.recurring) and sent.cause not in ("", view.cause.kind):
             # The incident's cause has changed, for example to a brief node outage, and the channel was not notified.
-            view = sent.as_notified(view)
+            view = replace(view, title=sent.title, ending="")
         # Even a channel without recoveries must learn that repeats will be silent.
         reports_recurrence = view.is_between_occurrences and (sent.expects_repeats or not sent.updates)
         self._news.reset(channel.name, view.id)

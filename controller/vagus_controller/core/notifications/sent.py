@@ -51,8 +51,6 @@ class SentRecord(Struct, kw_only=True):
     labels: dict[str, str] = {}
     # The kind of the incident's cause at that time.
     cause: str = ""
-    # The incident's age in seconds when the notification was sent. None in records saved before release 0.8.
-    lasted_s: float | None = None
     # The keys of faults that cleared in an earlier incident, but have not been reported as recovered yet. The next
     # notification about this incident lists them (see `SentLog.hand_over`).
     inherited: set[str] = set()
@@ -80,17 +78,6 @@ class SentRecord(Struct, kw_only=True):
     @property
     def awaits_end(self) -> bool:
         return self.missed or not self.over
-
-    def as_notified(self, ended: IncidentReport) -> IncidentReport:
-        """Return a copy of the ended incident whose title and duration match the last alert.
-
-        Use this if the incident's cause changed after that alert, so that the reader recognises the recovery. The
-        duration runs from the start of the alerted outage to the end of the incident.
-        """
-        lasted_s = ended.lasted_s
-        if self.lasted_s is not None and ended.as_of is not None:
-            lasted_s = max(lasted_s or 0.0, self.lasted_s + ended.as_of - ended.idle_s - self.at)
-        return replace(ended, title=self.title, ending="", lasted_s=lasted_s)
 
 
 class SentLog:
@@ -203,7 +190,7 @@ class SentLog:
             _record_alert(sent, view)
         sent.severity, sent.at, sent.title, sent.cause = view.severity, now, view.title, view.cause.kind
         sent.over, sent.missed = kind == "over", False
-        sent.lasted_s, sent.inherited = view.aged(now).lasted_s, set()
+        sent.inherited = set()
         sent.faults = {} if sent.over else (sent.faults or {}) | reported_faults(view)
         sent.advice = set() if sent.over else sent.advice | advice_keys(view)
         sent.losses = set(losses_of(view))

@@ -7,6 +7,7 @@ A spike that a short period of CPU steal explains is routine from the first time
 
 from __future__ import annotations
 
+from itertools import product
 from typing import Final
 
 from vagus_controller.core.detect.load.steal import MAX_EPISODE_S, StolenLoad
@@ -36,11 +37,11 @@ class Spikes:
         routine = not notified and self._is_routine(channel, report, now)
         if notified or routine:
             self._observe(channel, report, now, notified=notified)
-        if notified:
-            self._occurrences.forget(_repeats_key(channel, report))
-        elif routine and report.faults:
-            began = min(each.began for each in report.faults.values())
-            self._occurrences.add(_repeats_key(channel, report), Occurrence(began, now))
+        for trouble, cause in product(report.troubles, report.spike_causes) if notified else ():
+            self._occurrences.forget(_repeats_key(channel, trouble.subject, cause))
+        for fault in report.faults.values() if routine else ():
+            for cause in causes(fault.facts):
+                self._occurrences.add(_repeats_key(channel, fault.subject, cause), Occurrence(fault.began, now))
         return routine
 
     def _is_routine(self, channel: str, report: IncidentReport, now: float) -> bool:
@@ -56,7 +57,8 @@ class Spikes:
         known = [each for key in keys for each in self._occurrences.get(key, now).latest]
         is_long = all(now - fault.began > max(_DURATION_FACTOR * each.lasted_s, _MIN_LONG_SPIKE_S) for each in known)
         is_high = 0 < _LOAD_FACTOR * max((each.level for each in known), default=0.0) <= _level(fault)
-        is_frequent = self._occurrences.get(_repeats_key(channel, report), now).worsenings > 0
+        repeats = (_repeats_key(channel, fault.subject, cause) for cause in causes(fault.facts))
+        is_frequent = any(self._occurrences.get(key, now).worsenings for key in repeats)
         # After a controller restart, the cause of a spike is missing until the node reports again. Treat such a spike
         # as known in the meantime, so that the restart does not trigger a notification.
         return not fault.measured or not (is_long or is_high or is_frequent)
@@ -79,9 +81,9 @@ class Spikes:
                     self._occurrences.keep(key, now + RECURS_S)
 
 
-def _repeats_key(channel: str, report: IncidentReport) -> str:
+def _repeats_key(channel: str, node: str, cause: str) -> str:
     """Return the key of the routine repeats since the channel's last notification."""
-    return f"repeats|{report.id}|{channel}"
+    return f"repeats|{spike_key(channel, node, cause)}"
 
 
 def _level(fault: IncidentFault) -> float:

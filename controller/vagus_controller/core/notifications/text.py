@@ -111,8 +111,8 @@ def describe(
         return printable(prefix + view.title + suffix), machine_text.describe(view, changes, url, note)
     subject, lines = _alert(view, kind, changes, fixes)
     lines += _labelled({"Note": note})
-    if kind == "lasts" or _age_s(view) >= _OLD_S:
-        lines.append(f"Open for {seconds(_age_s(view))}.")
+    if kind == "lasts" or (view.lasted_s or 0.0) >= _OLD_S:
+        lines.append(f"Open for {length(view)}.")
     lines.append(_reference(view, url))
     if tunnel is not None and _is_tailscale_down(view):
         if tunnel.lan_url:
@@ -130,8 +130,8 @@ def _labelled(parts: Mapping[str, str]) -> list[str]:
     return [f"{label}: {part}" for label, part in parts.items() if part]
 
 
-def _age_s(view: IncidentReport) -> float:
-    return view.duration_s if view.lasted_s is None else view.lasted_s
+def length(view: IncidentReport) -> str:
+    return seconds(view.duration_s) + " on and off" * view.has_returned
 
 
 def _reference(view: IncidentReport, url: str) -> str:
@@ -159,13 +159,14 @@ def _recovery(
     is_repetition = problem in what or view.recurring or (is_obvious and not changes.missed)
     parts = {
         "Problem" if changes.missed else "Reported as": "" if is_repetition else _sentences(view, problem),
+        "Last occurrence": seconds(view.lasted_s or 0.0) * (view.has_returned and not view.recurring),
         "Recovered": join_limited(map(_subject, changes.recovered_earlier)),
         "Repair": " ".join(each.text for each in changes.restarts),
         "Note": " ".join(view.resolution.split()),
         "During the incident": _response(view) if changes.missed or view.rescued else "",
         "Still open": list_open(still_open),
     }
-    after = f" after {seconds(_age_s(view))}" * (not view.recurring)
+    after = f" after {length(view)}" * (not view.recurring)
     return f"{outcome}{after}: {what}", lines + _labelled(parts)
 
 

@@ -55,7 +55,7 @@ def describe(
         outcome = {"recovered": "resolved", "resolved": f"resolved by {join_limited({v.resolved_by for v in views})}"}
         is_back = (fault.kind, message.phase) == ("liveness", "recovered")
         what = f"{len(due)} nodes are back" if is_back else _headline(fault, due)
-        lasted = seconds(max(view.lasted_s or view.duration_s for view in views))
+        lasted = text.length(max(views, key=lambda view: view.duration_s))
         if all(view.recurring and view.state == "over" for view in views):
             lasted = f"{seconds(min(view.idle_s for view in views))} of quiet"
         title = f"{outcome.get(message.phase, 'closed')} after {lasted}: {what}"

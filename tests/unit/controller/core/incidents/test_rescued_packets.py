@@ -109,7 +109,7 @@ def test_count_is_kept_when_the_outage_spreads() -> None:
     assert sum(stored_counts(harness)) == 47
 
 
-def test_count_of_a_node_that_reports_rarely_reaches_the_ended_incident() -> None:
+def test_count_of_a_node_that_reports_rarely_leaves_the_closed_incident_alone() -> None:
     harness = CopiesHarness()
     for node in NODES:
         harness.extra[node]["interval_s"] = 20.0
@@ -122,4 +122,4 @@ def test_count_of_a_node_that_reports_rarely_reaches_the_ended_incident() -> Non
     sent = len(harness.notifications)
     harness.set_peer("b", "a", rescued=12)
     harness.run(5)
-    assert (stored_counts(harness), len(harness.notifications)) == ([12], sent)
+    assert (stored_counts(harness), len(harness.notifications)) == ([0], sent)

@@ -119,12 +119,12 @@ def test_notification_names_the_node_on_which_to_run_the_doctor_command(
 @pytest.mark.parametrize("recovery", [True, False])
 def test_each_outage_that_ends_before_it_is_reported_sends_one_notification(recovery: bool) -> None:
     harness = NotificationHarness(channel(recovery=recovery))
-    for _ in range(2):
+    for length in ("3.5 s", "97 s on and off"):
         harness.incident_harness.cut("overlay")
         harness.run(3.5)
         harness.incident_harness.heal()
         [notification] = harness.run(90)
-        assert notification.title == f"[harbour] resolved after 3.5 s: the overlay has {wording.RECOVERED}"
+        assert notification.title == f"[harbour] resolved after {length}: the overlay has {wording.RECOVERED}"
         assert "This problem is over.\nProblem: The overlay is down" in notification.text
 
 
@@ -138,7 +138,7 @@ def test_outage_that_returns_before_its_incident_closes_is_reported_as_new() -> 
     assert notification_kinds(harness.run(10)) == ["began"]
 
 
-def test_recovery_notification_states_how_long_the_latest_outage_lasted() -> None:
+def test_recovery_notification_states_the_whole_length_and_that_of_the_latest_outage() -> None:
     harness = NotificationHarness()
     for duration_s in (100, 50):
         harness.incident_harness.down = {"tokyo-1"}
@@ -146,7 +146,8 @@ def test_recovery_notification_states_how_long_the_latest_outage_lasted() -> Non
         harness.incident_harness.heal()
         recovery = harness.run(200)[-1]
         assert recovery.what == "over"
-    assert recovery.title == "[harbour] resolved after 50 s: tokyo-1 is back"
+    assert recovery.title == "[harbour] resolved after 6 min on and off: tokyo-1 is back"
+    assert "Last occurrence: 50 s" in recovery.text
 
 
 def test_incident_is_notified_again_when_it_gets_worse_but_not_when_it_improves() -> None:

@@ -38,9 +38,8 @@ def test_nightly_backup_spike_is_notified_once_across_restarts() -> None:
     for night in range(40):
         feed.restart()
         assert spike(feed, duration_s=600 + 20 * night) == []
-    incident = feed.incident_harness.incidents.find(1, feed.incident_harness.now)
-    assert (feed.incident_harness.last_id, incident.reopened) == (1, 40)
-    assert incident.duration_s < 1500
+    nights = {view.id: view for view in feed.incident_harness.published}.values()
+    assert [round(night.duration_s) for night in nights] == [920, *range(620, 1420, 20)]
 
 
 def test_routine_spike_is_news_once_when_it_becomes_much_more_frequent() -> None:
@@ -49,12 +48,12 @@ def test_routine_spike_is_news_once_when_it_becomes_much_more_frequent() -> None
     assert [kind for _ in range(16) for kind in spike(feed, duration_s=10, idle_s=600)] == NOTIFIED
 
 
-def test_repeated_cpu_steal_is_one_incident_whichever_process_is_busiest() -> None:
+def test_repeated_cpu_steal_is_notified_once_whichever_process_is_busiest() -> None:
     feed = VerdictFeedHarness()
     for index in range(12):
         facts = LoadFacts(load=6.0, kinds=("steal", "process"), takers=(f"job-{index}",))
         spike(feed, facts, duration_s=(10, 600, 60)[index % 3], idle_s=(120, 7200)[index % 2])
-    assert (notification_kinds(feed.sent), feed.incident_harness.last_id) == (NOTIFIED, 1)
+    assert notification_kinds(feed.sent) == NOTIFIED
 
 
 def test_recurring_fleet_wide_spike_is_notified_once_in_any_order() -> None:
@@ -83,7 +82,7 @@ def test_recurring_spike_is_notified_again_if_its_node_duration_or_timing_is_unu
     feed = VerdictFeedHarness()
     spike(feed)
     assert spike(feed, nodes=("berlin-1",)) == NOTIFIED
-    assert spike(feed, duration_s=3600, idle_s=60 * DAY) == ["back", "over"]
+    assert spike(feed, duration_s=3600, idle_s=60 * DAY) == NOTIFIED
     assert spike(feed) == NOTIFIED
 
 
