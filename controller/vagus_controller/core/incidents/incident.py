@@ -68,8 +68,9 @@ class IncidentRecord(msgspec.Struct, kw_only=True):
     id: int = 0
     cause: IncidentCause
     state: IncidentState = "open"
-    # The incident's start. It can only move to an earlier time.
+    # The incident's start, which can only move to an earlier time. `began_at` differs in records from before 0.10.
     at: float = 0.0
+    began_at: float | None = None
     ended_at: float | None = None
     worst: Severity = Severity.OK
     title: str = ""
@@ -320,7 +321,8 @@ class Incident:
         start = min(
             self.opened, self.since, self.series.first_at if self.record.recurring and self.series.times else math.inf
         )
-        self.record.at, self.opened = self._wall_time(start), start
+        self.record.at = self.record.began_at = self._wall_time(start)
+        self.opened = start
 
     def refresh(self, fleet: Fleet, scopes: Scopes) -> None:
         """Update the incident's severity, title and explanation."""
@@ -641,7 +643,7 @@ class Incident:
         return IncidentView(
             id=record.id,
             at=record.at,
-            began_at=record.at,
+            began_at=record.began_at,
             subject=record.cause.subject,
             title=self._shown_title(),
             severity=self.severity if record.state == "open" else record.worst,
@@ -745,7 +747,7 @@ class Incident:
             title=self._shown_title(),
             severity=self.severity,
             at=record.at,
-            began_at=record.at,
+            began_at=record.began_at,
             age_s=max(now - self.opened, 0.0),
             cause=record.cause.view(record.called),
             did=record.did,

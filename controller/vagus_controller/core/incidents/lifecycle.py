@@ -915,7 +915,6 @@ class Incidents:
             incident.closed, incident.changed, incident.joined = entry.closed, False, False
             if incident.ended is not None and entry.closed is None:
                 # Releases before 0.10 saved no view of a closed incident.
-                incident.backdate()
                 incident.seal(incident.ended)
         return ""
 

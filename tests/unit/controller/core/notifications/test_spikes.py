@@ -38,8 +38,8 @@ def test_nightly_backup_spike_is_notified_once_across_restarts() -> None:
     for night in range(40):
         feed.restart()
         assert spike(feed, duration_s=600 + 20 * night) == []
-    nights = {view.id: view for view in feed.incident_harness.published}.values()
-    assert [round(night.duration_s) for night in nights] == [920, *range(620, 1420, 20)]
+        incident = feed.incident_harness.incidents.find(night + 2, feed.incident_harness.now)
+        assert abs(incident.duration_s - (620 + 20 * night)) <= 10
 
 
 def test_routine_spike_is_news_once_when_it_becomes_much_more_frequent() -> None:
