@@ -37,5 +37,5 @@ def test_timeline_folds_the_earlier_outage(context: BrowserContext) -> None:
     with play(two_outages(240)) as site, context.new_page() as page:
         site.stream()
         page.goto(f"{site.url}/incidents/1")
-        expect(page.locator("#timeline > details")).to_contain_text("moved", ignore_case=True)
-        expect(page.locator("#timeline > ol")).not_to_contain_text("moved", ignore_case=True)
+        expect(page.locator("#timeline > details")).to_contain_text("failed over", ignore_case=True)
+        expect(page.locator("#timeline > ol")).not_to_contain_text("failed over", ignore_case=True)
