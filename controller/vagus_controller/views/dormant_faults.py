@@ -7,7 +7,7 @@ from collections.abc import Iterable, Iterator
 
 from vagus_controller.core.detect.liveness.facts import LivenessState
 from vagus_controller.core.engine import Engine
-from vagus_controller.models.records import IncidentBrief
+from vagus_controller.models.records import CauseView, IncidentBrief
 from vagus_controller.models.views import DormantFaultView, FaultView
 from vagus_controller.views import faults_text as text
 from vagus_controller.views.fault_draft import FaultDraft, members
@@ -23,6 +23,7 @@ def dormant_faults(engine: Engine, incidents: Iterable[IncidentBrief], now: floa
         # A node that is not reporting may have the fault right now.
         states = map(engine.liveness.verdicts.get, _nodes(engine, cause.scope, (cause.target,)))
         is_absent = all(each is not None and each.state == LivenessState.FRESH for each in states)
+        is_absent = is_absent and not _has_returned(engine, cause)
         draft = FaultDraft("incident", (), text.dormant(brief, engine.fleet.nodes, is_absent=is_absent), incident=brief)
         if cause.scope != "apart" and cause.target:
             draft = draft._replace(scope=cause.scope, targets=(cause.target,))
@@ -36,6 +37,11 @@ def dormant_by_node(engine: Engine, faults: Iterable[FaultView]) -> dict[str, li
             for node in _nodes(engine, fault.scope, fault.targets):
                 by_node[node].append(DormantFaultView(incident=fault.incident, title=fault.title))
     return by_node
+
+
+def _has_returned(engine: Engine, cause: CauseView) -> bool:
+    """Return whether a machine has the fault again. Its incident takes some seconds to include it."""
+    return cause.kind == "machine" and any(each.state == cause.state for each in engine.machines.verdicts(cause.target))
 
 
 def _nodes(engine: Engine, scope: str, targets: tuple[str, ...]) -> Iterable[str]:

@@ -623,7 +623,7 @@ def doubts(
         )
     elif cause.kind == "controller" and not first.facts.remedy:
         questions.append(
-            "whether the fault is at the MQTT broker, the nodes or this controller. To find out, check the broker's log"
+            "whether the MQTT broker has failed, or the connection to it. To find out, check the broker's log"
         )
     elif isinstance(first.facts, LoadFacts) and first.facts.kinds == ("cpu",):
         questions.append(

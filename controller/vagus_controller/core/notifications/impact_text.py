@@ -142,10 +142,10 @@ def _of_working_pairs(view: IncidentReport, links: Sequence[IncidentFault]) -> s
     # The links of a node that is away belong to that node's incident.
     if not (links := [fault for fault in links if not fault.implied]):
         return _CANNOT_CHECK
-    if all(each.grade == "impaired" for each in links) or any(
-        each.in_use and each.grade == "impaired" for each in links
-    ):
+    if any(each.in_use and each.grade == "impaired" for each in links):
         return "connections may be slow"
+    if all(each.grade == "impaired" for each in links):
+        return "the traffic takes another path. If that path fails, connections may be slow"
     if nodes := unproven_ends(links):
         return (
             f"the nodes reach each other, but there is no other path to fail over to. Some connections of "

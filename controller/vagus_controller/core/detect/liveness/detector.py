@@ -212,6 +212,8 @@ class LivenessDetector:
         if expired is not None and status in (LivenessState.CUT_OFF, LivenessState.UNKNOWN, LivenessState.OFFLINE):
             reason += f"; {certificates.with_remedy(expired)}"
             facts = Facts(brief=certificates.brief(expired), remedy=certificates.remedy(expired))
+        if status is LivenessState.DOWN and state.stopped_cleanly:
+            facts = Facts(brief=text.shut_down(name))
         if status is LivenessState.DOWN and _may_be_own_line(fleet, state, now):
             facts = Facts(brief=text.OWN_LINE)
         if status is LivenessState.OFFLINE and not facts.brief and (peers := unable_to_ping(fleet, name, now)):

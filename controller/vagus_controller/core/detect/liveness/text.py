@@ -91,6 +91,10 @@ def _sighting(seen: PathObservation) -> str:
     return f"{path_label(seen.path)} {seen.state.value}{', not probed since' if seen.stale else answered}"
 
 
+def shut_down(node: str) -> str:
+    return f"the agent on {node_label(node)} stopped cleanly first, as it does in a shutdown or a reboot"
+
+
 def unpinged(node: str, peers: list[str]) -> str:
     names = join_limited(node_labels(peers))
     return f"vagus cannot tell whether traffic gets through, because {names} cannot ping {node_label(node)}"
