@@ -131,13 +131,16 @@
       no_log: true
       when: inventory_hostname in groups.vagus_nodes
 
-    - name: The controller has the new fleet key
+    - name: The controller has the new fleet key and its list of issued keys
       ansible.builtin.copy:
-        content: "{{ _vagus_common_plan.controller.fleet_key }}"
-        dest: /etc/vagus/controller/fleet.key
+        content: "{{ _vagus_common_plan.controller[item.entry] }}"
+        dest: /etc/vagus/controller/{{ item.file }}
         owner: root
         group: vagus-controller
         mode: "0640"
+      loop:
+        - { file: fleet.key, entry: fleet_key }
+        - { file: issued-keys.json, entry: issued_keys }
       no_log: true
       when: inventory_hostname in groups.vagus_controllers
 
