@@ -236,8 +236,8 @@ def moved_pair(a: str, b: str, overlay_s: float, backup_s: float) -> PairView:
         ),
         summary=SummaryView(
             state="failed-over",
-            text="The overlay is down from both ends and the backup is proven.",
-            brief="the overlay is down from both ends and the backup is proven",
+            text="The overlay is down from both ends and the backup is proven; home after 60 s of proven overlay.",
+            brief="the overlay is down from both ends and the backup is proven; home after 60 s of proven overlay",
         ),
     )
 
@@ -264,8 +264,8 @@ def relayed_pair(a: str, b: str) -> PairView:
             "paths": (relayed, on_primary.paths[1]),
             "summary": SummaryView(
                 state="blocked",
-                text="The overlay is relayed, but site lisbon is paused by ines: router swap.",
-                brief="site lisbon is paused by ines: router swap",
+                text="Wants the backup, for the overlay is relayed; site lisbon is paused by ines: router swap.",
+                brief="wants the backup, for the overlay is relayed; site lisbon is paused by ines: router swap",
             ),
         }
     )
