@@ -1,4 +1,4 @@
-"""Keeps the checks in `checks.json`. Release 0.8 leaves this file alone."""
+"""Keeps the checks in `checks.json`."""
 
 from __future__ import annotations
 

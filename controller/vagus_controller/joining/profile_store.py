@@ -1,4 +1,4 @@
-"""Keeps the nodes' profiles in `node-profiles.json`. Release 0.7 leaves this file alone."""
+"""Keeps the nodes' profiles in `node-profiles.json`."""
 
 from __future__ import annotations
 

@@ -9,8 +9,7 @@ every release can read. These are examples of the canonical form:
   - "* 03:00-03:30", which means every day
   - "2026-12-24 22:00-02:00", for a single date
 
-Times are in UTC unless a time zone follows, as in "sun 02:00-04:00 Europe/Berlin". Releases up to 0.2 cannot read time
-zones.
+Times are in UTC unless a time zone follows, as in "sun 02:00-04:00 Europe/Berlin".
 """
 
 from __future__ import annotations
