@@ -144,10 +144,6 @@ class KubernetesProbe:
         await asyncio.Event().wait()
 
     @property
-    def is_configured(self) -> bool:
-        return self._file is not None
-
-    @property
     def latest(self) -> Kubernetes | None:
         return self._latest
 
