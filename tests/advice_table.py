@@ -8,7 +8,7 @@ from __future__ import annotations
 from shlex import quote
 from typing import Any, Final, NamedTuple
 
-from vagus_controller.core.detect.machine.check import Check
+from vagus_protocol.machine.check import Check
 
 
 class Fault(NamedTuple):

@@ -14,6 +14,8 @@ from vagus_protocol.tolerance import from_later_json
 MAX_PAYLOAD: Final = 64 * 1024
 # The maximum number of links that fit into one report.
 MAX_LINKS: Final = 160
+# The number of nodes that can fail over in one fleet. Each has two links to every other: Tailscale and the backup.
+MAX_FAILOVER_NODES: Final = MAX_LINKS // 2 + 1
 # The maximum size in bytes of the two messages that grow with the fleet: `Roster` (all members) and `Orders` (which may
 # list every pair).
 MAX_ORDERS: Final = 1024 * 1024

@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable
 from typing import Final
 
 _MAX_NAMES: Final = 3
+# Control characters, line and paragraph separators, marks that change the direction of text, and lone surrogates.
+_UNPRINTABLE: Final = re.compile(r"[\x00-\x1f\x7f-\x9f\u061c\u200e\u200f\u2028-\u202e\u2066-\u2069\ud800-\udfff]")
 
 
 def count(number: int, noun: str) -> str:
@@ -23,3 +26,16 @@ def join_names(names: Iterable[str]) -> str:
     items = list(names)
     hidden = len(items) - _MAX_NAMES
     return join_and([*items[:_MAX_NAMES], f"{hidden} more"] if hidden > 1 else items)
+
+
+def printable(text: str) -> str:
+    """Escape control characters, line separators and text direction marks. Escaping twice is harmless."""
+    return _UNPRINTABLE.sub(lambda match: match[0].encode("unicode_escape").decode(), text)
+
+
+def join_limited(names: Iterable[str], limit: int = 3) -> str:
+    """Join `limit` names with commas, followed by "and N more" for the rest. A single extra name is not hidden."""
+    items = list(names)
+    if len(items) == limit + 1:
+        return join_and(items)
+    return ", ".join(items[:limit]) + (f" and {len(items) - limit} more" if len(items) > limit else "")

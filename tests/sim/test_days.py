@@ -8,7 +8,6 @@ import pytest
 
 from seed_share import sixth
 from vagus_controller.core.detect.liveness import evidence as liveness
-from vagus_controller.core.detect.machine.rules import NodeRules
 from vagus_controller.core.incidents.occurrences import Occurrences, OccurrenceSeries
 from vagus_controller.core.notifications import reminders, repeats
 from vagus_lab.offline.days import scenarios
@@ -16,6 +15,7 @@ from vagus_lab.offline.days.checks import CHECKS, judge
 from vagus_lab.offline.days.fleet import play
 from vagus_lab.offline.days.inbox import Message
 from vagus_lab.offline.days.schedule import HOUR, MINUTE, Scenario, parse
+from vagus_protocol.machine.rules import NodeRules
 
 SEEDS = range(1, 7)
 NODE = "s01-a"

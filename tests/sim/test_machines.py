@@ -18,8 +18,7 @@ from sim.machines.fleet import MachineFleet
 from sim.machines.replay import explain
 from unit.controller.core.detect.machine.samples import SAMPLES
 from vagus_agent.collectors.units import UnitProbe
-from vagus_controller.core.detect.machine import checks, detector, fault
-from vagus_controller.core.detect.machine.check import never
+from vagus_controller.core.detect.machine import detector, fault
 from vagus_controller.core.detect.machine.tracker import FaultTracker
 from vagus_controller.core.incidents import lifecycle, machine_causes, occurrences
 from vagus_controller.core.incidents.incident import Incident
@@ -27,6 +26,8 @@ from vagus_controller.core.notifications.manager import IncidentManager
 from vagus_controller.core.notifications.policy import NotificationPolicy
 from vagus_controller.history.saved_state import StatePersistence
 from vagus_lab.soak.schedule import TimedFault
+from vagus_protocol.machine import checks
+from vagus_protocol.machine.check import never
 
 Patch = Callable[[pytest.MonkeyPatch], None]
 

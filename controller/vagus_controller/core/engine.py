@@ -51,7 +51,6 @@ from vagus_controller.core.detect.liveness.detector import LivenessDetector
 from vagus_controller.core.detect.liveness.facts import LivenessState
 from vagus_controller.core.detect.load.detector import LoadDetector
 from vagus_controller.core.detect.machine.detector import MachineDetector
-from vagus_controller.core.detect.machine.observation import Surroundings
 from vagus_controller.core.detect.quorum.detector import QuorumDetector
 from vagus_controller.core.detect.store.detector import store_verdict
 from vagus_controller.core.detect.store.facts import FileFault
@@ -98,6 +97,7 @@ from vagus_controller.models.records import DrillView, LastDrill, LedgerEntry, R
 from vagus_controller.models.row_facts import EventFacts
 from vagus_protocol import topics
 from vagus_protocol.codec import Rejected, decode, encode
+from vagus_protocol.machine.observation import Surroundings
 from vagus_protocol.messages import (
     ControllerPresence,
     Event,

@@ -11,15 +11,15 @@ from typing import Any, Final
 import msgspec
 
 from vagus_controller.core.detect.certificates.detector import CertificateDetector
-from vagus_controller.core.detect.machine.check import Check
-from vagus_controller.core.detect.machine.check_results import FailingCheck
-from vagus_controller.core.detect.machine.checks import CHECKS
-from vagus_controller.core.detect.machine.checks.service_checks import ExpiringHttpsCertificate
 from vagus_controller.core.detect.machine.detector import MachineDetector
 from vagus_controller.core.detect.machine.tracker import FaultRecord
 from vagus_controller.core.incidents import migrations
 from vagus_controller.models.records import Severity
 from vagus_protocol.checks import without_secrets
+from vagus_protocol.machine.check import Check
+from vagus_protocol.machine.check_results import FailingCheck
+from vagus_protocol.machine.checks import CHECKS
+from vagus_protocol.machine.checks.service_checks import ExpiringHttpsCertificate
 from vagus_protocol.messages import Certificate
 from vagus_protocol.tolerance import from_later_json
 

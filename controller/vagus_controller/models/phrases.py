@@ -14,20 +14,15 @@ from vagus_protocol.path_names import path_label as path_label
 from vagus_protocol.path_names import path_name as path_name
 from vagus_protocol.phrases import count as count
 from vagus_protocol.phrases import join_and as join_and
+from vagus_protocol.phrases import join_limited as join_limited
 from vagus_protocol.phrases import join_names as join_names
+from vagus_protocol.phrases import printable as printable
 
 # These labels are shown for a relay whose name is unknown.
 UNNAMED_RELAY: Final = {Relay.DERP: "DERP", Relay.PEER_RELAY: "peer relay"}
 # An ordinary word at the start of a text. Settings, addresses and pairs such as "a--b" do not match.
 _FIRST_WORD: Final = re.compile(r"([a-z]+(?:-[a-z]+)*)(?:'s)?(?:[ ,:;]|$)")
 _LOWER_CASE_NAMES: Final = ("etcd", "vagus", "vagusctl", "tailscaled")
-# Control characters, line and paragraph separators, marks that change the direction of text, and lone surrogates.
-_UNPRINTABLE: Final = re.compile(r"[\x00-\x1f\x7f-\x9f\u061c\u200e\u200f\u2028-\u202e\u2066-\u2069\ud800-\udfff]")
-
-
-def printable(text: str) -> str:
-    """Escape control characters, line separators and text direction marks. Escaping twice is harmless."""
-    return _UNPRINTABLE.sub(lambda match: match[0].encode("unicode_escape").decode(), text)
 
 
 def format_ms(value: float) -> str:
@@ -42,14 +37,6 @@ def limit_lines(lines: list[str], limit: int = 8) -> tuple[str, ...]:
     if len(lines) <= limit:
         return tuple(lines)
     return (*lines[:limit], f"and {len(lines) - limit} more")
-
-
-def join_limited(names: Iterable[str], limit: int = 3) -> str:
-    """Join `limit` names with commas, followed by "and N more" for the rest. A single extra name is not hidden."""
-    items = list(names)
-    if len(items) == limit + 1:
-        return join_and(items)
-    return ", ".join(items[:limit]) + (f" and {len(items) - limit} more" if len(items) > limit else "")
 
 
 def pair_name(pair: Iterable[str]) -> str:

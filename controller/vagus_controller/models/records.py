@@ -14,12 +14,12 @@ Fields named `at` are Unix timestamps, used only for display.
 from __future__ import annotations
 
 from collections.abc import Iterable
-from enum import StrEnum
 from typing import Final, Literal
 
 from msgspec import Struct
 
 from vagus_controller.models.row_facts import SettingsFacts
+from vagus_protocol.severity import Severity as Severity
 
 # Limits on operators' requests: the duration of a pause in seconds, and the length of a reason.
 MIN_PAUSE_S: Final = 1.0
@@ -36,14 +36,6 @@ class View(Struct, frozen=True, kw_only=True, gc=False):
     A large fleet needs very many of these objects, and they never form reference cycles. `gc=False` therefore saves the
     garbage collector the work of tracking them.
     """
-
-
-class Severity(StrEnum):
-    OK = "ok"
-    INFO = "info"
-    WARNING = "warning"
-    CRITICAL = "critical"
-    UNKNOWN = "unknown"
 
 
 # The severities from least to most serious.

@@ -40,7 +40,6 @@ from vagus_controller.config import (
     Window,
     is_private_address,
 )
-from vagus_controller.core.detect.machine.checks import CHECKS
 from vagus_controller.core.detect.machine.variants import VARIANTS, parse_rule
 from vagus_controller.core.failover.damping import max_penalty
 from vagus_controller.models.hours import parse as parse_hours
@@ -48,6 +47,7 @@ from vagus_controller.models.names import name_key
 from vagus_controller.notify.heartbeat import heartbeat_url
 from vagus_controller.notify.sender import channel_url, create_service
 from vagus_protocol.codec import Rejected
+from vagus_protocol.machine.checks import CHECKS
 from vagus_protocol.metrics import LIMITS
 from vagus_protocol.signing import parse_key
 from vagus_protocol.tailscale import TAILSCALE_NETWORKS

@@ -15,7 +15,6 @@ from msgspec.structs import replace
 
 from vagus_controller.core.detect.link.status import Condition
 from vagus_controller.core.detect.liveness.facts import LivenessState
-from vagus_controller.core.detect.machine.checks.hardware import HEAT
 from vagus_controller.core.detect.machine.label_text import fault_label
 from vagus_controller.models.records import Severity, rank, worst
 from vagus_controller.models.views import (
@@ -31,6 +30,7 @@ from vagus_controller.models.views import (
     QuorumView,
     VerdictView,
 )
+from vagus_protocol.machine.checks.hardware import HEAT
 from vagus_protocol.messages import LinkState
 
 _GONE: Final = (LivenessState.DOWN, LivenessState.OFFLINE)

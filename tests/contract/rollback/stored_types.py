@@ -38,7 +38,7 @@ STORED_TYPES: Final = {
     "vagus_controller.core.incidents.manager:_SavedIncidentState",
     "saved faults": "vagus_controller.history.open_faults:_Saved",
     "saved load": "vagus_controller.core.detect.load.detector:_SavedBaselines",
-    "saved trends": "vagus_controller.core.detect.machine.trends:SavedTrends "
+    "saved trends": "vagus_protocol.machine.trends:SavedTrends vagus_controller.core.detect.machine.trends:SavedTrends "
     "vagus_controller.core.detect.machine.health:_SavedHealth",
     "saved availability": "vagus_controller.history.availability:AvailabilitySample",
     "saved clock": "vagus_controller.core.clock:ClockState",

@@ -12,9 +12,9 @@ from contract.rollback.scripted_nodes import SITES, ScriptedNodes
 from contract.stored.record import sign_in
 from contract.webhook_receiver import WebhookReceiver
 from vagus_controller.api.auth import PAGE_HEADER, SESSION_COOKIE
-from vagus_controller.core.detect.machine.checks import CHECKS
 from vagus_lab.polling import until
 from vagus_protocol import messages as m
+from vagus_protocol.machine.checks import CHECKS
 from vagus_protocol.metrics import LIMITS
 
 USER: Final = ("ben", "the second password of ben")

@@ -556,7 +556,7 @@ def test_controller_core_contains_no_human_readable_text() -> None:
         for module, tree in trees().items()
         if is_in(module, "vagus_controller.core")
         and not module.endswith((".text", "_text"))
-        and not is_in(module, "vagus_controller.core.detect.machine.checks")
+        and not is_in(module, "vagus_protocol.machine.checks")
     }
     known_codes = {
         code for tree in (*core.values(), trees()["vagus_controller.models.records"]) for code in find_codes(tree)

@@ -37,7 +37,7 @@ Topic = Literal[
 ]
 
 
-class Check(NamedTuple):
+class FailoverCheck(NamedTuple):
     """One row of `CHECKS`. Its functions examine a path, a peer, or a link (one path to one peer).
 
     A row may have a `link` function in addition to a `path` or `peer` function. The `link` function yields only the
@@ -54,29 +54,29 @@ class Check(NamedTuple):
 
 # The agent reports obstacles in this order, so the most likely cause comes first.
 CHECKS: Final = (
-    Check("traffic", link=routes.check_diverted),
-    Check("interface", path=host.check_interface),
-    Check("tailscale", path=tailscale.check_tailscale),
-    Check("key expiry", path=tailscale.check_key_expiry),
-    Check(None, path=host.check_service_addresses),
-    Check("cgnat", link=tailscale.check_cgnat),
-    Check("reverse path", link=host.check_reverse_path),
-    Check("managed peers", path=wireguard.check_faults, link=wireguard.check_link_faults),
-    Check("allowed ips", link=wireguard.check_allowed_ips),
-    Check("captured endpoint", path=routes.check_endpoint_captured, link=routes.check_link_endpoint_captured),
-    Check("captured network", link=routes.check_network_captured),
-    Check("traffic", link=routes.check_behind_vpn),
-    Check("moved endpoint", link=wireguard.check_endpoint_moved),
-    Check("managed peers", link=wireguard.check_peer_unreachable),
-    Check("shared path", link=tailscale.check_shared_path),
-    Check("interface", path=host.check_mtu),
-    Check("interface", path=host.check_network_overlap),
-    Check("routing", peer=routes.check_shadowing_rules, link=routes.check_link_shadowing_rules),
-    Check("routing", peer=routes.check_misrouted, link=routes.check_link_misrouted),
-    Check("traffic", peer=routes.check_prefix_overlap),
-    Check("traffic", peer=host.check_ipv6),
-    Check(None, path=host.check_conntrack),
-    Check(None, link=routes.check_route_installed),
+    FailoverCheck("traffic", link=routes.check_diverted),
+    FailoverCheck("interface", path=host.check_interface),
+    FailoverCheck("tailscale", path=tailscale.check_tailscale),
+    FailoverCheck("key expiry", path=tailscale.check_key_expiry),
+    FailoverCheck(None, path=host.check_service_addresses),
+    FailoverCheck("cgnat", link=tailscale.check_cgnat),
+    FailoverCheck("reverse path", link=host.check_reverse_path),
+    FailoverCheck("managed peers", path=wireguard.check_faults, link=wireguard.check_link_faults),
+    FailoverCheck("allowed ips", link=wireguard.check_allowed_ips),
+    FailoverCheck("captured endpoint", path=routes.check_endpoint_captured, link=routes.check_link_endpoint_captured),
+    FailoverCheck("captured network", link=routes.check_network_captured),
+    FailoverCheck("traffic", link=routes.check_behind_vpn),
+    FailoverCheck("moved endpoint", link=wireguard.check_endpoint_moved),
+    FailoverCheck("managed peers", link=wireguard.check_peer_unreachable),
+    FailoverCheck("shared path", link=tailscale.check_shared_path),
+    FailoverCheck("interface", path=host.check_mtu),
+    FailoverCheck("interface", path=host.check_network_overlap),
+    FailoverCheck("routing", peer=routes.check_shadowing_rules, link=routes.check_link_shadowing_rules),
+    FailoverCheck("routing", peer=routes.check_misrouted, link=routes.check_link_misrouted),
+    FailoverCheck("traffic", peer=routes.check_prefix_overlap),
+    FailoverCheck("traffic", peer=host.check_ipv6),
+    FailoverCheck(None, path=host.check_conntrack),
+    FailoverCheck(None, link=routes.check_route_installed),
 )
 
 

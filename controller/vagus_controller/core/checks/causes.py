@@ -10,7 +10,7 @@ from typing import Final
 from vagus_controller.core.assessment.problem import Assessment
 from vagus_controller.core.assessment.rating import NOT_REPORTING
 from vagus_controller.core.checks.status import CheckCause
-from vagus_controller.core.detect.machine.check_results import is_unreachable
+from vagus_protocol.machine.check_results import is_unreachable
 from vagus_protocol.messages import CheckFailure, Report, Service
 
 # After any other failure, the target has answered, and so is neither dead nor cut off.

@@ -14,11 +14,11 @@ from vagus_controller.core.checks import text
 from vagus_controller.core.checks.causes import find_cause
 from vagus_controller.core.checks.hosts import find_host
 from vagus_controller.core.checks.status import CheckCause, CheckState, CheckStatus
-from vagus_controller.core.detect.machine.check_results import CheckContext
 from vagus_controller.core.fleet.fleet import Fleet
 from vagus_controller.core.moves.assignments import NodeChecks
 from vagus_controller.models.records import Refused
 from vagus_protocol import checks
+from vagus_protocol.machine.check_results import CheckContext
 from vagus_protocol.messages import CheckOrder, CheckTrial, Report, Service
 
 # Seconds that a node gets for a trial, including the wait behind its other checks and for its next report.

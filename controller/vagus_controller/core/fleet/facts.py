@@ -100,15 +100,4 @@ class JoinRecord(NamedTuple):
     is_restricted: bool = False
 
 
-class ClaimRefusal(NamedTuple):
-    """A claim that the agent on `node` refuses. `node` is "" if the controller refused the claim.
-
-    `excludes` is True if the claimant does not work as a peer at all until the claim is corrected.
-    """
-
-    claim: RefusedClaim
-    node: str
-    excludes: bool
-
-
 CardFault = InvalidCardValue | IgnoredCardValue | ClaimConflict | RefusedClaim

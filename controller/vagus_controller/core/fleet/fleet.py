@@ -29,7 +29,6 @@ from vagus_controller.core.fleet.copies import Rescue
 from vagus_controller.core.fleet.duplicate_sessions import DuplicateSessions
 from vagus_controller.core.fleet.facts import (
     Arrival,
-    ClaimRefusal,
     DroppedEvents,
     FleetEvent,
     Offline,
@@ -47,11 +46,11 @@ from vagus_controller.core.fleet.node import (
     KnownNode,
     LinkSeen,
     NodeState,
-    RepairNote,
 )
 from vagus_controller.core.fleet.rtt_baseline import RttBaseline
 from vagus_controller.models.profiles import NO_PROFILE, NodeProfile
 from vagus_controller.models.records import Severity
+from vagus_protocol.machine.observation import ClaimRefusal, RepairNote
 from vagus_protocol.messages import ClaimCode, Event, EventKind, LinkState, Observed, Presence, Report
 from vagus_protocol.path_names import OVERLAY
 from vagus_protocol.usability import ALIVE

@@ -14,11 +14,10 @@ from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
+from vagus_protocol.codec import MAX_FAILOVER_NODES as MAX_FAILOVER_NODES
 from vagus_protocol.codec import MAX_LINKS
 from vagus_protocol.messages import Member, PeeringEntry
 
-# The number of nodes that can fail over in one fleet. Each has two links to every other: Tailscale and the backup.
-MAX_FAILOVER_NODES: Final = MAX_LINKS // 2 + 1
 # The number of monitored nodes that `bench/fleet-size` has measured. Nothing refuses further ones.
 MAX_MONITORED_NODES: Final = 500
 # A fleet of up to this many nodes keeps every pair, which costs little at that size.

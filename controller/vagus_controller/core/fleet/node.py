@@ -10,8 +10,8 @@ from msgspec import Struct
 
 from vagus_controller.core.fleet.copies import CopyCounters
 from vagus_controller.core.fleet.duplicate_sessions import DuplicateSessions
-from vagus_controller.core.fleet.oom import OomHistory
 from vagus_controller.models.profiles import NO_PROFILE, NodeProfile
+from vagus_protocol.machine.oom import OomHistory
 from vagus_protocol.messages import Link, Observed, PathOffer, Presence, Report, Transport
 from vagus_protocol.usability import ALIVE
 
@@ -33,18 +33,6 @@ class LinkSeen(NamedTuple):
 
     link: Link
     at: float
-
-
-class RepairNote(NamedTuple):
-    """What vagus does about a node's stuck tailscaled.
-
-    `text` is a sentence without the full stop. `is_held_back` is true if the node allows restarts, but none is planned.
-    """
-
-    text: str
-    is_held_back: bool = False
-    # Whether vagus is about to restart it, or is restarting it now.
-    is_planned: bool = False
 
 
 class AgentGap(Enum):

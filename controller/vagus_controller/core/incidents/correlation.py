@@ -48,7 +48,6 @@ from typing import Final
 
 from vagus_controller.core.assessment.problem import Key, nodes_of, parse_link
 from vagus_controller.core.detect.link.status import UNUSABLE
-from vagus_controller.core.detect.machine.checks.tailscale import BROKEN_TAILSCALE
 from vagus_controller.core.detect.verdict import LoadFacts, QuorumFacts, awaiting_restart
 from vagus_controller.core.failover.policy import FailoverPolicy
 from vagus_controller.core.fleet.fleet import Fleet, Pair
@@ -58,6 +57,7 @@ from vagus_controller.core.incidents.report import IncidentEvent
 from vagus_controller.core.incidents.scopes import KIND_ORDER, Because, IncidentCause, Scopes, Trouble, own_cause
 from vagus_controller.models.labels import subject_label
 from vagus_controller.models.phrases import join_limited
+from vagus_protocol.machine.checks.tailscale import BROKEN_TAILSCALE
 
 # For this many seconds after an etcd quorum problem begins, a newly detected problem may still be taken as its cause.
 _QUORUM_SETTLE_S: Final = 30.0

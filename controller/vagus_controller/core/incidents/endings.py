@@ -5,10 +5,10 @@ from __future__ import annotations
 from typing import Final
 
 from vagus_controller.core.detect.link.status import Condition
-from vagus_controller.core.detect.machine.checks.memory import OUT_OF_MEMORY
 from vagus_controller.core.detect.machine.fault import ACCEPTED, EASED, IGNORED, REMOVED, REPLACED
 from vagus_controller.core.detect.verdict import AcceptedLoad, LinkFacts, Verdict
 from vagus_controller.core.incidents.report import Ending
+from vagus_protocol.machine.checks.memory import OUT_OF_MEMORY
 
 # The states of a machine's last verdict on a fault that are no recovery.
 _FAULT_ENDINGS: Final = {

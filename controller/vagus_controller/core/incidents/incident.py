@@ -11,13 +11,11 @@ import msgspec
 from vagus_controller.core.assessment.problem import Key, parse_link
 from vagus_controller.core.detect.link.status import condition_rank
 from vagus_controller.core.detect.machine import text as fault_text
-from vagus_controller.core.detect.machine.checks import BY_CODE
 from vagus_controller.core.detect.machine.fault import parse_fault
 from vagus_controller.core.detect.machine.variants import rule_name
 from vagus_controller.core.detect.store.facts import FileFaultKind
 from vagus_controller.core.detect.verdict import LoadFacts, QuorumFacts, stuck_tailscaled
 from vagus_controller.core.fleet.fleet import Fleet
-from vagus_controller.core.fleet.oom import TAILSCALE
 from vagus_controller.core.incidents import incident_text as text
 from vagus_controller.core.incidents import machine_causes, recurrence_text, spikes
 from vagus_controller.core.incidents import timeline_text as timeline
@@ -35,6 +33,8 @@ from vagus_controller.models.records import (
     TroubleView,
 )
 from vagus_controller.models.records import worst as most_severe
+from vagus_protocol.machine.checks import BY_CODE
+from vagus_protocol.machine.oom import TAILSCALE
 
 # The maximum number of entries in a timeline. When a timeline grows too long, the first `_FIRST_STEPS` entries and the
 # newest entries are kept.

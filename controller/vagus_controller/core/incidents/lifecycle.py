@@ -44,9 +44,6 @@ from vagus_controller.core.assessment.problem import (
 )
 from vagus_controller.core.assessment.rating import Assessor, is_removed
 from vagus_controller.core.detect.liveness.detector import INSTALL_S
-from vagus_controller.core.detect.machine.checks import THRESHOLDS
-from vagus_controller.core.detect.machine.checks.kubernetes_services import UNREADY_SERVICE
-from vagus_controller.core.detect.machine.checks.memory import OUT_OF_MEMORY
 from vagus_controller.core.detect.machine.detector import MachineDetector
 from vagus_controller.core.detect.machine.fault import parse_fault
 from vagus_controller.core.detect.thresholds import NO_LIMITS, NO_THRESHOLDS, Limits, Thresholds
@@ -76,6 +73,9 @@ from vagus_controller.models.records import (
     Severity,
 )
 from vagus_protocol.json_text import from_json
+from vagus_protocol.machine.checks import THRESHOLDS
+from vagus_protocol.machine.checks.kubernetes_services import UNREADY_SERVICE
+from vagus_protocol.machine.checks.memory import OUT_OF_MEMORY
 
 # Seconds before a new incident is announced. A higher value groups more consequences; a lower one alerts sooner.
 SETTLE_S: Final = 5.0

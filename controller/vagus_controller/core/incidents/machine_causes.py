@@ -5,14 +5,14 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from vagus_controller.core.detect.link.status import UNUSABLE
-from vagus_controller.core.detect.machine.check import ETCD_MEMBER, LASTING, NOT_READY
-from vagus_controller.core.detect.machine.checks.hardware import HEAT
-from vagus_controller.core.detect.machine.checks.memory import OUT_OF_MEMORY
-from vagus_controller.core.detect.machine.checks.network import DnsFailure
-from vagus_controller.core.detect.machine.checks.tailscale import BROKEN_TAILSCALE, is_failed_tailscaled
 from vagus_controller.core.detect.machine.fault import explains
 from vagus_controller.core.detect.verdict import awaiting_restart, stuck_tailscaled
 from vagus_controller.core.incidents.scopes import Trouble
+from vagus_protocol.machine.check import ETCD_MEMBER, LASTING, NOT_READY
+from vagus_protocol.machine.checks.hardware import HEAT
+from vagus_protocol.machine.checks.memory import OUT_OF_MEMORY
+from vagus_protocol.machine.checks.network import DnsFailure
+from vagus_protocol.machine.checks.tailscale import BROKEN_TAILSCALE, is_failed_tailscaled
 from vagus_protocol.messages import UnreadyService
 
 

@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from vagus_controller.core.assessment.problem import parse_link
-from vagus_controller.core.detect.machine.checks.tailscale import BROKEN_TAILSCALE
 from vagus_controller.core.fleet.fleet import Fleet
 from vagus_controller.core.incidents.incident import Incident
 from vagus_controller.core.incidents.report import RestartNote
 from vagus_controller.models.records import RestartView, Severity
+from vagus_protocol.machine.checks.tailscale import BROKEN_TAILSCALE
 from vagus_protocol.messages import RestartState
 
 

@@ -10,9 +10,9 @@ from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Final, Protocol, TypeVar
 
-from vagus_controller.core.detect.machine.checks import GROUPED_CODES
 from vagus_controller.core.incidents.report import IncidentReport
 from vagus_controller.models.records import Severity
+from vagus_protocol.machine.checks import GROUPED_CODES
 
 _MANY: Final = 4
 

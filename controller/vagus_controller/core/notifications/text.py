@@ -25,7 +25,6 @@ from vagus_controller.core.detect.verdict import (
     successor_of,
 )
 from vagus_controller.core.fleet import unprotected_text
-from vagus_controller.core.fleet.oom import EPISODE_S
 from vagus_controller.core.incidents import spikes
 from vagus_controller.core.incidents.incident_text import (
     describe_cause,
@@ -50,6 +49,7 @@ from vagus_controller.models.phrases import (
     sentence,
 )
 from vagus_controller.models.records import Severity, rank
+from vagus_protocol.machine.oom import EPISODE_S
 from vagus_protocol.messages import RestartState
 from vagus_protocol.path_names import is_tailscale_overlay
 

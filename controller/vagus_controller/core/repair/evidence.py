@@ -6,9 +6,9 @@ from enum import Enum, auto
 from typing import Final
 
 from vagus_controller.core.detect.link.tailnet import fresh_report, has_failed_unit, has_single_peer, is_connected
-from vagus_controller.core.detect.machine.checks.tailscale import current_gaps
 from vagus_controller.core.fleet import monitoring
 from vagus_controller.core.fleet.fleet import Fleet, Pair
+from vagus_protocol.machine.checks.tailscale import current_gaps
 from vagus_protocol.messages import Link, LinkState, Report, RestartOutcome
 from vagus_protocol.tailscale_gaps import justify_restart
 from vagus_protocol.usability import ALIVE

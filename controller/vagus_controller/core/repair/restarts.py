@@ -21,13 +21,11 @@ from itertools import takewhile
 from typing import Final
 
 from vagus_controller.core.detect.link.tailnet import fresh_report, is_connected
-from vagus_controller.core.detect.machine.checks.tailscale import BROKEN_TAILSCALE, TAILSCALE_ROUTING
 from vagus_controller.core.detect.machine.detector import MachineDetector
 from vagus_controller.core.failover.decision import Situation
 from vagus_controller.core.failover.policy import FailoverPolicy
 from vagus_controller.core.fleet import monitoring
 from vagus_controller.core.fleet.fleet import Fleet
-from vagus_controller.core.fleet.node import RepairNote
 from vagus_controller.core.moves.plans import UNDER_WAY
 from vagus_controller.core.outbox import Outbox
 from vagus_controller.core.repair import text
@@ -44,6 +42,8 @@ from vagus_controller.core.repair.evidence import (
     symptom_of,
 )
 from vagus_controller.models.records import LedgerEntry, Refused, RestartView
+from vagus_protocol.machine.checks.tailscale import BROKEN_TAILSCALE, TAILSCALE_ROUTING
+from vagus_protocol.machine.observation import RepairNote
 from vagus_protocol.messages import Report, RestartOutcome, RestartState
 from vagus_protocol.tailscale_gaps import justify_restart
 

@@ -14,8 +14,8 @@ from vagus_agent.diagnostics.doctor_text import render
 from vagus_agent.diagnostics.finding import BLIND_SPOT, FAULT, STOPS_PROGRAMS, UNCHECKED, Finding
 from vagus_agent.diagnostics.machine import blind_spots, causes, faults
 from vagus_agent.diagnostics.model import MachineFacts, MachineState
-from vagus_controller.core.detect.machine.checks import BY_CODE
 from vagus_protocol import messages
+from vagus_protocol.machine.checks import BY_CODE
 from vagus_protocol.messages import Disk, System, Throttling, Units, Unread
 from vagus_protocol.metrics import SENSORS
 

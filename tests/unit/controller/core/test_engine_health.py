@@ -18,13 +18,13 @@ from unit.controller.core.engine_harness import NODES
 from unit.controller.core.health_harness import Fault, HealthHarness, cluster, disk, on_a, on_all
 from vagus_controller.api.metrics import render_metrics
 from vagus_controller.config import HealthRule
-from vagus_controller.core.detect.machine.checks import BY_CODE
 from vagus_controller.models.records import Severity
 from vagus_controller.mqtt.home_assistant_messages import retained
 from vagus_controller.upgrade import health_gate
 from vagus_lab.offline import messages as build
 from vagus_lab.offline.notifications import notification_kinds as kinds
 from vagus_protocol import topics
+from vagus_protocol.machine.checks import BY_CODE
 from vagus_protocol.messages import (
     ActiveServices,
     Certificate,

@@ -11,11 +11,6 @@ from msgspec.structs import replace
 
 from vagus_controller.config import HealthRule
 from vagus_controller.core.detect.machine import text
-from vagus_controller.core.detect.machine.check import Check
-from vagus_controller.core.detect.machine.check_results import FailingCheck
-from vagus_controller.core.detect.machine.checks import CHECKS, hardware, network
-from vagus_controller.core.detect.machine.checks.service_checks import CHECK_PREFIX, FAILING_CHECK
-from vagus_controller.core.detect.machine.checks.tailscale import BROKEN_TAILSCALE
 from vagus_controller.core.detect.machine.fault import (
     IGNORED,
     RECOVERED,
@@ -25,19 +20,24 @@ from vagus_controller.core.detect.machine.fault import (
     fault_id,
     parse_fault,
 )
-from vagus_controller.core.detect.machine.observation import Observation, Surroundings
-from vagus_controller.core.detect.machine.rules import NodeRules
+from vagus_controller.core.detect.machine.rules import rules_of
 from vagus_controller.core.detect.machine.tracker import FaultRecord, FaultTracker
-from vagus_controller.core.detect.machine.trends import SavedTrends, Trends
 from vagus_controller.core.detect.machine.variants import covering
-from vagus_controller.core.detect.machine.witnesses import Witnesses
 from vagus_controller.core.detect.thresholds import NO_THRESHOLDS, Thresholds
 from vagus_controller.core.detect.verdict import Verdict
-from vagus_controller.core.fleet.facts import ClaimRefusal
-from vagus_controller.core.fleet.node import NodeState, RepairNote
-from vagus_controller.core.fleet.oom import SERVICE
+from vagus_controller.core.fleet.node import NodeState
 from vagus_controller.models.records import Severity, rank
 from vagus_protocol.json_text import from_json
+from vagus_protocol.machine.check import Check
+from vagus_protocol.machine.check_results import FailingCheck
+from vagus_protocol.machine.checks import CHECKS, hardware, network
+from vagus_protocol.machine.checks.service_checks import CHECK_PREFIX, FAILING_CHECK
+from vagus_protocol.machine.checks.tailscale import BROKEN_TAILSCALE
+from vagus_protocol.machine.observation import ClaimRefusal, Observation, RepairNote, Surroundings
+from vagus_protocol.machine.oom import SERVICE
+from vagus_protocol.machine.rules import NodeRules
+from vagus_protocol.machine.trends import SavedTrends, Trends
+from vagus_protocol.machine.witnesses import Witnesses
 from vagus_protocol.messages import ActiveServices, Report, System, Workload
 
 _NOTHING_KNOWN: Final = Surroundings()
@@ -121,7 +121,7 @@ class MachineDetector:
     def rules(self, node: str) -> NodeRules:
         key = node, self._site_of(node)
         if key not in self._rules_cache:
-            self._rules_cache[key] = NodeRules(self._rules, *key)
+            self._rules_cache[key] = rules_of(self._rules, *key)
         return self._rules_cache[key]
 
     def active_services(self, node: str) -> ActiveServices | None:

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from typing import Any, Final
 
-from vagus_controller.core.detect.machine.check import LASTING, Check
-from vagus_controller.core.detect.machine.check_results import FailingCheck
 from vagus_controller.core.detect.machine.variants import variant_of
 from vagus_controller.core.detect.verdict import RepairableFacts
-from vagus_controller.core.fleet.node import RepairNote
+from vagus_protocol.machine.check import LASTING, Check
+from vagus_protocol.machine.check_results import FailingCheck
+from vagus_protocol.machine.observation import RepairNote
 from vagus_protocol.metrics import SENSORS
 
 # The states of the verdict that ends a fault. It is "well" if the machine has no other fault, and "recovered" if it

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from vagus_controller.core.detect.machine.checks import BY_CODE, CHECKS
+from vagus_protocol.machine.checks import BY_CODE, CHECKS
 from vagus_protocol.metrics import SENSORS
 
 _ABBREVIATIONS: Final = {

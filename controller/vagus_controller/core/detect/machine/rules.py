@@ -1,51 +1,18 @@
-"""Resolves the owner's `[[health]]` rules for one node."""
+"""Selects the owner's `[[health]]` rules for one node."""
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable
-from fnmatch import fnmatchcase
+from collections.abc import Iterable
 from typing import Final
 
 from vagus_controller.config import HealthRule
 from vagus_controller.models.names import name_key
-from vagus_protocol.health import is_harmless_unit
+from vagus_protocol.machine.rules import NodeRules
 
 _SCOPES: Final = ("fleet", "site", "node")
 
 
-class NodeRules:
-    """The names that are `ignored` and `required` on a node. For each name, the narrowest scope wins."""
-
-    def __init__(self, rules: Iterable[HealthRule], node: str, site: str) -> None:
-        targets = {"fleet": "", "site": name_key(site), "node": node}
-        own = [rule for rule in rules if name_key(rule.target) == targets[rule.scope]]
-        own.sort(key=lambda rule: _SCOPES.index(rule.scope))
-        actions = {rule.name: rule.action for rule in own}
-        self._narrowness = {rule.name: _SCOPES.index(rule.scope) for rule in own}
-        self.ignored = tuple(name for name, action in actions.items() if action == "ignore")
-        self.required = tuple(name for name, action in actions.items() if action == "require")
-
-    def is_harmless(self, subject: str) -> bool:
-        """Return whether `subject` is a unit whose failure is no fault, even without a rule."""
-        return is_harmless_unit(subject) and subject not in self.required
-
-    def ignores(self, subject: str, variants: Collection[str] = ()) -> bool:
-        return self.is_harmless(subject) or bool(self.rule_for(subject, variants))
-
-    def rule_for(self, subject: str, variants: Collection[str] = ()) -> str:
-        """Return the name of a rule that ignores all faults of `subject`, or one of these `variants`, or else ""."""
-        return next((name for name in self.ignored if self._covers(name, subject, variants)), "")
-
-    def _covers(self, name: str, subject: str, variants: Collection[str]) -> bool:
-        variant, _, pattern = name.partition(":")
-        if variant not in variants:
-            return subject not in self.required and _matches(subject, name)
-        if subject in self.required:
-            return pattern == subject and self._narrowness[name] >= self._narrowness[subject]
-        # The page copies a subject into the rule, so a mount such as "/media/disk[1]" must match only itself.
-        return _matches(subject, pattern.replace("[", "[[]").replace("?", "[?]"))
-
-
-def _matches(name: str, pattern: str) -> bool:
-    # A shell completes a mount point with a final slash.
-    return name.rstrip("/") == pattern.rstrip("/") or fnmatchcase(name, pattern)
+def rules_of(rules: Iterable[HealthRule], node: str, site: str) -> NodeRules:
+    targets = {"fleet": "", "site": name_key(site), "node": node}
+    own = (rule for rule in rules if name_key(rule.target) == targets[rule.scope])
+    return NodeRules((_SCOPES.index(rule.scope), rule.name, rule.action) for rule in own)

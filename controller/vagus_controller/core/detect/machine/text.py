@@ -6,24 +6,25 @@ from collections.abc import Iterable, Sequence
 from shlex import quote
 from typing import Any, Final
 
-from vagus_controller.core.detect.machine.check import Check
-from vagus_controller.core.detect.machine.checks import BY_CODE
-from vagus_controller.core.detect.machine.checks.kubernetes_services import SERVICE_PREFIX
-from vagus_controller.core.detect.machine.checks.service_checks import ALL_CHECKS, CHECK_PREFIX
-from vagus_controller.core.detect.machine.checks.unwatched_cluster import UNWATCHED_PROGRAMS
 from vagus_controller.core.detect.machine.fault import MachineFault
 from vagus_controller.core.detect.machine.label_text import SUBJECT_LABELS
 from vagus_controller.core.detect.machine.variants import MILDER_STAGES, parse_rule, rule_name
-from vagus_controller.core.fleet.node import RepairNote
 from vagus_controller.models.labels import node_label
 from vagus_controller.models.phrases import join_limited, printable, sentence
 from vagus_protocol import workloads
+from vagus_protocol.machine.check import Check
+from vagus_protocol.machine.checks import BY_CODE
+from vagus_protocol.machine.checks.kubernetes_services import SERVICE_PREFIX
+from vagus_protocol.machine.checks.service_checks import ALL_CHECKS, CHECK_PREFIX
+from vagus_protocol.machine.checks.unwatched_cluster import UNWATCHED_PROGRAMS
+from vagus_protocol.machine.observation import RepairNote
+from vagus_protocol.machine.text import fill
 
 _HIDDEN: Final = "vagus cannot check this at the moment"
 
 
 def title(check: Check[Any], node: str, subject: str) -> str:
-    return _fill(check.title, node, subject)
+    return fill(check.title, node, subject)
 
 
 def title_of(code: str, node: str, subject: str) -> str:
@@ -39,10 +40,10 @@ def shared_title(template: str, code: str, nodes: Sequence[str], subject: str) -
     """Return the title of a fault that all of `nodes` have. `template` is the check's title, or "" if it is unknown."""
     template = template or title_of(code, "{node}", "{subject}")
     if len(nodes) == 1:
-        return _fill(template, nodes[0], subject)
+        return fill(template, nodes[0], subject)
     if "on {node}" in template:
-        return _fill(template, f"{len(nodes)} nodes", subject)
-    return f"{len(nodes)} nodes have the same fault: {_fill(template, nodes[0], subject)}"
+        return fill(template, f"{len(nodes)} nodes", subject)
+    return f"{len(nodes)} nodes have the same fault: {fill(template, nodes[0], subject)}"
 
 
 def short_names(subjects: Iterable[str]) -> str:
@@ -55,9 +56,7 @@ def short_names(subjects: Iterable[str]) -> str:
 
 def recovery(code: str, node: str, subject: str) -> str:
     return (
-        _fill(BY_CODE[code].recovery, node, subject)
-        if code in BY_CODE
-        else f"the fault on {node_label(node)} has ended"
+        fill(BY_CODE[code].recovery, node, subject) if code in BY_CODE else f"the fault on {node_label(node)} has ended"
     )
 
 
@@ -66,22 +65,15 @@ def removed(node: str, subject: str) -> str:
     if program := UNWATCHED_PROGRAMS.get(subject):
         return f"{program} on {node_label(node)} has stopped, or you have chosen not to watch it"
     if subject.startswith(SERVICE_PREFIX):
-        return _fill("{subject} was deleted or scaled to zero", node, subject)
+        return fill("{subject} was deleted or scaled to zero", node, subject)
     template = (
         "{node} has no checks any more" if subject == ALL_CHECKS else "{subject} on {node} was removed or changed"
     )
-    return _fill(template, node, subject) if subject.startswith(CHECK_PREFIX) else ""
+    return fill(template, node, subject) if subject.startswith(CHECK_PREFIX) else ""
 
 
 def eased(fault_title: str) -> str:
     return f'"{fault_title}" has eased to the level that is ignored'
-
-
-def _fill(template: str, node: str, subject: str) -> str:
-    name = f"the check {subject.removeprefix(CHECK_PREFIX)}" if subject.startswith(CHECK_PREFIX) else subject
-    if subject.startswith(SERVICE_PREFIX):
-        name = f"the Kubernetes Service {subject.removeprefix(SERVICE_PREFIX)}"
-    return template.format(node=node_label(node), subject=printable(workloads.label(name)) or "(unknown)")
 
 
 def remedy(check: Check[Any], node: str, facts: object, repair: RepairNote | None = None, more: str = "") -> str:

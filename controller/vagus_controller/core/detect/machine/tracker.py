@@ -7,12 +7,12 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from typing import Any, Final
 
-from vagus_controller.core.detect.machine.check import WARM_UP_S, Check
 from vagus_controller.core.detect.machine.fault import ACCEPTED, EASED, IGNORED, REMOVED, REPLACED, explains, fault_id
-from vagus_controller.core.detect.machine.observation import Observation
-from vagus_controller.core.detect.machine.rules import NodeRules
 from vagus_controller.core.detect.machine.variants import covering, error_count, variant_of
 from vagus_controller.models.records import Severity
+from vagus_protocol.machine.check import WARM_UP_S, Check
+from vagus_protocol.machine.observation import Observation
+from vagus_protocol.machine.rules import NodeRules
 
 # Seconds after a boot in which most conditions do not count.
 _BOOT_S: Final = 180.0

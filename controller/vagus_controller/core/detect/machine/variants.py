@@ -10,14 +10,14 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, Final
 
-from vagus_controller.core.detect.machine.checks import BY_CODE
-from vagus_controller.core.detect.machine.checks.blind_spots import OmittedUnits
-from vagus_controller.core.detect.machine.checks.memory import Thrashing
-from vagus_controller.core.detect.machine.checks.mounts import BtrfsErrors, CrashedMount, DiskErrors
-from vagus_controller.core.detect.machine.checks.redundancy import InactiveRaid
-from vagus_controller.core.detect.machine.checks.services import RestartingUnit, StoppedUnit
-from vagus_controller.core.detect.machine.checks.space import FullDisk, LowInodes, LowSpace
-from vagus_controller.core.detect.machine.checks.workloads import (
+from vagus_protocol.machine.checks import BY_CODE
+from vagus_protocol.machine.checks.blind_spots import OmittedUnits
+from vagus_protocol.machine.checks.memory import Thrashing
+from vagus_protocol.machine.checks.mounts import BtrfsErrors, CrashedMount, DiskErrors
+from vagus_protocol.machine.checks.redundancy import InactiveRaid
+from vagus_protocol.machine.checks.services import RestartingUnit, StoppedUnit
+from vagus_protocol.machine.checks.space import FullDisk, LowInodes, LowSpace
+from vagus_protocol.machine.checks.workloads import (
     RestartingWorkload,
     StoppedWorkload,
     UnhealthyContainer,

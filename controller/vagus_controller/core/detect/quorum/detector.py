@@ -72,9 +72,9 @@ from vagus_controller.core.detect.quorum.secession import SecessionWatch
 from vagus_controller.core.detect.verdict import UNKNOWN_S, QuorumFacts, Verdict, next_verdict
 from vagus_controller.core.fleet.fleet import Fleet
 from vagus_controller.core.fleet.node import NodeState
-from vagus_controller.core.fleet.oom import ETCD
 from vagus_controller.core.skipping import Results
 from vagus_controller.models.records import SEVERITY_ORDER, Severity
+from vagus_protocol.machine.oom import ETCD
 from vagus_protocol.messages import Etcd, EtcdMember
 
 _HISTORY_S: Final = 3600.0

@@ -9,9 +9,9 @@ from msgspec.structs import replace
 
 from unit.controller.core.detect.quorum.etcd_harness import K3S, TIMED_OUT, EtcdHarness
 from vagus_controller.config import Threshold
-from vagus_controller.core.fleet.oom import AGENT, OomHistory
 from vagus_controller.models.records import CauseView, Severity
 from vagus_lab.offline import messages as build
+from vagus_protocol.machine.oom import AGENT, OomHistory
 from vagus_protocol.messages import Etcd, Process, Service, System, Tailscale
 
 TOTAL = 2 * 2**30

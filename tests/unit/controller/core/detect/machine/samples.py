@@ -9,9 +9,9 @@ from msgspec.structs import asdict, replace
 
 from unit.controller.core.health_harness import HEALTHY_UNITS, Fault, HealthHarness, cluster, disk
 from vagus_controller.config import HealthRule, Threshold
-from vagus_controller.core.fleet.facts import ClaimRefusal
 from vagus_lab.offline import messages as build
 from vagus_protocol.checks import revision
+from vagus_protocol.machine.observation import ClaimRefusal
 from vagus_protocol.messages import (
     Certificate,
     CheckOrder,

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from advice_table import FIRST_ROUND, NOT_CAUSED, OWN_KERNEL, RUNTIME_FAULTS, SECOND_ROUND, WORKLOADS, row_name
-from vagus_controller.core.detect.machine.checks import CHECKS
+from vagus_protocol.machine.checks import CHECKS
 
 FAULTS = (*FIRST_ROUND, *SECOND_ROUND, *OWN_KERNEL, *WORKLOADS, *RUNTIME_FAULTS)
 

@@ -14,12 +14,12 @@ from unit.controller.core.detect.machine.samples import SAMPLES, Sample, all_of
 from unit.controller.core.health_harness import HealthHarness, on_a
 from vagus_controller.api.metrics import render_metrics
 from vagus_controller.config import HealthRule
-from vagus_controller.core.detect.machine.check import ETCD_MEMBER, NOT_READY
-from vagus_controller.core.detect.machine.checks import BY_CODE, CHECKS
 from vagus_controller.core.detect.machine.fault import fault_id
 from vagus_controller.core.notifications.notification import Notification
 from vagus_controller.settings.loader import validation_errors
 from vagus_lab.offline.notifications import NOON
+from vagus_protocol.machine.check import ETCD_MEMBER, NOT_READY
+from vagus_protocol.machine.checks import BY_CODE, CHECKS
 
 STEP_S = 60.0
 LONGEST_HOLD_S = 4000.0

@@ -10,7 +10,7 @@ import pytest
 from unit.controller.core.detect.machine.samples import SAMPLES, all_of
 from unit.controller.core.health_harness import HealthHarness, cluster, disk, on_a, on_all
 from vagus_controller.config import HealthRule, Threshold
-from vagus_controller.core.detect.machine.rules import NodeRules
+from vagus_controller.core.detect.machine.rules import rules_of
 from vagus_controller.core.detect.machine.variants import MILDER_STAGES, VARIANTS, parse_rule
 from vagus_controller.settings.loader import validation_errors
 from vagus_protocol.messages import DegradedPool, DegradedRaid, Throttling, Units, Unread, WornDisk
@@ -69,7 +69,7 @@ def test_every_row_can_be_ignored_on_its_own_and_stays_visible() -> None:
         assert ([each.rule for each in view.nodes[0].ignored_faults], view.nodes[0].health) == ([rule], ()), sample
         assert "1 ignored fault" in view.summary
         # Release 0.7 compares the whole name with the subject.
-        assert not NodeRules([HealthRule(name=rule)], "a", "").ignores(sample.subject)
+        assert not rules_of([HealthRule(name=rule)], "a", "").ignores(sample.subject)
         rows[parse_rule(rule)[0]].add(sample.facts)
     # These rows describe the same fault, or never have the same subject. Give any other new row its own variant.
     assert {variant: facts for variant, facts in rows.items() if len(facts) > 1} == {
@@ -231,7 +231,7 @@ def test_node_that_ignores_a_shared_fault_does_not_hide_it_on_others() -> None:
 )
 def test_patterns_and_required_services(rule: HealthRule, subject: str, is_ignored: bool) -> None:
     required = HealthRule(name="k3s.service", action="require", scope="node", target="a")
-    assert NodeRules([rule, required], "a", "").ignores(subject, ["failed-service"]) is is_ignored
+    assert rules_of([rule, required], "a", "").ignores(subject, ["failed-service"]) is is_ignored
 
 
 @pytest.mark.parametrize("name", ["low-disk:/", "low-disk-space:", "low-disk-space", "undervoltage:/"])

@@ -6,13 +6,13 @@ import math
 from collections.abc import Iterator
 from typing import Any, Final, NamedTuple
 
-from vagus_controller.core.detect.machine.check import AT_ONCE, Check, Timing
-from vagus_controller.core.detect.machine.check_results import FailingCheck
-from vagus_controller.core.detect.machine.observation import Observation
-from vagus_controller.models.labels import node_label
-from vagus_controller.models.phrases import count, join_limited
 from vagus_protocol import health
+from vagus_protocol.labels import node_label
+from vagus_protocol.machine.check import AT_ONCE, Check, Timing
+from vagus_protocol.machine.check_results import FailingCheck
+from vagus_protocol.machine.observation import Observation
 from vagus_protocol.messages import CheckFailure
+from vagus_protocol.phrases import count, join_limited
 
 CHECK_PREFIX: Final = "check:"
 # No check can have this name.

@@ -6,16 +6,16 @@ from collections.abc import Callable, Iterator
 from shlex import quote
 from typing import Any, Final, NamedTuple
 
-from vagus_controller.core.detect.machine.check import LASTING, WARM_UP_S, WHILE_REPORTED, Check, Timing, always, never
-from vagus_controller.core.detect.machine.checks.tailscale import current_gaps
-from vagus_controller.core.detect.machine.observation import Observation
-from vagus_controller.core.fleet.mesh import MAX_FAILOVER_NODES
-from vagus_controller.models.durations import seconds
-from vagus_controller.models.labels import node_label, node_labels
-from vagus_controller.models.phrases import join_limited
 from vagus_protocol import claims_text
+from vagus_protocol.codec import MAX_FAILOVER_NODES
+from vagus_protocol.durations import seconds
 from vagus_protocol.health import CONNTRACK_REMEDY, CONNTRACK_USED, LIST_NAME_SERVERS
+from vagus_protocol.labels import node_label, node_labels
+from vagus_protocol.machine.check import LASTING, WARM_UP_S, WHILE_REPORTED, Check, Timing, always, never
+from vagus_protocol.machine.checks.tailscale import current_gaps
+from vagus_protocol.machine.observation import Observation
 from vagus_protocol.messages import LinkState, RefusedClaim
+from vagus_protocol.phrases import join_limited
 from vagus_protocol.tailscale_gaps import justify_restart
 
 # The used shares of the conntrack table at which the fault begins and ends.

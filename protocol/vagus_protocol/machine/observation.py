@@ -7,14 +7,34 @@ from typing import NamedTuple
 
 from msgspec import Struct
 
-from vagus_controller.core.detect.machine.check_results import CheckContext
-from vagus_controller.core.detect.machine.rules import NodeRules
-from vagus_controller.core.detect.machine.trends import Trends
-from vagus_controller.core.detect.machine.witnesses import Witnesses
-from vagus_controller.core.detect.thresholds import Limits
-from vagus_controller.core.fleet.facts import ClaimRefusal
-from vagus_controller.core.fleet.node import RepairNote
-from vagus_protocol.messages import Disk, Report, System, Unread, UnreadyService
+from vagus_protocol.machine.check_results import CheckContext
+from vagus_protocol.machine.rules import NodeRules
+from vagus_protocol.machine.trends import Trends
+from vagus_protocol.machine.witnesses import Witnesses
+from vagus_protocol.messages import Disk, RefusedClaim, Report, System, Unread, UnreadyService
+
+
+class ClaimRefusal(NamedTuple):
+    """A claim that the agent on `node` refuses. `node` is "" if the controller refused the claim.
+
+    `excludes` is True if the claimant does not work as a peer at all until the claim is corrected.
+    """
+
+    claim: RefusedClaim
+    node: str
+    excludes: bool
+
+
+class RepairNote(NamedTuple):
+    """What vagus does about a node's stuck tailscaled.
+
+    `text` is a sentence without the full stop. `is_held_back` is true if the node allows restarts, but none is planned.
+    """
+
+    text: str
+    is_held_back: bool = False
+    # Whether vagus is about to restart it, or is restarting it now.
+    is_planned: bool = False
 
 
 class Surroundings(NamedTuple):
@@ -63,7 +83,7 @@ class Observation(Struct, frozen=True, kw_only=True):
     report: Report
     now: float
     around: Surroundings
-    limits: Limits
+    limits: Mapping[str, float]
     rules: NodeRules
     trends: Trends
     witnesses: Witnesses

@@ -8,7 +8,8 @@ from posixpath import dirname
 from shlex import quote
 from typing import Any, Final, NamedTuple
 
-from vagus_controller.core.detect.machine.check import (
+from vagus_protocol.health import BROKEN, CRASHED, NOT_MOUNTED, mount_point
+from vagus_protocol.machine.check import (
     ETCD_MEMBER,
     NOT_READY,
     WHILE_REPORTED,
@@ -17,14 +18,14 @@ from vagus_controller.core.detect.machine.check import (
     never,
     same_subject,
 )
-from vagus_controller.core.detect.machine.checks import blind_spots
-from vagus_controller.core.detect.machine.checks.services import runs_kubernetes
-from vagus_controller.core.detect.machine.observation import Observation
-from vagus_controller.core.detect.verdict import UNKNOWN_S
-from vagus_controller.models.phrases import count
-from vagus_protocol.health import BROKEN, CRASHED, NOT_MOUNTED, mount_point
+from vagus_protocol.machine.checks import blind_spots
+from vagus_protocol.machine.checks.services import runs_kubernetes
+from vagus_protocol.machine.observation import Observation
 from vagus_protocol.messages import DamagedMount, Disk, Unread, UnreadCause, Unwritten, WornDisk
+from vagus_protocol.phrases import count
 
+# Seconds for which a device must hang. A sleeping disk needs less to spin up.
+_HANGS_S: Final = 60.0
 # With these causes, the agent cannot measure the space, but sees whether the file system is mounted and healthy.
 _SPACE_ONLY: Final = ("EACCES", UnreadCause.PRIVATE_TMP, UnreadCause.BAD_NAME)
 # A USB disk that drops out looks like a broken one, but its cable or power is the usual cause.
@@ -154,7 +155,7 @@ def _may_still_be_missing(seen: Observation, mount: str) -> bool:
 def _hanging(seen: Observation) -> Iterator[tuple[str, Unread]]:
     """An open fault needs no minimum duration, because a restarted agent counts from zero again."""
     for entry in seen.unread:
-        is_lasting = (entry.since_s or 0.0) >= UNKNOWN_S or seen.is_open("unresponsive-device", entry.what)
+        is_lasting = (entry.since_s or 0.0) >= _HANGS_S or seen.is_open("unresponsive-device", entry.what)
         if entry.cause == "hangs" and is_lasting:
             yield entry.what, entry
 

@@ -7,13 +7,13 @@ from collections.abc import Iterator
 from functools import partial
 from typing import Any, Final, NamedTuple
 
-from vagus_controller.core.detect.machine.check import AT_ONCE, Check, Timing
-from vagus_controller.core.detect.machine.etcd_disk import SlowEtcdDisk
-from vagus_controller.core.detect.machine.observation import Observation
-from vagus_controller.models.durations import duration
-from vagus_controller.models.phrases import count
-from vagus_controller.models.records import Severity
 from vagus_protocol import health
+from vagus_protocol.durations import duration
+from vagus_protocol.machine.check import AT_ONCE, Check, Timing
+from vagus_protocol.machine.etcd_disk import SlowEtcdDisk
+from vagus_protocol.machine.observation import Observation
+from vagus_protocol.phrases import count
+from vagus_protocol.severity import Severity
 
 _DAY_S: Final = 86_400.0
 _BOOT_S: Final = 600.0

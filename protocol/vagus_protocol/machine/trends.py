@@ -6,12 +6,12 @@ from typing import Final
 
 import msgspec
 
-from vagus_controller.core.detect.machine.cpu import CpuWatch, SavedCpu
-from vagus_controller.core.detect.machine.etcd_disk import EtcdDiskWatch
-from vagus_controller.core.detect.machine.forecast import DiskForecast, SavedForecast
-from vagus_controller.core.detect.machine.units import UnitWatch
-from vagus_controller.core.detect.machine.workloads import WorkloadWatch
-from vagus_controller.core.fleet.oom import OomHistory
+from vagus_protocol.machine.cpu import CpuWatch, SavedCpu
+from vagus_protocol.machine.etcd_disk import EtcdDiskWatch
+from vagus_protocol.machine.forecast import DiskForecast, SavedForecast
+from vagus_protocol.machine.oom import OomHistory
+from vagus_protocol.machine.units import UnitWatch
+from vagus_protocol.machine.workloads import WorkloadWatch
 from vagus_protocol.messages import Report
 
 # A report counts as current for at least this many seconds.

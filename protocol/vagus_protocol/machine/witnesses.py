@@ -6,9 +6,9 @@ from collections import defaultdict
 from collections.abc import Callable
 from typing import Final
 
-from vagus_controller.core.detect.machine.check_results import CheckResults
-from vagus_controller.core.detect.machine.clocks import FleetClock
-from vagus_controller.core.detect.machine.cluster_faults import ClusterFaults
+from vagus_protocol.machine.check_results import CheckResults
+from vagus_protocol.machine.clocks import FleetClock
+from vagus_protocol.machine.cluster_faults import ClusterFaults
 from vagus_protocol.messages import Report, Stalls
 
 # Network stalls are reported only if there are at least this many per minute. Fewer can happen by chance.

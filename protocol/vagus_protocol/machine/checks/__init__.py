@@ -9,8 +9,8 @@ from __future__ import annotations
 
 from typing import Any, Final
 
-from vagus_controller.core.detect.machine.check import Check
-from vagus_controller.core.detect.machine.checks import (
+from vagus_protocol.machine.check import Check
+from vagus_protocol.machine.checks import (
     blind_spots,
     cluster,
     hardware,

@@ -6,8 +6,8 @@ from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field
 from typing import Final, Generic, NamedTuple, TypeVar
 
-from vagus_controller.core.detect.machine.observation import Observation
-from vagus_controller.models.records import Severity
+from vagus_protocol.machine.observation import Observation
+from vagus_protocol.severity import Severity
 
 F = TypeVar("F")
 # Decides from the subjects of two faults whether the first can cause the second.

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from typing import Any, Final, NamedTuple
 
-from vagus_controller.core.detect.machine.check import Check, Timing
-from vagus_controller.core.detect.machine.checks.blind_spots import SEES_AGAIN
-from vagus_controller.core.detect.machine.observation import Observation
 from vagus_protocol.health import ETCD, K3S, UNWATCHED_IMPACTS, UNWATCHED_REMEDY
+from vagus_protocol.machine.check import Check, Timing
+from vagus_protocol.machine.checks.blind_spots import SEES_AGAIN
+from vagus_protocol.machine.observation import Observation
 
 # The subjects are written as units, because release 0.9 accepts no new word in a rule that ignores them.
 UNWATCHED_PROGRAMS: Final = {f"{program}.service": program for program in (ETCD, K3S)}

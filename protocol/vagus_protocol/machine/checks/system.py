@@ -6,12 +6,12 @@ from collections.abc import Iterator
 from shlex import quote
 from typing import Any, Final, NamedTuple
 
-from vagus_controller.core.detect.machine.check import AT_ONCE, Check, Timing
-from vagus_controller.core.detect.machine.checks.network import nodes_without, other_nodes, remaining_hold
-from vagus_controller.core.detect.machine.eviction import disks_of, find_kubelet
-from vagus_controller.core.detect.machine.observation import Observation
-from vagus_controller.models.durations import seconds
-from vagus_controller.models.phrases import join_and
+from vagus_protocol.durations import seconds
+from vagus_protocol.machine.check import AT_ONCE, Check, Timing
+from vagus_protocol.machine.checks.network import nodes_without, other_nodes, remaining_hold
+from vagus_protocol.machine.eviction import disks_of, find_kubelet
+from vagus_protocol.machine.observation import Observation
+from vagus_protocol.phrases import join_and
 
 # A clock's error in seconds at which the fault begins and ends.
 _CLOCK_ERROR_S: Final = 5.0, 3.0

@@ -6,13 +6,13 @@ from collections.abc import Iterator
 from shlex import quote
 from typing import Any, Final, NamedTuple
 
-from vagus_controller.core.detect.machine.check import AT_ONCE, WHILE_REPORTED, Check, always
-from vagus_controller.core.detect.machine.checks.mounts import REFUSED_WRITES, is_unread
-from vagus_controller.core.detect.machine.eviction import disks_of, find_kubelet
-from vagus_controller.core.detect.machine.observation import Observation
-from vagus_controller.models.records import Severity
 from vagus_protocol.health import DEFAULT_DISK_USED, FULL_DISK, LOW_DISK, NO_INODES
+from vagus_protocol.machine.check import AT_ONCE, WHILE_REPORTED, Check, always
+from vagus_protocol.machine.checks.mounts import REFUSED_WRITES, is_unread
+from vagus_protocol.machine.eviction import disks_of, find_kubelet
+from vagus_protocol.machine.observation import Observation
 from vagus_protocol.messages import Disk
+from vagus_protocol.severity import Severity
 from vagus_protocol.workloads import space_remedy
 
 # To end a fault, the used share must fall this far below its limit, or the free space must rise by this factor.

@@ -6,12 +6,12 @@ from collections.abc import Iterator, Mapping
 from shlex import quote
 from typing import Any, Final, NamedTuple
 
-from vagus_controller.core.detect.machine.check import Check, F, Timing
-from vagus_controller.core.detect.machine.observation import Observation
-from vagus_controller.models.labels import node_labels
-from vagus_controller.models.phrases import count, join_limited
 from vagus_protocol.health import service_digest
+from vagus_protocol.labels import node_labels
+from vagus_protocol.machine.check import Check, F, Timing
+from vagus_protocol.machine.observation import Observation
 from vagus_protocol.messages import UnreadyService
+from vagus_protocol.phrases import count, join_limited
 
 UNREADY_SERVICE: Final = "unready-service"
 SERVICE_PREFIX: Final = "k8s:"

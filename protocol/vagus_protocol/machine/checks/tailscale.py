@@ -8,10 +8,10 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Any, Final, NamedTuple
 
-from vagus_controller.core.detect.machine.check import Check, Timing, always
-from vagus_controller.core.detect.machine.checks.services import FailedUnit
-from vagus_controller.core.detect.machine.observation import Observation
 from vagus_protocol import tailscale_gaps
+from vagus_protocol.machine.check import Check, Timing, always
+from vagus_protocol.machine.checks.services import FailedUnit
+from vagus_protocol.machine.observation import Observation
 from vagus_protocol.messages import Report
 from vagus_protocol.units import TAILSCALED
 

@@ -9,11 +9,11 @@ from collections.abc import Iterator
 from fnmatch import fnmatchcase
 from typing import Any, Final, NamedTuple
 
-from vagus_controller.core.detect.machine.check import Check, Timing, always
-from vagus_controller.core.detect.machine.observation import Observation
-from vagus_controller.models.phrases import count
 from vagus_protocol.health import SYSTEMD_REMEDY, explain_blind_spot, is_blind_spot
+from vagus_protocol.machine.check import Check, Timing, always
+from vagus_protocol.machine.observation import Observation
 from vagus_protocol.messages import Unread
+from vagus_protocol.phrases import count
 from vagus_protocol.upgrades import OLDEST_RELEASE, is_older
 
 _CODE: Final = "blind-spot"

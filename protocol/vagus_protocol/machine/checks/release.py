@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Any, Final, NamedTuple
 
-from vagus_controller.core.detect.machine.check import AT_ONCE, Check, never
-from vagus_controller.core.detect.machine.observation import Observation
+from vagus_protocol.machine.check import AT_ONCE, Check, never
+from vagus_protocol.machine.observation import Observation
 
 
 class LostUpgrade(NamedTuple):

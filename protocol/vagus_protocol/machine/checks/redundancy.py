@@ -6,10 +6,10 @@ from collections.abc import Iterator
 from shlex import quote
 from typing import Any, Final, NamedTuple
 
-from vagus_controller.core.detect.machine.check import Check
-from vagus_controller.core.detect.machine.checks.blind_spots import cannot_read
-from vagus_controller.core.detect.machine.observation import Observation
 from vagus_protocol.health import raid_remedy
+from vagus_protocol.machine.check import Check
+from vagus_protocol.machine.checks.blind_spots import cannot_read
+from vagus_protocol.machine.observation import Observation
 from vagus_protocol.messages import DegradedPool, DegradedRaid
 
 _AT_RISK: Final = "data may be lost if another disk fails"

@@ -8,11 +8,11 @@ from typing import Any, Final, NamedTuple, TypeVar
 
 from msgspec.structs import replace
 
-from vagus_controller.core.detect.machine.check import AT_ONCE, LOOP_AFTER_BOOT_S, WARM_UP_S, Check, same_subject
-from vagus_controller.core.detect.machine.checks.blind_spots import SEES_AGAIN
-from vagus_controller.core.detect.machine.checks.service_checks import CHECK_PREFIX, FAILING_CHECK
-from vagus_controller.core.detect.machine.observation import Observation
 from vagus_protocol import workloads
+from vagus_protocol.machine.check import AT_ONCE, LOOP_AFTER_BOOT_S, WARM_UP_S, Check, same_subject
+from vagus_protocol.machine.checks.blind_spots import SEES_AGAIN
+from vagus_protocol.machine.checks.service_checks import CHECK_PREFIX, FAILING_CHECK
+from vagus_protocol.machine.observation import Observation
 from vagus_protocol.messages import RuntimeProblem, Workload
 from vagus_protocol.workloads import RuntimeCause, WorkloadState
 

@@ -2,13 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from typing import Any, Final, NamedTuple
 
-from vagus_controller.core.detect.machine.check import Check, Timing
-from vagus_controller.core.detect.machine.observation import Observation
-from vagus_controller.core.detect.thresholds import Limits
 from vagus_protocol.health import DEFAULT_LIMIT_C
+from vagus_protocol.machine.check import Check, Timing
+from vagus_protocol.machine.observation import Observation
 from vagus_protocol.messages import System, Throttling
 from vagus_protocol.metrics import SENSORS, Sensor
 
@@ -33,7 +32,7 @@ class HighReading(NamedTuple):
     threshold: float
 
 
-def temperature_limit(limits: Limits, system: System) -> float:
+def temperature_limit(limits: Mapping[str, float], system: System) -> float:
     """Return the temperature in °C at which a node counts as hot. A threshold overrides the hardware's own limit."""
     return limits.get("temperature_c", system.temperature_limit_c or DEFAULT_LIMIT_C)
 

@@ -5,13 +5,13 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Any, Final, NamedTuple
 
-from vagus_controller.core.detect.machine.check import AT_ONCE, WARM_UP_S, WHILE_REPORTED, Check, Timing, always
-from vagus_controller.core.detect.machine.observation import Observation
-from vagus_controller.core.fleet.oom import SERVICE
-from vagus_controller.models.durations import seconds
-from vagus_controller.models.phrases import join_limited
+from vagus_protocol.durations import seconds
 from vagus_protocol.health import are_disks_idle
+from vagus_protocol.machine.check import AT_ONCE, WARM_UP_S, WHILE_REPORTED, Check, Timing, always
+from vagus_protocol.machine.observation import Observation
+from vagus_protocol.machine.oom import SERVICE
 from vagus_protocol.metrics import MEMORY_USED, memory_used
+from vagus_protocol.phrases import join_limited
 
 OUT_OF_MEMORY: Final = "out-of-memory"
 # Once memory is low, its used share must fall this far below the threshold to end the fault.

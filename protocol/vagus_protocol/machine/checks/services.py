@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from shlex import quote
 from typing import Any, Final, NamedTuple
 
-from vagus_controller.core.detect.machine.check import (
+from vagus_protocol.machine.check import (
     AT_ONCE,
     LOOP_AFTER_BOOT_S,
     NOT_READY,
@@ -16,10 +16,10 @@ from vagus_controller.core.detect.machine.check import (
     Timing,
     never,
 )
-from vagus_controller.core.detect.machine.checks import workloads
-from vagus_controller.core.detect.machine.checks.blind_spots import may_be_omitted
-from vagus_controller.core.detect.machine.checks.service_checks import CHECK_PREFIX
-from vagus_controller.core.detect.machine.observation import Observation
+from vagus_protocol.machine.checks import workloads
+from vagus_protocol.machine.checks.blind_spots import may_be_omitted
+from vagus_protocol.machine.checks.service_checks import CHECK_PREFIX
+from vagus_protocol.machine.observation import Observation
 from vagus_protocol.messages import Units
 from vagus_protocol.units import is_watched
 from vagus_protocol.workloads import SNAP_DOCKER_UNIT, is_workload, needs_docker

@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from typing import Final, NamedTuple
 
-from vagus_controller.core.detect.machine.observation import Observation
+from vagus_protocol.machine.observation import Observation
 from vagus_protocol.messages import Disk
 
 _KUBELET_DIRECTORY: Final = "/var/lib/kubelet"
