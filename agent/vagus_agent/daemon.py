@@ -266,6 +266,7 @@ class Agent:
                 config,
                 partial(
                     collect_status,
+                    config.node,
                     self._obstacles,
                     self._ports,
                     self._cluster,

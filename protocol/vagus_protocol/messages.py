@@ -1084,6 +1084,10 @@ class Report(Payload, frozen=True, kw_only=True):
     # The results of the trials in the last `Desired` message.
     check_trials: tuple[Service, ...] = ()
 
+    @classmethod
+    def empty(cls, node: str) -> Report:
+        return cls(v=1, node=node, session="", seq=0, boot_id="", interval_s=0.0)
+
 
 class Compressed(Payload, frozen=True, kw_only=True):
     """A compressed report: its JSON as a zlib stream (RFC 1950), encoded in base64."""

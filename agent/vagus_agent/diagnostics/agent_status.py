@@ -6,20 +6,23 @@ from collections.abc import Callable
 from dataclasses import replace
 from time import monotonic
 
+from msgspec import structs
+
 from vagus_agent.access.service import AccessService
 from vagus_agent.cluster.service import ClusterService
 from vagus_agent.copies.service import CopyService
-from vagus_agent.diagnostics.model import AgentStatus, MachineState
+from vagus_agent.diagnostics.model import AgentStatus
 from vagus_agent.diagnostics.obstacle_watch import ObstacleWatch
 from vagus_agent.links.traffic_watch import TrafficWatch
 from vagus_agent.ports.service import PortService
 from vagus_agent.repair.service import RepairService
 from vagus_agent.shell.reporter import ReportSources
 from vagus_agent.unprotected.service import UnprotectedTraffic
-from vagus_protocol.messages import Etcd
+from vagus_protocol.messages import Etcd, Kubernetes, Report
 
 
 async def collect_status(
+    node: str,
     obstacles: ObstacleWatch,
     ports: PortService,
     cluster: ClusterService,
@@ -49,24 +52,16 @@ async def collect_status(
         only_relays=dict(sources.tailscale.only_relays),
         etcd=etcd(),
         etcd_peers=traffic.members,
-        machine=_machine_state(sources),
+        health=_health(node, sources),
+        stalling_disks=sources.system.disk_stalls.repeated(monotonic()),
         is_frugal=sources.membership.is_frugal,
     )
 
 
-def _machine_state(sources: ReportSources) -> MachineState:
+def _health(node: str, sources: ReportSources) -> Report:
     """Return the collectors' latest results. A new reading could hang, and would distort the next report's rates."""
-    kubernetes, tailscale = sources.kubernetes.latest, sources.tailscale.status
-    return MachineState(
-        system=sources.system.latest,
-        units=sources.units.latest,
-        workloads=sources.workloads.latest,
-        unwritten=sources.saver.write_problem(monotonic()),
-        failing_checks=tuple(
-            check for check in (*sources.checks.latest(), *sources.check_orders.latest()) if not check.ok
-        ),
-        kubernetes_error=kubernetes.error if kubernetes is not None else "",
-        cluster_certificates=sources.kubernetes.certificates.report() or (),
-        stalling_disks=tuple(sources.system.disk_stalls.repeated(monotonic()).items()),
-        lacks_coordination=tailscale is not None and tailscale.offline,
+    kubernetes = sources.kubernetes.latest
+    report = sources.add_health(Report.empty(node), monotonic())
+    return structs.replace(
+        report, system=sources.system.latest, kubernetes=kubernetes and Kubernetes(error=kubernetes.error)
     )

@@ -42,7 +42,7 @@ from vagus_agent.diagnostics.checks.tailscale import (
     any_in_cgnat,
 )
 from vagus_agent.diagnostics.finding import STOPS_PROGRAMS, Finding
-from vagus_agent.diagnostics.machine import blind_spots, causes, faults, reading
+from vagus_agent.diagnostics.machine import causes, faults, reading
 from vagus_agent.diagnostics.model import ANSWERING_STATES, AgentStatus, HostFacts
 from vagus_agent.diagnostics.routes_command import current_wanted_routes
 from vagus_agent.kernel import host
@@ -90,7 +90,7 @@ async def _diagnose(config: Config) -> list[Finding]:
         # The other checks would blame the node for everything that this user may not read.
         return unprivileged
     failover, machine = await asyncio.gather(run_checks(config), reading.read(config))
-    return causes.combine(failover, [*faults.find(config, machine), *blind_spots.find(machine)])
+    return causes.combine(failover, list(faults.find(config, machine)))
 
 
 async def run_checks(config: Config) -> list[Finding]:

@@ -15,6 +15,8 @@ from vagus_protocol import messages
 from vagus_protocol.messages import LinkState
 
 ANSWERING_STATES: Final = (LinkState.UP, LinkState.DEGRADED)
+# Seconds between the doctor's two readings from which the CPU's shares are computed.
+SAMPLE_S: Final = 1.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -62,18 +64,10 @@ class TunnelState:
 
 @dataclass(frozen=True, kw_only=True)
 class MachineState:
-    """A reading of the machine's health. Only the running agent knows the fields after `units`."""
+    """The doctor's own reading of the machine."""
 
     system: messages.System | None = None
     units: messages.Units | None = None
-    unwritten: messages.Unwritten | None = None
-    failing_checks: tuple[messages.Service, ...] = ()
-    kubernetes_error: str = ""
-    lacks_coordination: bool = False
-    cluster_certificates: tuple[messages.Certificate, ...] = ()
-    # On an etcd member, each disk that keeps stalling, with its longest stall in seconds.
-    stalling_disks: tuple[tuple[str, float], ...] = ()
-    workloads: messages.Workloads | None = None
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -81,7 +75,8 @@ class MachineFacts:
     """The doctor's `own` reading of the machine, and that of the running `agent`. A missing reading is None."""
 
     own: MachineState | None
-    agent: MachineState | None
+    agent: messages.Report | None
+    stalling_disks: Mapping[str, float] = field(default_factory=dict)
     # None if the doctor made no lookup.
     dns_works: bool | None = None
     is_clock_synchronized: bool = True
@@ -113,8 +108,10 @@ class AgentStatus:
     # This node's etcd member, and the peers that run the other members.
     etcd: messages.Etcd | None = None
     etcd_peers: frozenset[str] = frozenset()
-    # None if the running agent has not sent it.
-    machine: MachineState | None = None
+    # A report with only the machine's health, or None if the running agent has not sent it.
+    health: messages.Report | None = None
+    # On an etcd member, each disk that keeps stalling, with its longest stall in seconds.
+    stalling_disks: Mapping[str, float] = field(default_factory=dict)
     is_frugal: bool = False
 
     @property

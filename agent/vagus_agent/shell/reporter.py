@@ -45,7 +45,7 @@ from vagus_agent.wireguard.service import WireGuardService
 from vagus_agent.workloads.probe import WorkloadProbe
 from vagus_protocol import __version__
 from vagus_protocol.codec import encode
-from vagus_protocol.messages import Etcd, EventKind, Report, System, Unwritten
+from vagus_protocol.messages import Etcd, EventKind, Report, System
 from vagus_runtime.certificates import CertificateMonitor
 from vagus_runtime.system_files import boot_id
 
@@ -79,6 +79,19 @@ class ReportSources:
     membership: Membership
     claims: ClaimGuard
     upgrade_steps: Callable[[], tuple[str, ...]]
+
+    def add_health(self, base: Report, now: float) -> Report:
+        """Add the latest results on the machine's health, which both the controller and the doctor check."""
+        return replace(
+            base,
+            tailscale=self.tailscale.status,
+            services=self.checks.latest() + self.check_orders.latest(),
+            unwritten=self.saver.write_problem(now),
+            cluster_certificates=self.kubernetes.certificates.report(),
+            units=self.units.latest,
+            workloads=self.workloads.latest,
+            dns=self.dns.works,
+        )
 
 
 class Reporter:
@@ -175,14 +188,13 @@ class Reporter:
         """Check the node's health, and publish a report if one is due."""
         sources, now = self._sources, monotonic()
         self._health.check_hanging_sources(system)
-        unwritten = sources.saver.write_problem(now)
-        self._health.check_write_errors(unwritten)
+        self._health.check_write_errors(sources.saver.write_problem(now))
         if jump := self._clock_jumps.check(*read_clocks()):
             self._events.publish(EventKind.AGENT, jump, logging.WARNING)
         etcd = sources.etcd.latest(now) if sources.etcd is not None else None
         fixed = self._settings.has_report_interval or not sources.system.counts_tasks
         if due := self._core.next_report(self._base_interval_s(), system, etcd, fixed, now):
-            size = self._publish(self._complete(due, unwritten, now), now)
+            size = self._publish(self._complete(due, now), now)
             self._core.batcher.record_sent(size, system, etcd, now)
         self._show_status()
         self._health.check_rejected_datagrams(self._core.prober.rejected)
@@ -202,21 +214,17 @@ class Reporter:
         probe.reached = traffic.members_reached(self._core.links.carriers())
         return member
 
-    def _complete(self, due: Report, unwritten: Unwritten | None, now: float) -> Report:
+    def _complete(self, due: Report, now: float) -> Report:
         sources = self._sources
         return replace(
-            due,
+            sources.add_health(due, now),
             boot_id=self._boot_id,
             links=tuple(sources.link_reporter.describe(link, now) for link in self._core.links.all),
-            tailscale=sources.tailscale.status,
-            services=sources.checks.latest() + sources.check_orders.latest(),
             check_trials=sources.check_orders.trial_results(),
             event_seq=self._events.seq,
             dropped_events=self._uplink.dropped_events,
-            unwritten=unwritten,
             relayed=sources.wireguard.relayed,
             certificates=tuple(map(to_report, sources.certificates.expiring())),
-            cluster_certificates=sources.kubernetes.certificates.report(),
             pods=sources.cluster.report(now),
             unprotected=sources.unprotected.report(),
             copies=sources.copies.report(),
@@ -224,7 +232,6 @@ class Reporter:
             units=sources.units.for_report(self._core.controllers.changes, now),
             workloads=sources.workloads.for_report(self._core.controllers.changes, now),
             clock=max(round(read_clocks()[0]), 0),
-            dns=sources.dns.works,
             repair=sources.repair.update(now),
             steps=sources.upgrade_steps(),
         )

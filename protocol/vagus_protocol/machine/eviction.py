@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from collections.abc import Iterable
 from typing import Final, NamedTuple
 
 from vagus_protocol.machine.observation import Observation
@@ -43,11 +44,12 @@ def find_kubelet(seen: Observation) -> Kubelet | None:
     return next(known, _K3S if seen.around.is_kubernetes_node else None)
 
 
+def mount_of(directory: str, mounts: Iterable[str]) -> str:
+    return max((mount for mount in mounts if f"{directory}/".startswith(mount.rstrip("/") + "/")), key=len, default="")
+
+
 def disks_of(kubelet: Kubelet, seen: Observation) -> list[Disk]:
     """Return the disks that hold the kubelet's directories, the fullest first."""
     mounts = [*(disk.mount for disk in seen.disks), *(entry.what for entry in seen.unread)]
-    holders = {
-        max((mount for mount in mounts if f"{directory}/".startswith(mount.rstrip("/") + "/")), key=len, default="")
-        for directory in kubelet.directories
-    }
+    holders = {mount_of(directory, mounts) for directory in kubelet.directories}
     return sorted((disk for disk in seen.disks if disk.mount in holders), key=lambda disk: -disk.used)

@@ -195,6 +195,12 @@ BANS: list[tuple[str, tuple[str, ...], str, tuple[str, ...]]] = [
         (module, within(CONTROLLER, "core.detect.link.text"), "a link's status depends on facts, not on text", ())
         for module in within(f"{CONTROLLER}.core.detect.link", "status evaluation ends impairments reading")
     ),
+    (
+        AGENT,
+        ("vagus_protocol.machine",),
+        "only the doctor needs the table of checks, and the running agent saves its memory",
+        within(AGENT, "diagnostics.machine.faults diagnostics.machine.snapshot"),
+    ),
     (f"{AGENT}.collectors", within(AGENT, "kernel"), "collectors only observe, and never change the network", ()),
     (AGENT, ("etcd3", "grpc"), "they use 18 MB, which a node without etcd saves", within(AGENT, "collectors.etcd")),
     (
@@ -362,7 +368,7 @@ PURE_MODULES = (
     *within(f"{AGENT}.failover", "selector fencing trial reflex"),
     *within(f"{AGENT}.uplink", "backlog batching channel claims controllers report roster"),
     *within(f"{AGENT}.diagnostics", "finding model checks schedule silence volume"),
-    *within(f"{AGENT}.diagnostics.machine", "faults blind_spots causes workloads"),
+    *within(f"{AGENT}.diagnostics.machine", "faults snapshot causes"),
     *within(CONTROLLER, "models config core views mqtt.home_assistant_messages upgrade.health_gate"),
     *within(CONTROLLER, "upgrade.scope upgrade.trial upgrade.batches upgrade.backlog"),
     *within(f"{CONTROLLER}.accounts", "model throttle sessions"),
@@ -418,6 +424,7 @@ def test_importing_the_agent_loads_no_heavy_library(module: str) -> None:
     assert result.returncode == 0, result.stderr
     loaded = set(result.stdout.split())
     assert {"vagus_agent", "msgspec"} <= loaded
+    assert "vagus_protocol.machine" not in loaded
     assert not loaded & {*LAZY, "google.protobuf", "sqlite3", "sqlalchemy", "litestar", "difflib", "unittest"}
 
 
@@ -503,7 +510,7 @@ def test_controller_never_parses_human_readable_text() -> None:
     """Rewording a message must not change who is notified, so decisions must use structured data, never text."""
     violations, needed = [], set()
     for module, tree in trees().items():
-        if not any(is_in(module, f"vagus_controller.{name}") for name in ("core", "views")):
+        if not any(is_in(module, package) for package in (*within(CONTROLLER, "core views"), "vagus_protocol.machine")):
             continue
         for function, line, code in find_text_parsing(tree):
             if f"{module}:{function}" in TEXT_PARSING_EXEMPTIONS:
@@ -554,7 +561,7 @@ def test_controller_core_contains_no_human_readable_text() -> None:
     core = {
         module: tree
         for module, tree in trees().items()
-        if is_in(module, "vagus_controller.core")
+        if (is_in(module, "vagus_controller.core") or is_in(module, "vagus_protocol.machine"))
         and not module.endswith((".text", "_text"))
         and not is_in(module, "vagus_protocol.machine.checks")
     }

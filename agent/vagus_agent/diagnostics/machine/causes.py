@@ -23,15 +23,16 @@ def combine(failover: Sequence[Finding], machine: Sequence[Finding]) -> list[Fin
         if (cause := cause_of(finding)) is None:
             return finding
         if cause.code in _SUFFICIENT:
-            sentence, remedy = f"The probable cause is that {cause.text}.", "fix that cause, and then check again"
+            sentence, remedy = f"Probable cause: {cause.text}.", "fix that cause, and then check again"
         else:
-            sentence = f"A possible cause is that {cause.text}."
+            sentence = f"Possible cause: {cause.text}."
             remedy = "fix that cause first" + f". If that does not help, {finding.remedy}" * bool(finding.remedy)
         return replace(finding, remedy=remedy, evidence=(*finding.evidence, sentence))
 
     used = {cause_of(finding) for finding in (*failover, *machine) if not finding.implied}
     # A full conntrack table breaks connections at random, so it comes first even if the doctor's own have worked.
     first = [finding for finding in machine if finding in used or finding.code == "full-conntrack-table"]
+    first.sort(key=lambda finding: finding.code != "full-conntrack-table")
     return [
         *(replace(explain(finding), subject=FAULT) for finding in first),
         *map(explain, failover),

@@ -10,7 +10,6 @@ import asyncio
 import sys
 from functools import partial
 from time import monotonic
-from typing import Final
 
 import msgspec
 
@@ -18,18 +17,15 @@ from vagus_agent.collectors.system import SystemProbe
 from vagus_agent.collectors.systemd_bus import SystemdBus
 from vagus_agent.collectors.units import UnitProbe
 from vagus_agent.config import ReportConfig
-from vagus_agent.diagnostics.model import MachineState
+from vagus_agent.diagnostics.model import SAMPLE_S, MachineState
 from vagus_protocol.schemas import prepared
 from vagus_runtime import threads
-
-# Seconds between the two readings from which the CPU's shares are computed.
-_SAMPLE_S: Final = 1.0
 
 
 async def read(settings: ReportConfig) -> MachineState:
     system, units = SystemProbe(settings), UnitProbe(SystemdBus())
     await system.collect(monotonic())
-    await asyncio.sleep(_SAMPLE_S)
+    await asyncio.sleep(SAMPLE_S)
     metrics = await system.collect(monotonic())
     if units.has_systemd:
         await threads.run("units", partial(units.poll, monotonic()))

@@ -34,7 +34,8 @@ async def read(config: Config) -> MachineFacts:
     )
     return MachineFacts(
         own=own,
-        agent=agent.machine if agent is not None else None,
+        agent=agent.health if agent is not None else None,
+        stalling_disks=agent.stalling_disks if agent is not None else {},
         dns_works=dns_works,
         is_clock_synchronized=ctypes.CDLL(None).adjtimex(ctypes.create_string_buffer(_TIMEX_BYTES)) != _TIME_ERROR,
     )

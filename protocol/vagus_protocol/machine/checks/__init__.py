@@ -1,8 +1,7 @@
 """The table of everything that vagus checks on a machine. `check.py` explains the columns.
 
 To add a check, add a row to the module for its subject; CONTRIBUTING.md has the steps. The events, the incident, the
-notifications, the page, the metric and the rule that ignores it need no further code. The doctor has its own checks, in
-the agent's `diagnostics/machine`.
+notifications, the page, the metric, the doctor and the rule that ignores it need no further code.
 """
 
 from __future__ import annotations
@@ -30,6 +29,7 @@ from vagus_protocol.machine.checks import (
 )
 
 # A node's faults of the same severity are listed in this order, so causes come before their effects.
+# The worst stage of a fault must come first, because the doctor shows only that one.
 CHECKS: Final[tuple[Check[Any], ...]] = (
     *space.CHECKS,
     *mounts.CHECKS,

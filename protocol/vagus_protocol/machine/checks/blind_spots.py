@@ -7,12 +7,13 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from fnmatch import fnmatchcase
+from shlex import quote
 from typing import Any, Final, NamedTuple
 
-from vagus_protocol.health import SYSTEMD_REMEDY, explain_blind_spot, is_blind_spot
+from vagus_protocol.health import is_blind_spot
 from vagus_protocol.machine.check import Check, Timing, always
 from vagus_protocol.machine.observation import Observation
-from vagus_protocol.messages import Unread
+from vagus_protocol.messages import Unread, UnreadCause
 from vagus_protocol.phrases import count
 from vagus_protocol.upgrades import OLDEST_RELEASE, is_older
 
@@ -96,6 +97,35 @@ def _old_agent(seen: Observation) -> Iterator[tuple[str, OldAgent]]:
         yield "agent-version", OldAgent(version)
 
 
+def _explain(entry: Unread) -> tuple[str, str]:
+    """Return why the agent cannot read a mount or a file, and the remedy."""
+    if directory := entry.closed_directory:
+        return (
+            f"the agent may not enter {directory}",
+            f"run `sudo apt-get install -y acl && sudo setfacl -m u:vagus-agent:x {quote(directory)}`",
+        )
+    match entry.cause:
+        case "EACCES":
+            return "the agent may not read it", "mount it elsewhere too, or add `allow_other` if it is a FUSE mount"
+        case UnreadCause.PRIVATE_TMP:
+            return (
+                "the agent has private temporary directories",
+                "mount it elsewhere, or set `PrivateTmp=no` with `sudo systemctl edit vagus-agent`",
+            )
+        case UnreadCause.BAD_NAME:
+            return "its name is too long, or is not UTF-8", "rename the mount point"
+        case UnreadCause.NO_VALUE:
+            return "the agent gets no value from it", f"run `sudo -u vagus-agent cat {quote(entry.what)}` to see why"
+        case UnreadCause.UNMATCHED:
+            return (
+                "a btrfs mount matches no disk there, so its errors and missing disks are unknown",
+                "run `findmnt -t btrfs`, and mount each file system by its UUID or its device's real name",
+            )
+        case UnreadCause.UNREADABLE:
+            return "the agent cannot read this file", f"run `sudo chmod a+r {quote(entry.what)}`"
+    return f"reading it fails with {entry.cause}", f"run `sudo -u vagus-agent df {quote(entry.what)}` to see why"
+
+
 CHECKS: Final[tuple[Check[Any], ...]] = (
     Check(
         code=_CODE,
@@ -106,9 +136,9 @@ CHECKS: Final[tuple[Check[Any], ...]] = (
         recovery=SEES_AGAIN,
         can_be_harmless=True,
         has_reminders=False,
-        detail=lambda entry: explain_blind_spot(entry)[0],
+        detail=lambda entry: _explain(entry)[0],
         impact="a fault there may go unnoticed",
-        remedy=lambda entry: explain_blind_spot(entry)[1],
+        remedy=lambda entry: _explain(entry)[1],
     ),
     Check(
         code=_CODE,
@@ -135,7 +165,7 @@ CHECKS: Final[tuple[Check[Any], ...]] = (
         has_reminders=False,
         detail=lambda systemd: f"systemd does not answer ({systemd.error})",
         impact="a failed service would go unnoticed",
-        remedy=lambda _: SYSTEMD_REMEDY,
+        remedy=lambda _: "run `sudo apt-get install -y dbus && sudo systemctl start dbus`",
         explains={"unknown-service-state": always},
     ),
     Check(

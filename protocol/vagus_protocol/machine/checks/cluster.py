@@ -47,11 +47,18 @@ def _is_unread(seen: Observation, _subject: str) -> bool:
 
 
 def _name(certificate: ClusterCertificate) -> str:
-    return health.certificate_name(certificate.role, certificate.where)
+    if certificate.role == "client":
+        return "the client certificate in the agent's kubeconfig"
+    return f"the {'CA ' * (certificate.role == 'ca')}certificate at {certificate.where}"
 
 
 def _renewal(certificate: ClusterCertificate) -> str:
-    return health.certificate_remedy(certificate.role)
+    if certificate.role == "ca":
+        return "rotate the cluster's CA certificate, which a restart does not renew"
+    return (
+        "run `sudo systemctl try-restart 'k3s*'`, which renews it. Without k3s, use your cluster's tool"
+        + ". Then restart vagus-agent" * (certificate.role == "client")
+    )
 
 
 CHECKS: Final[tuple[Check[Any], ...]] = (
@@ -66,7 +73,7 @@ CHECKS: Final[tuple[Check[Any], ...]] = (
         recovery="the disk of {node} no longer delays etcd",
         detail=lambda disk: f"requests to {disk.device} take up to {duration(disk.latency_s)}",
         impact="etcd's writes can time out, and it can lose its leader",
-        remedy=lambda _: health.ETCD_DISK_REMEDY,
+        remedy=lambda _: "move etcd's data to an SSD, or stop other heavy writes to that disk",
     ),
     Check(
         code="expired-certificate",

@@ -9,7 +9,6 @@ from typing import Any, Final, NamedTuple
 from vagus_protocol import claims_text
 from vagus_protocol.codec import MAX_FAILOVER_NODES
 from vagus_protocol.durations import seconds
-from vagus_protocol.health import CONNTRACK_REMEDY, CONNTRACK_USED, LIST_NAME_SERVERS
 from vagus_protocol.labels import node_label, node_labels
 from vagus_protocol.machine.check import LASTING, WARM_UP_S, WHILE_REPORTED, Check, Timing, always, never
 from vagus_protocol.machine.checks.tailscale import current_gaps
@@ -18,8 +17,16 @@ from vagus_protocol.messages import LinkState, RefusedClaim
 from vagus_protocol.phrases import join_limited
 from vagus_protocol.tailscale_gaps import justify_restart
 
+# With systemd-resolved, /etc/resolv.conf lists only a local address, and the second file has the real servers.
+_LIST_NAME_SERVERS: Final = "grep -s ^nameserver /etc/resolv.conf /run/systemd/resolve/resolv.conf"
+_CONNTRACK_MAX: Final = "net.netfilter.nf_conntrack_max"
+# Debian lacks the conntrack tool, and apt may be unable to connect until the table has room.
+_CONNTRACK_REMEDY: Final = (
+    f"run `sudo sysctl {_CONNTRACK_MAX}=$((2 * $(sudo sysctl -n {_CONNTRACK_MAX})))` to double the table until the "
+    "next boot. Then `sudo apt-get install -y conntrack && sudo conntrack -L | tail` shows what fills it"
+)
 # The used shares of the conntrack table at which the fault begins and ends.
-_CONNTRACK: Final = CONNTRACK_USED, 0.8
+_CONNTRACK: Final = 0.9, 0.8
 # Existing connections work without the coordination server, so an outage of fewer seconds needs no attention.
 _COORDINATION_S: Final = 1800.0
 
@@ -188,7 +195,7 @@ CHECKS: Final[tuple[Check[Any], ...]] = (
         recovery="the conntrack table on {node} has room again",
         detail=lambda table: f"it is {table.used:.0%} full",
         impact="new connections may time out",
-        remedy=lambda _: CONNTRACK_REMEDY,
+        remedy=lambda _: _CONNTRACK_REMEDY,
         explains=dict.fromkeys(("failing-check", "kubernetes-api-failure", "dns-failure"), always),
     ),
     Check(
@@ -203,7 +210,7 @@ CHECKS: Final[tuple[Check[Any], ...]] = (
         remedy=lambda dns: (
             "run `sudo systemctl restart tailscaled`, because tailscaled does not answer either"
             if dns.tailscaled_silent
-            else f"run `sudo tailscale dns status` and `{LIST_NAME_SERVERS}`, and check those name servers"
+            else f"run `sudo tailscale dns status` and `{_LIST_NAME_SERVERS}`, and check those name servers"
         ),
         ends_with_repair=True,
         explains=dict.fromkeys(("failing-check", "kubernetes-api-failure", "no-coordination-server"), always),

@@ -6,7 +6,6 @@ from collections.abc import Iterator
 from shlex import quote
 from typing import Any, Final, NamedTuple
 
-from vagus_protocol.health import raid_remedy
 from vagus_protocol.machine.check import Check
 from vagus_protocol.machine.checks.blind_spots import cannot_read
 from vagus_protocol.machine.observation import Observation
@@ -29,10 +28,17 @@ def _pools(seen: Observation) -> Iterator[tuple[str, DegradedPool]]:
         yield (f"zfs:{pool.name}" if pool.type == "zfs" else pool.name), pool
 
 
+def _raid_remedy(command: str, *, is_rebuilding: bool) -> str:
+    """ZFS does not show a rebuild, during which removing the wrong disk loses all data."""
+    if is_rebuilding:
+        return f"leave all disks connected until the rebuild ends. `{command}` shows its progress"
+    return f"run `{command}`. Unless it shows a rebuild, check the lost disk's cable and power, or replace that disk"
+
+
 def _advise_pool(pool: DegradedPool) -> str:
     if pool.type == "zfs":
-        return raid_remedy(f"sudo zpool status {quote(pool.name)}", is_rebuilding=pool.rebuilding)
-    return raid_remedy(f"sudo btrfs filesystem show {quote(pool.name)}", is_rebuilding=pool.rebuilding)
+        return _raid_remedy(f"sudo zpool status {quote(pool.name)}", is_rebuilding=pool.rebuilding)
+    return _raid_remedy(f"sudo btrfs filesystem show {quote(pool.name)}", is_rebuilding=pool.rebuilding)
 
 
 def _describe_pool(pool: DegradedPool) -> str:
@@ -53,7 +59,7 @@ CHECKS: Final[tuple[Check[Any], ...]] = (
             f"it runs on {raid.working} of {raid.disks} disks" + ", and is rebuilding" * raid.rebuilding
         ),
         impact=_AT_RISK,
-        remedy=lambda raid: raid_remedy(f"sudo mdadm --detail {quote(raid.device)}", is_rebuilding=raid.rebuilding),
+        remedy=lambda raid: _raid_remedy(f"sudo mdadm --detail {quote(raid.device)}", is_rebuilding=raid.rebuilding),
     ),
     Check(
         code="degraded-raid",

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from shlex import quote
 from typing import Any, Final, NamedTuple
 
-from vagus_protocol.health import DEFAULT_DISK_USED, FULL_DISK, LOW_DISK, NO_INODES
+from vagus_protocol.health import DEFAULT_DISK_USED
 from vagus_protocol.machine.check import AT_ONCE, WHILE_REPORTED, Check, always
 from vagus_protocol.machine.checks.mounts import REFUSED_WRITES, is_unread
 from vagus_protocol.machine.eviction import disks_of, find_kubelet
@@ -15,6 +15,11 @@ from vagus_protocol.messages import Disk
 from vagus_protocol.severity import Severity
 from vagus_protocol.workloads import space_remedy
 
+# A disk is nearly full, or full, from this used share, unless it still has this many bytes free.
+_LOW_DISK: Final = DEFAULT_DISK_USED, 20 << 30
+_FULL_DISK: Final = 0.99, 256 << 20
+# A disk is out of inodes from this used share.
+_NO_INODES: Final = 0.999
 # To end a fault, the used share must fall this far below its limit, or the free space must rise by this factor.
 _CLEAR_MARGIN, _CLEAR_FACTOR = 0.02, 1.5
 
@@ -54,7 +59,7 @@ def _exceeds(disk: Disk, share: float, free_bytes: int, *, lenient: bool) -> boo
 
 def _full(seen: Observation) -> Iterator[tuple[str, LowSpace]]:
     for disk in seen.disks:
-        if _exceeds(disk, *FULL_DISK, lenient=isinstance(seen.faults.get(("full-disk", disk.mount)), LowSpace)):
+        if _exceeds(disk, *_FULL_DISK, lenient=isinstance(seen.faults.get(("full-disk", disk.mount)), LowSpace)):
             seen.trends.forecasts[disk.mount].forget_peaks()
             yield disk.mount, LowSpace(disk.mount, disk.used, disk.free_bytes)
 
@@ -79,7 +84,7 @@ def _low(seen: Observation) -> Iterator[tuple[str, LowSpace]]:
     for disk in seen.disks:
         full_in_s = seen.trends.forecasts[disk.mount].full_in_s
         is_open = seen.is_open("low-disk-space", disk.mount)
-        if full_in_s is not None or ("disk_used" not in seen.limits and _exceeds(disk, *LOW_DISK, lenient=is_open)):
+        if full_in_s is not None or ("disk_used" not in seen.limits and _exceeds(disk, *_LOW_DISK, lenient=is_open)):
             yield disk.mount, LowSpace(disk.mount, disk.used, disk.free_bytes, full_in_s)
 
 
@@ -148,7 +153,7 @@ CHECKS: Final[tuple[Check[Any], ...]] = (
     ),
     Check(
         code="full-disk",
-        find=lambda seen: _inodes_above(seen, "full-disk", NO_INODES),
+        find=lambda seen: _inodes_above(seen, "full-disk", _NO_INODES),
         facts=LowInodes,
         is_hidden=is_unread,
         timing=AT_ONCE,

@@ -1,4 +1,4 @@
-"""Tests the doctor's findings about the machine, and that they cover the controller's checks."""
+"""Tests the doctor's findings about the machine, which come from the same table as the controller's faults."""
 
 from __future__ import annotations
 
@@ -12,12 +12,12 @@ from unit.controller.core.detect.machine.samples import SAMPLES, Sample
 from vagus_agent.config import Config, MqttConfig, PathConfig, Peer
 from vagus_agent.diagnostics.doctor_text import render
 from vagus_agent.diagnostics.finding import BLIND_SPOT, FAULT, STOPS_PROGRAMS, UNCHECKED, Finding
-from vagus_agent.diagnostics.machine import blind_spots, causes, faults
+from vagus_agent.diagnostics.machine import causes, faults
 from vagus_agent.diagnostics.model import MachineFacts, MachineState
 from vagus_protocol import messages
-from vagus_protocol.machine.checks import BY_CODE
-from vagus_protocol.messages import Disk, System, Throttling, Units, Unread
-from vagus_protocol.metrics import SENSORS
+from vagus_protocol.machine.check import Check
+from vagus_protocol.machine.checks import CHECKS
+from vagus_protocol.messages import Disk, Report, System, Throttling, Units, Unread
 
 CONFIG = Config(
     fleet="f",
@@ -44,21 +44,27 @@ def state(**fields: Any) -> MachineState:
     return MachineState(system=replace(HEALTHY, **fields))
 
 
+def report(**fields: Any) -> Report:
+    """Return the agent's report with these values of `System` and of `Report`."""
+    readings = {name: fields.pop(name) for name in System.__struct_fields__ if name in fields}
+    return replace(Report.empty(CONFIG.node), system=replace(HEALTHY, **readings), **fields)
+
+
 def own(**fields: Any) -> MachineFacts:
     """Return facts in which the doctor's own reading has these values."""
-    return MachineFacts(own=state(**fields), agent=state())
+    return MachineFacts(own=state(**fields), agent=report())
 
 
 def agent(**fields: Any) -> MachineFacts:
-    return MachineFacts(own=state(), agent=MachineState(**{"system": HEALTHY, **fields}))
+    return MachineFacts(own=state(), agent=report(**fields))
 
 
 def failed(*units: str) -> MachineFacts:
-    return MachineFacts(own=MachineState(system=HEALTHY, units=Units(failed=units)), agent=state())
+    return MachineFacts(own=MachineState(system=HEALTHY, units=Units(failed=units)), agent=report())
 
 
 def diagnose(facts: MachineFacts, *failover: Finding) -> list[Finding]:
-    return causes.combine([*failover, PASSED], [*faults.find(CONFIG, facts), *blind_spots.find(facts)])
+    return causes.combine([*failover, PASSED], list(faults.find(CONFIG, facts)))
 
 
 def codes(facts: MachineFacts) -> list[str]:
@@ -69,78 +75,42 @@ def output(facts: MachineFacts, *failover: Finding, config: Config = CONFIG) -> 
     return render(config, diagnose(facts, *failover), 80, verbose=False)
 
 
-# The doctor does not know the kubelet's limit for a disk.
-SAMPLED = [sample for sample in SAMPLES if sample.readings and sample.facts != "NearEviction"]
-# The cases that the samples of the controller's checks do not cover.
-SHOWN = [
-    ("read-only-disk", agent(system=replace(HEALTHY, disks=(replace(ROOT, read_only=True),)))),
-    ("missing-mount", failed("mnt-usb.mount")),
-    ("disk-errors", own(damaged_mounts=(messages.DamagedMount(mount="/pool", errors=1, type="btrfs"),))),
-    ("disk-errors", own(unread=(Unread(what="/nas", cause="ESTALE"),))),
-    ("unwritable-disk", agent(unwritten=messages.Unwritten(what="/var/lib/vagus-agent/state.json", cause="EACCES"))),
-    ("out-of-memory", own(oom_kills=2)),
-    ("undervoltage", own(throttling=Throttling(undervoltage=True, throttled=True))),
-    ("thermal-throttling", own(throttling=Throttling(throttled=True))),
-    *((each.state, own(sensors={each.name: each.threshold})) for each in SENSORS if each.threshold is not None),
-    ("dns-failure", MachineFacts(own=state(), agent=state(), dns_works=False)),
-    ("wrong-clock", MachineFacts(own=state(), agent=state(), is_clock_synchronized=False)),
-    ("no-coordination-server", agent(lacks_coordination=True)),
-    ("failed-service", failed("nginx.service")),
-    ("failed-service", agent(units=Units(restarting=("nginx.service",)))),
-    ("failing-check", agent(failing_checks=(messages.Service(name="pihole", ok=False),))),
-    ("slow-etcd-disk", agent(stalling_disks=(("mmcblk0", 7.5),))),
-    (
-        "expiring-certificate",
-        agent(cluster_certificates=(messages.Certificate(where="127.0.0.1:6443", expires_s=9e5),)),
-    ),
-    ("expired-certificate", agent(cluster_certificates=(messages.Certificate(where="127.0.0.1:6443", expires_s=-1),))),
-    ("kubernetes-api-failure", agent(kubernetes_error="connection refused")),
-    *(
-        (each.code, agent(**each.fields))
-        for each in SAMPLES
-        if not callable(each.fields) and "workloads" in each.fields
-    ),
-    ("blind-spot", agent(units=Units(error="no bus"))),
-    ("blind-spot", agent(units=Units(omitted=("*",)))),
-]
+# One report is enough for these samples, but their rows need more.
 NOT_SHOWN = {
-    "refused-address": "the failover checks report it, as claim-refused on each node that refuses the address",
-    "stopped-tailscale": "the doctor's own check of Tailscale reports it",
-    "lost-upgrade": "a card that has lost its upgrade has no trace of it",
-    "failed-upgrade": "only the controller counts the attempts",
-    "left-out": "only the controller knows that the fleet is full; the doctor notes that the node has no peers",
-    "network-stalls": "only the reports of several nodes show which end delays the packets",
-    "unknown-service-state": "only the controller knows which services are required",
-    "kubernetes-pressure": "most agents do not read the Kubernetes Nodes; the disk or memory behind it is shown",
-    "broken-tailscale": "the doctor's checks of Tailscale report it, under the same code",
-    "magicdns-failure": "it takes several lookups, a minute apart",
-    "expiring-https-certificate": "only the controller judges the results of checks over time",
-    "unready-service": "it is a fault of the cluster, and not of this machine",
-    "busy-cpu": "it is a fault only in comparison with the node's history, which the controller keeps",
-    **{each.state: "only the owner can set its threshold" for each in SENSORS if each.threshold is None},
+    "BrokenTailscale": "the doctor's checks of Tailscale report it, under the same code",
+    "BusyCpu": "it is a fault only in comparison with the node's history",
+    "NearEviction": "this sample's kubelet is known only from the cluster's Nodes",
+    "SlowEtcdDisk": "it takes a history of the disk",
+    "Stalled": "only the reports of several nodes show which end delays the packets",
+    "UnreadCertificates": "they are often unread for the first minutes of k3s",
+    "WrongClock": "it takes the clocks of other nodes",
 }
 
 
-def test_every_check_of_the_controller_is_shown_or_excluded_for_a_reason() -> None:
-    assert {*(sample.code for sample in SAMPLED), *(code for code, _ in SHOWN), *NOT_SHOWN} == BY_CODE.keys()
-
-
-@pytest.mark.parametrize("sample", [sample for sample in SAMPLED if sample.code not in NOT_SHOWN], ids=str)
+@pytest.mark.parametrize("sample", [each for each in SAMPLES if each.is_plain and each.facts not in NOT_SHOWN], ids=str)
 def test_doctor_finds_the_same_fault_as_the_controller(sample: Sample) -> None:
-    machine = state(**{"memory_bytes": 4 << 30, **sample.readings})
-    facts = MachineFacts(own=machine, agent=machine)
-    found = [(finding.state, bool(finding.remedy)) for finding in diagnose(facts) if finding.code == sample.code]
-    assert found == [("note", True)], "add the fault to diagnostics/machine/faults.py, or a reason to NOT_SHOWN"
-    assert {BY_CODE[code].family for code in codes(facts)} == {BY_CODE[sample.code].family}
+    sent = report(**{"memory_bytes": 4 << 30, **sample.fields})
+    facts = MachineFacts(own=MachineState(system=sent.system, units=sent.units), agent=sent, dns_works=sent.dns)
+    found = [(finding.code, finding.state, bool(finding.remedy)) for finding in diagnose(facts) if finding != PASSED]
+    assert found == [(sample.code, "note", True)], "if the row needs a history, add a reason to NOT_SHOWN"
     assert max(map(len, output(facts).splitlines())) <= 80
 
 
-@pytest.mark.parametrize(("code", "facts"), SHOWN, ids=[code for code, _ in SHOWN])
-def test_fault_is_shown_with_a_remedy_but_is_no_failover_problem(code: str, facts: MachineFacts) -> None:
+@pytest.mark.parametrize(
+    ("code", "facts"),
+    [
+        ("read-only-disk", agent(disks=(replace(ROOT, read_only=True),))),
+        ("failed-service", agent(units=Units(restarting=("nginx.service",)))),
+        ("missing-mount", failed("mnt-usb.mount")),
+        ("out-of-memory", own(oom_kills=2)),
+        ("wrong-clock", MachineFacts(own=state(), agent=report(), is_clock_synchronized=False)),
+        ("slow-etcd-disk", MachineFacts(own=state(), agent=report(), stalling_disks={"mmcblk0": 7.5})),
+    ],
+)
+def test_sign_that_only_one_reading_has_is_shown_with_a_remedy(code: str, facts: MachineFacts) -> None:
     [finding] = [finding for finding in diagnose(facts) if finding != PASSED]
     assert (finding.code, finding.state) == (code, "note")
     assert finding.remedy
-    assert max(map(len, output(facts).splitlines())) <= 80
 
 
 @pytest.mark.parametrize(
@@ -152,7 +122,9 @@ def test_fault_is_shown_with_a_remedy_but_is_no_failover_problem(code: str, fact
         own(throttling=Throttling(soft_temp_limit=True, undervoltage_since_boot=True)),
         failed("NetworkManager-wait-online.service", "hciuart.service"),
         # The agent's reading is older than the doctor's, and the owner has freed the space since.
-        agent(system=replace(HEALTHY, disks=(FULL_ROOT,))),
+        agent(disks=(FULL_ROOT,)),
+        agent(dns=False),
+        agent(tailscale=messages.Tailscale(backend_state="Running", gaps=("ipv6",))),
     ],
 )
 def test_healthy_machine_has_no_findings(facts: MachineFacts) -> None:
@@ -161,7 +133,7 @@ def test_healthy_machine_has_no_findings(facts: MachineFacts) -> None:
 
 def test_blind_spot_comes_from_the_agent_although_root_can_read_the_disk() -> None:
     full = replace(FULL_ROOT, mount=CLOSED.what)
-    facts = MachineFacts(own=state(disks=(ROOT, full)), agent=state(unread=(CLOSED,)))
+    facts = MachineFacts(own=state(disks=(ROOT, full)), agent=report(unread=(CLOSED,)))
     assert codes(facts) == ["full-disk", "blind-spot"]
     assert output(facts).startswith("The machine has 1 fault and 1 blind spot.")
     assert "setfacl -m u:vagus-agent:x /home/pi" in diagnose(facts)[-1].remedy
@@ -174,15 +146,15 @@ def test_blind_spots_are_unknown_without_the_agent() -> None:
 
 
 def test_failed_reading_is_reported_and_replaced_by_the_agents() -> None:
-    assert codes(MachineFacts(own=None, agent=state(cpu_iowait=0.9))) == ["io-stall", "not-checked"]
-    verdict = output(MachineFacts(own=None, agent=state()), config=replace(CONFIG, peers=())).split("\n\n")[0]
+    assert codes(MachineFacts(own=None, agent=report(cpu_iowait=0.9))) == ["io-stall", "not-checked"]
+    verdict = output(MachineFacts(own=None, agent=report()), config=replace(CONFIG, peers=())).split("\n\n")[0]
     assert " ".join(verdict.split()) == (
         "Found no problems with vagus on tokyo, which has no peers yet. Some checks could not run."
     )
 
 
 def test_full_conntrack_table_comes_first_and_replaces_the_advice_about_the_firewall() -> None:
-    facts = MachineFacts(own=state(conntrack_used=1.0, temperature_c=90.0), agent=state(), dns_works=False)
+    facts = MachineFacts(own=state(conntrack_used=1.0, temperature_c=90.0), agent=report(), dns_works=False)
     findings = diagnose(facts, NO_BROKER)
     assert [finding.code for finding in findings if finding.code] == [
         "full-conntrack-table",
@@ -215,3 +187,50 @@ def test_many_failed_units_fit_on_one_screen() -> None:
     text = output(failed(*(f"job-{number}.service" for number in range(30))))
     assert text.startswith("The machine has 30 faults.")
     assert len(text.splitlines()) < 24
+
+
+def test_new_row_appears_in_the_doctor_without_another_edit(monkeypatch: pytest.MonkeyPatch) -> None:
+    row = Check(
+        code="stopped-fan",
+        find=lambda seen: [("fan", ())] if seen.system and seen.system.sensors.get("fan_speed") == 0 else [],
+        facts=tuple,
+        title="the fan has stopped on {node}",
+        recovery="the fan on {node} turns again",
+        remedy=lambda _: "check its cable",
+    )
+    assert faults.CHECKS is CHECKS
+    monkeypatch.setattr(faults, "CHECKS", (*CHECKS, row))
+    assert codes(own(sensors={"fan_speed": 900})) == []
+    assert codes(own(sensors={"fan_speed": 0})) == ["stopped-fan"]
+    assert "Fault: the fan has stopped on tokyo.\n  To do: check its cable." in output(own(sensors={"fan_speed": 0}))
+
+
+@pytest.mark.parametrize(
+    ("celsius", "expected"), [(85.0, ["undervoltage", "thermal-throttling"]), (50.0, ["undervoltage"])]
+)
+def test_undervoltage_does_not_hide_throttling_by_heat(celsius: float, expected: list[str]) -> None:
+    assert codes(own(throttling=Throttling(undervoltage=True, throttled=True), temperature_c=celsius)) == expected
+
+
+def failing(**fields: Any) -> MachineFacts:
+    return agent(services=(messages.Service(name="nas", ok=False, **fields),))
+
+
+@pytest.mark.parametrize(
+    ("facts", "advice"),
+    [
+        (own(unread=(Unread(what="/nas", cause="hangs", since_s=1.0),)), "findmnt -CM /nas"),
+        (failing(failure="refused", address="192.168.1.9"), "check that the device is on"),
+        (failing(failure="refused", address="127.0.0.1"), "on tokyo, run `sudo ss -ltnp`"),
+        (failing(failure="refused", peer="pi"), "on pi, run `sudo ss -ltnp`"),
+    ],
+)
+def test_remedy_fits_the_kind_of_fault(facts: MachineFacts, advice: str) -> None:
+    [finding] = [finding for finding in diagnose(facts) if finding != PASSED]
+    assert advice in finding.remedy
+
+
+def test_disk_near_the_kubelets_limit_is_shown() -> None:
+    units = Units(active=messages.ActiveServices(running=("kubelet.service",)))
+    machine = MachineState(system=replace(HEALTHY, disks=(replace(ROOT, used=0.84),)), units=units)
+    assert codes(MachineFacts(own=machine, agent=report())) == ["low-disk-space"]

@@ -36,7 +36,7 @@ def test_report_uses_the_session_that_exists_after_the_metrics_are_read(monkeypa
     core = AgentCore(CONFIG, prober, key=b"", session="session", protected=set, origin=0.0, now=0.0)
     core.outbox, sources.tailscale.status = Mock(), None
     sources.certificates.expiring.return_value = []
-    sources.checks.latest.return_value = sources.check_orders.latest.return_value = ()
+    sources.add_health = lambda base, _now: base
     sources.kubernetes.pop_update.return_value = sources.membership.roster = None
     sources.units.for_report.return_value = sources.workloads.for_report.return_value = None
     settings.report_settings.interval_s = 2.0

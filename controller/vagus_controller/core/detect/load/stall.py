@@ -12,7 +12,7 @@ from collections.abc import Callable, Mapping
 from typing import Final, Literal
 
 from vagus_controller.core.detect.load.facts import SpikeKind
-from vagus_protocol.health import LOST_SHARE, is_thrashing, is_waiting_for_disk
+from vagus_protocol.health import is_losing_cpu, is_thrashing, is_waiting_for_disk
 from vagus_protocol.messages import DiskIo, System
 
 StallKind = Literal["memory", "io", "steal"]
@@ -55,9 +55,9 @@ def _disk_limit_s(system: System) -> float | None:
 
 
 def _steal_limit_s(system: System) -> float | None:
-    if (share := system.cpu_steal or 0.0) < LOST_SHARE:
+    if not is_losing_cpu(system):
         return None
-    return _STARVED_S if share >= _STARVED_SHARE else _STOLEN_S
+    return _STARVED_S if (system.cpu_steal or 0.0) >= _STARVED_SHARE else _STOLEN_S
 
 
 # For each kind of stall, how many seconds a report's waiting may last. None means that the machine is not waiting.

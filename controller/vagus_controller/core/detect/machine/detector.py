@@ -153,8 +153,7 @@ class MachineDetector:
         before, self._refusals = self._refusals, refusals
         for node in sorted(before.keys() | refusals.keys()):
             if before.get(node) != refusals.get(node):
-                empty = Report(v=1, node=node, session="", seq=0, boot_id="", interval_s=0.0)
-                self._run((network.REFUSED_ADDRESS,), empty, _NOTHING_KNOWN, 0.0, now)
+                self._run((network.REFUSED_ADDRESS,), Report.empty(node), _NOTHING_KNOWN, 0.0, now)
 
     def on_presence(self, state: NodeState | None, now: float) -> None:
         """Forget a node's running measurements when its agent shuts down. Its faults stay until the next report."""

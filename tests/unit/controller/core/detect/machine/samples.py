@@ -63,10 +63,14 @@ class Sample(NamedTuple):
         return f"{self.code}-{self.facts}"
 
     @property
+    def is_plain(self) -> bool:
+        """Whether the fault takes only one report of node a, sent again and again."""
+        return not (callable(self.fields) or any(self.elsewhere.values())) and self.prepare is _prepare_nothing
+
+    @property
     def readings(self) -> dict[str, Any]:
         """The fields of `System` that show the fault by themselves, or {} if it takes more than those."""
-        is_plain = not (callable(self.fields) or self.elsewhere) and self.prepare is _prepare_nothing
-        return self.fields if is_plain and self.fields.keys() <= set(System.__struct_fields__) else {}
+        return self.fields if self.is_plain and self.fields.keys() <= set(System.__struct_fields__) else {}
 
     def contradicts(self, other: Sample) -> bool:
         """Return whether the two samples give one measurement different values."""
