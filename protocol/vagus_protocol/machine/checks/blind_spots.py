@@ -18,7 +18,13 @@ from vagus_protocol.phrases import count
 from vagus_protocol.upgrades import OLDEST_RELEASE, is_older
 
 _CODE: Final = "blind-spot"
-SEES_AGAIN: Final = "vagus can watch {subject} on {node} again"
+# The owner may accept a blind spot, so it gets one notification, which says how to ignore it.
+BLIND_SPOT_COLUMNS: Final[dict[str, Any]] = {
+    "code": _CODE,
+    "recovery": "vagus can watch {subject} on {node} again",
+    "can_be_harmless": True,
+    "has_reminders": False,
+}
 
 
 class OmittedMounts(NamedTuple):
@@ -128,70 +134,55 @@ def _explain(entry: Unread) -> tuple[str, str]:
 
 CHECKS: Final[tuple[Check[Any], ...]] = (
     Check(
-        code=_CODE,
+        **BLIND_SPOT_COLUMNS,
         find=lambda seen: ((entry.what, entry) for entry in seen.unread if is_blind_spot(entry)),
         facts=Unread,
         is_hidden=lambda seen, mount: may_be_unlisted(seen, mount) or any(each.what == mount for each in seen.unread),
         title="vagus cannot watch {subject} on {node}",
-        recovery=SEES_AGAIN,
-        can_be_harmless=True,
-        has_reminders=False,
         detail=lambda entry: _explain(entry)[0],
         impact="a fault there may go unnoticed",
         remedy=lambda entry: _explain(entry)[1],
     ),
     Check(
-        code=_CODE,
+        **BLIND_SPOT_COLUMNS,
         find=_omitted_mounts,
         facts=OmittedMounts,
         fixed_subject="mounts",
         is_hidden=lambda seen, _: seen.system is None,
         title="vagus cannot watch all file systems on {node}",
-        recovery=SEES_AGAIN,
-        can_be_harmless=True,
-        has_reminders=False,
         detail=lambda omitted: f"a report has no room for the {count(omitted.number, 'emptiest one')}",
         remedy=lambda _: "run `sudo df -h`, and free space or unmount those that you do not need",
     ),
     Check(
-        code=_CODE,
+        **BLIND_SPOT_COLUMNS,
         find=_no_systemd,
         facts=NoSystemd,
         fixed_subject="systemd",
         is_hidden=lambda seen, _: seen.report.units is None,
         title="vagus cannot watch the services on {node}",
-        recovery=SEES_AGAIN,
-        can_be_harmless=True,
-        has_reminders=False,
         detail=lambda systemd: f"systemd does not answer ({systemd.error})",
         impact="a failed service would go unnoticed",
         remedy=lambda _: "run `sudo apt-get install -y dbus && sudo systemctl start dbus`",
         explains={"unknown-service-state": always},
     ),
     Check(
-        code=_CODE,
+        **BLIND_SPOT_COLUMNS,
         find=_omitted_units,
         facts=OmittedUnits,
         is_hidden=lambda seen, _: seen.report.units is None or bool(seen.report.units.error),
         title="vagus cannot list all failed units on {node}",
-        recovery=SEES_AGAIN,
-        can_be_harmless=True,
-        has_reminders=False,
         impact="so many have failed that a new failure may go unnoticed",
         remedy=lambda _: (
             "run `systemctl --failed --no-pager`, and clear the old failures with `sudo systemctl reset-failed`"
         ),
     ),
     Check(
-        code=_CODE,
+        **BLIND_SPOT_COLUMNS,
         find=_unread_certificates,
         facts=UnreadCertificates,
         fixed_subject="certificates",
         timing=Timing(hold_s=900.0),
         title="vagus cannot watch the certificates of k3s on {node}",
-        recovery=SEES_AGAIN,
-        can_be_harmless=True,
-        has_reminders=False,
         impact="they would expire without a warning",
         remedy=lambda _: "check in the log of k3s that its kubelet has started, and listens on 127.0.0.1:10250",
     ),

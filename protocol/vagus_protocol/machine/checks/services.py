@@ -148,24 +148,26 @@ _CONSEQUENCES: Final = {
     **dict.fromkeys(("failed-workload", "unresponsive-runtime", "blind-spot"), _runs_container),
     **dict.fromkeys(("kubernetes-api-failure", NOT_READY), lambda unit, _: runs_kubernetes(unit)),
 }
-_RECOVERY: Final = "{subject} on {node} has recovered"
+_FAILED_SERVICE: Final[dict[str, Any]] = {
+    "code": "failed-service",
+    "recovery": "{subject} on {node} has recovered",
+    "explains": _CONSEQUENCES,
+    "stops_a_server": True,
+}
 
 CHECKS: Final[tuple[Check[Any], ...]] = (
     Check(
-        code="failed-service",
+        **_FAILED_SERVICE,
         find=lambda seen: ((name, FailedUnit(name)) for name in _failed(seen)),
         facts=FailedUnit,
         is_hidden=may_be_omitted,
         is_unwatched=_is_ignored_by_alias,
         title="{subject} failed on {node}",
-        recovery=_RECOVERY,
         remedy=_read_log,
         can_be_harmless=True,
-        explains=_CONSEQUENCES,
-        stops_a_server=True,
     ),
     Check(
-        code="failed-service",
+        **_FAILED_SERVICE,
         find=lambda seen: ((name, RestartingUnit(name)) for name in _restarting(seen)),
         facts=RestartingUnit,
         earlier_s=lambda seen, name, _: _units(seen).restarting_s.get(name, 0.0),
@@ -174,23 +176,17 @@ CHECKS: Final[tuple[Check[Any], ...]] = (
         is_unwatched=_is_ignored_by_alias,
         timing=AT_ONCE,
         title="{subject} keeps restarting on {node}",
-        recovery=_RECOVERY,
         remedy=_read_log,
         can_be_harmless=True,
-        explains=_CONSEQUENCES,
-        stops_a_server=True,
     ),
     Check(
-        code="failed-service",
+        **_FAILED_SERVICE,
         find=_stopped,
         facts=StoppedUnit,
         is_hidden=_may_be_stopped,
         is_unwatched=lambda seen, name: _is_not_required(seen, name) or not is_watched(name),
         title="{subject} is not running on {node}",
-        recovery=_RECOVERY,
         remedy=lambda unit: f"run `sudo systemctl start {quote(unit.name)}`",
-        explains=_CONSEQUENCES,
-        stops_a_server=True,
     ),
     Check(
         code="unknown-service-state",

@@ -6,7 +6,7 @@ from typing import Any, Final, NamedTuple
 
 from vagus_protocol.health import ETCD, K3S, UNWATCHED_IMPACTS, UNWATCHED_REMEDY
 from vagus_protocol.machine.check import Check, Timing
-from vagus_protocol.machine.checks.blind_spots import SEES_AGAIN
+from vagus_protocol.machine.checks.blind_spots import BLIND_SPOT_COLUMNS
 from vagus_protocol.machine.observation import Observation
 
 # The subjects are written as units, because release 0.9 accepts no new word in a rule that ignores them.
@@ -40,16 +40,13 @@ def _check(subject: str, program: str) -> Check[Any]:
         return has_searched and not _is_watched(seen, program) and not find(seen)
 
     return Check(
-        code="blind-spot",
+        **BLIND_SPOT_COLUMNS,
         find=find,
         facts=facts,
         is_hidden=lambda seen, _: not _is_watched(seen, program),
         is_removed=is_gone,
         timing=Timing(hold_s=60.0, notice_s=0.0),
         title=f"vagus does not watch {program} on {{node}}",
-        recovery=SEES_AGAIN,
-        can_be_harmless=True,
-        has_reminders=False,
         impact=UNWATCHED_IMPACTS[program],
         remedy=lambda _: UNWATCHED_REMEDY,
     )

@@ -10,7 +10,7 @@ from msgspec.structs import replace
 
 from vagus_protocol import workloads
 from vagus_protocol.machine.check import AT_ONCE, LOOP_AFTER_BOOT_S, WARM_UP_S, Check, same_subject
-from vagus_protocol.machine.checks.blind_spots import SEES_AGAIN
+from vagus_protocol.machine.checks.blind_spots import BLIND_SPOT_COLUMNS
 from vagus_protocol.machine.checks.service_checks import CHECK_PREFIX, FAILING_CHECK
 from vagus_protocol.machine.observation import Observation
 from vagus_protocol.messages import RuntimeProblem, Workload
@@ -20,7 +20,6 @@ F = TypeVar("F")
 
 # An agent that has just started needs up to this many seconds to find its runtimes.
 _FIRST_POLL_S: Final = 60.0
-_CODE: Final = "failed-workload"
 # These states show neither a fault nor a recovery.
 _UNDECIDED: Final = (WorkloadState.STARTING, WorkloadState.WAITING, WorkloadState.REPEATING, WorkloadState.UNREADABLE)
 # The owner may also have stopped or removed the workload, so this does not say that it runs.
@@ -143,7 +142,13 @@ def _is_checked_by(workload: str, check: str) -> bool:
     return bool(name) and re.search(rf"(?<![a-z0-9]){name}(?![a-z0-9])", workload.partition(":")[2].lower()) is not None
 
 
-_CONSEQUENCES: Final = {FAILING_CHECK: _is_checked_by}
+_FAILED_WORKLOAD: Final[dict[str, Any]] = {
+    "code": "failed-workload",
+    "recovery": _RECOVERY,
+    "comes_in_groups": True,
+    "explains": {FAILING_CHECK: _is_checked_by},
+    "stops_a_server": True,
+}
 _UNKNOWN_STATES: Final = {"unknown-service-state": lambda _, name: workloads.is_workload(name)}
 
 CHECKS: Final[tuple[Check[Any], ...]] = (
@@ -159,83 +164,60 @@ CHECKS: Final[tuple[Check[Any], ...]] = (
         explains=_UNKNOWN_STATES,
     ),
     Check(
-        code=_CODE,
-        comes_in_groups=True,
-        explains=_CONSEQUENCES,
-        stops_a_server=True,
+        **_FAILED_WORKLOAD,
         find=_in_state(WorkloadState.RESTARTING, RestartingWorkload),
         facts=RestartingWorkload,
         earlier_s=_lasted_s,
         is_hidden=_may_still_loop,
         timing=AT_ONCE,
         title="{subject} keeps restarting on {node}",
-        recovery=_RECOVERY,
         remedy=lambda facts: workloads.log_remedy(facts.workload),
         can_be_harmless=True,
     ),
     Check(
-        code=_CODE,
-        comes_in_groups=True,
-        explains=_CONSEQUENCES,
-        stops_a_server=True,
+        **_FAILED_WORKLOAD,
         find=_failed_services,
         facts=FailedUserService,
         is_hidden=_may_be_broken,
         title="{subject} failed on {node}",
-        recovery=_RECOVERY,
         remedy=lambda facts: workloads.log_remedy(facts.workload),
         can_be_harmless=True,
     ),
     Check(
-        code=_CODE,
-        comes_in_groups=True,
-        explains=_CONSEQUENCES,
-        stops_a_server=True,
+        **_FAILED_WORKLOAD,
         find=_in_state(WorkloadState.DEAD, DeadWorkload),
         facts=DeadWorkload,
         is_hidden=_may_be_broken,
         title="{subject} has died on {node}",
-        recovery=_RECOVERY,
         impact="it stays down despite its restart policy",
         remedy=lambda facts: workloads.revive_remedy(facts.workload),
         can_be_harmless=True,
     ),
     Check(
-        code=_CODE,
-        comes_in_groups=True,
-        explains=_CONSEQUENCES,
-        stops_a_server=True,
+        **_FAILED_WORKLOAD,
         find=_in_state(WorkloadState.UNHEALTHY, UnhealthyContainer),
         facts=UnhealthyContainer,
         earlier_s=_lasted_s,
         is_hidden=_may_be_broken,
         title="{subject} is unhealthy on {node}",
-        recovery=_RECOVERY,
         remedy=lambda facts: workloads.health_remedy(facts.workload),
         can_be_harmless=True,
     ),
     Check(
-        code=_CODE,
-        comes_in_groups=True,
-        explains=_CONSEQUENCES,
-        stops_a_server=True,
+        **_FAILED_WORKLOAD,
         find=_stopped,
         facts=StoppedWorkload,
         is_hidden=is_unknown,
         is_unwatched=lambda seen, name: name not in seen.rules.required,
         title="{subject} is not running on {node}",
-        recovery=_RECOVERY,
         remedy=lambda facts: workloads.start_remedy(facts.workload),
     ),
     Check(
-        code="blind-spot",
+        **BLIND_SPOT_COLUMNS,
         find=_unwatched,
         facts=RuntimeProblem,
         is_hidden=_has_not_answered,
         title="vagus cannot watch {subject} on {node}",
-        recovery=SEES_AGAIN,
-        can_be_harmless=True,
-        has_reminders=False,
         detail=lambda problem: workloads.explain_blind_spot(problem)[0],
         impact="a crash there would go unnoticed",
         remedy=lambda problem: workloads.explain_blind_spot(problem)[1],
@@ -255,16 +237,13 @@ CHECKS: Final[tuple[Check[Any], ...]] = (
         explains={"unknown-service-state": same_subject},
     ),
     Check(
-        code="blind-spot",
+        **BLIND_SPOT_COLUMNS,
         find=_in_state(WorkloadState.REPEATING, RepeatingService),
         facts=RepeatingService,
         earlier_s=_lasted_s,
         is_hidden=lambda seen, name: seen.trends.watched_s < WARM_UP_S or is_unknown(seen, name),
         timing=AT_ONCE,
         title="{subject} may be crashing on {node}",
-        recovery=SEES_AGAIN,
-        can_be_harmless=True,
-        has_reminders=False,
         impact="it has started many times, and vagus needs its read-only helper to tell a crash from a timer",
         remedy=lambda _: f"run `{workloads.WATCH_COMMAND}`",
     ),
