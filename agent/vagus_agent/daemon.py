@@ -35,6 +35,7 @@ from vagus_agent.collectors.services import ServiceChecks
 from vagus_agent.collectors.system import SystemProbe, machine_hash
 from vagus_agent.collectors.systemd_bus import SystemdBus
 from vagus_agent.collectors.units import UnitProbe
+from vagus_agent.collectors.unwatched import UnwatchedCluster
 from vagus_agent.config import Config, Network
 from vagus_agent.copies.service import CopyService
 from vagus_agent.core import wakeups
@@ -54,6 +55,7 @@ from vagus_agent.names.probe import MagicDnsProbe
 from vagus_agent.netfilter.watcher import watch_firewall
 from vagus_agent.overlay.checks import TailscaleServices
 from vagus_agent.overlay.watch import TailscaleWatch
+from vagus_agent.ports import usage
 from vagus_agent.ports.service import PortService
 from vagus_agent.repair.service import RepairService
 from vagus_agent.routing.conntrack_flush import ConntrackFlush
@@ -124,6 +126,7 @@ class Agent:
         self._stop = asyncio.Event()
         self._events = EventPublisher(config, self._session, lambda event: self._uplink.publish_event(event))
         self._health = HealthEvents(self._events)
+        self._settings_dir = file.parent
         self._membership = Membership(config, keys.node, file.with_name("frugal"))
         self._is_frugal = False
         self._upgrade_steps = PendingSteps()
@@ -341,14 +344,22 @@ class Agent:
     def _create_collectors(self, config: Config) -> None:
         self._workloads = WorkloadProbe(state_dir=config.state_dir)
         interfaces = [path.interface for path in config.paths]
-        self._system = SystemProbe(config.report, interfaces=interfaces, container_of=self._workloads.container_of)
+        self._kubernetes = KubernetesProbe(config.kubernetes)
+        unwatched = UnwatchedCluster(
+            self._settings_dir,
+            watches_etcd=config.etcd is not None,
+            watches_kubernetes=self._kubernetes.is_configured,
+            has_etcd_port=lambda: bool(usage.listeners("127.0.0.1", 2379)),
+        )
+        self._system = SystemProbe(
+            config.report, interfaces=interfaces, container_of=self._workloads.container_of, unwatched=unwatched.search
+        )
         self._checks = ServiceChecks(config.checks, config.addresses, self._health.on_service_change)
         self._check_orders = CheckOrders(
             config, self._session, self._health.on_service_change, lambda: self._reporter.report_soon()
         )
         self._units = UnitProbe(SystemdBus())
         self._dns = DnsProbe(config.state_dir)
-        self._kubernetes = KubernetesProbe(config.kubernetes)
         brokers = [(broker.host, broker.port) for broker in config.mqtt.brokers if broker.tls]
         self._certificates = CertificateMonitor(brokers, config.mqtt, recheck_s=300.0)
         self._etcd: EtcdProbe | None = None

@@ -144,6 +144,10 @@ class KubernetesProbe:
         await asyncio.Event().wait()
 
     @property
+    def is_configured(self) -> bool:
+        return self._file is not None
+
+    @property
     def latest(self) -> Kubernetes | None:
         return self._latest
 

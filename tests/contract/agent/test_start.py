@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import shutil
 import signal
 import subprocess
 import sys
@@ -40,6 +41,15 @@ class Socket(socket.socket):
         super().__init__(family, *rest, **more)
 
 socket.socket = Socket
+from vagus_agent.__main__ import main
+sys.exit(main())
+"""
+
+# Runs the agent so that it lists a program that has only just started.
+WITHOUT_MINIMUM_AGE = """
+import sys
+from vagus_agent.collectors import unwatched
+unwatched._MIN_AGE_S = unwatched._MIN_AGE_WITH_DISCOVERY_S = 0.0
 from vagus_agent.__main__ import main
 sys.exit(main())
 """
@@ -166,3 +176,19 @@ def test_agent_removes_outdated_tables_that_a_firewall_reload_brings_back(
         for flush in ("flush ruleset; ", "flush ruleset; ", ""):
             host.run("nft", f"{flush}{saved}table inet host {{ }}")
             agent.until(is_repaired, "the removal of the outdated tables")
+
+
+def test_doctor_names_an_etcd_that_the_running_agent_does_not_watch(host: Netns, tmp_path: Path) -> None:
+    host.ip("addr add 10.99.0.1/32 dev lo", "addr add fd99::1/128 dev lo nodad")
+    enter = ["nsenter", f"--net={host.path}"]
+    doctor = [*enter, Path(sys.executable).with_name("vagus-agent"), "doctor", "--config", tmp_path / "agent.toml"]
+    with subprocess.Popen([*enter, shutil.copy("/bin/sleep", tmp_path / "etcd"), "600"]) as etcd:
+        try:
+            with closing(AgentProcess(host, tmp_path, sys.executable, "-c", WITHOUT_MINIMUM_AGE)) as agent:
+                agent.wait_for_status("STATUS=0 of 1 links up")
+                agent.until(
+                    lambda: b"does not watch etcd" in subprocess.run(doctor, capture_output=True, check=False).stdout,
+                    "the blind spot",
+                )
+        finally:
+            etcd.kill()
