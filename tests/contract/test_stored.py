@@ -137,6 +137,9 @@ def test_fields_of_the_account_files_change_only_together_with_their_format_vers
         for token in (*stored.get("tokens", ()), *rewritten.get("tokens", ())):
             for field in ("subject", "owner_role", "lapses_at"):
                 token.pop(field, None)
+        # Without these, the times of the accounts' changes are inferred again after the next upgrade.
+        for field in ("stamps", "has_ledger_times"):
+            rewritten.pop(field, None)
         assert rewritten == stored or stored["v"] < files.VERSION, (
             f"raise VERSION in accounts/files.py: {name} has other fields"
         )
