@@ -56,6 +56,7 @@ from vagus_controller.core.detect.store.detector import store_verdict
 from vagus_controller.core.detect.store.facts import FileFault
 from vagus_controller.core.detect.thresholds import Thresholds
 from vagus_controller.core.detect.verdict import Verdict
+from vagus_controller.core.downtime import Downtime
 from vagus_controller.core.failover import guards_text, pauses_text, policy_text
 from vagus_controller.core.failover.guards import sessions_at_risk
 from vagus_controller.core.failover.pauses import Pauses
@@ -93,7 +94,7 @@ from vagus_controller.core.repair.restarts import Restarts
 from vagus_controller.core.skipping import Results
 from vagus_controller.models.labels import use_labels
 from vagus_controller.models.profiles import NodeProfile
-from vagus_controller.models.records import DrillView, LastDrill, LedgerEntry, RestartView, Severity
+from vagus_controller.models.records import DrillView, LastDrill, LedgerEntry, PlanView, RestartView, Severity
 from vagus_controller.models.row_facts import EventFacts
 from vagus_protocol import topics
 from vagus_protocol.codec import Rejected, decode, encode
@@ -145,6 +146,7 @@ class _EngineState(msgspec.Struct):
     """The state that must survive a restart.
 
     `orders` holds the pauses, and the batch of moves or the drill (failover rehearsal) that is in progress.
+    `saved_monotonic` is the time of the save, on the same clock as `watching_since` and each intent's `since`.
     """
 
     epoch: int = 0
@@ -155,6 +157,10 @@ class _EngineState(msgspec.Struct):
     finished_drills: tuple[DrillView, ...] = ()
     plans: dict[int, PlanRecord] = {}
     nodes: dict[str, KnownNode] = {}
+    manual_plans: tuple[PlanView, ...] = ()
+    watching_since: float | None = None
+    saved_monotonic: float | None = None
+    saved_at: float | None = None
 
 
 class Engine:
@@ -191,6 +197,10 @@ class Engine:
         # The release that each node has failed to install after missing its rollout.
         self.failed_upgrades: dict[str, str] = {}
         self.started = self._last_call_at = now
+        # When this controller first ran. It knows of no move before then.
+        self.watching_since = now
+        self._downtime = Downtime()
+        self._restored_at = now
         self._local_health = LocalHealth(now, TICK_S)
         self._assignments = Assignments(config.fleet, config.name, fleet_key, session)
         self.keys = self._assignments.keys
@@ -338,10 +348,18 @@ class Engine:
         except msgspec.MsgspecError as error:
             return str(error)
         self.leadership.record_epoch(state.epoch)
+
+        def rebased(moment: float | None) -> float:
+            # Releases before 0.10 did not save their clock.
+            return now if moment is None or state.saved_monotonic is None else moment + now - state.saved_monotonic
+
         for name, intent in state.intents.items():
             pair = parse_pair(name)
             if pair is not None:
-                self.failover.intents[pair] = replace(intent, since=now)
+                self.failover.intents[pair] = replace(intent, since=rebased(intent.since))
+        self.watching_since, self._restored_at = rebased(state.watching_since), now
+        self._downtime.restore(state.saved_at, now)
+        self.plans.restore(state.manual_plans, now)
         if state.orders is not None:
             self.handover.adopt(state.orders, now)
         self.failover.restore(state.memory, now)
@@ -350,6 +368,14 @@ class Engine:
         self.plans.records = state.plans
         self._memory.restore({name: known for name, known in state.nodes.items() if name not in self.removed})
         return ""
+
+    def _add_downtime(self, downtime_s: float) -> None:
+        """Make the restored moves and plans older by the time for which the controller was stopped."""
+        self.watching_since -= downtime_s
+        self.plans.add_downtime(downtime_s, self._restored_at)
+        for pair, intent in self.failover.intents.items():
+            if intent.since <= self._restored_at:
+                self.failover.intents[pair] = replace(intent, since=intent.since - downtime_s)
 
     def on_restored_from_backup(self) -> None:
         """Give the nodes time to reconnect, and notify nobody of the restore unless a problem remains."""
@@ -366,6 +392,10 @@ class Engine:
             finished_drills=self.drills.finished(now),
             plans=self.plans.records,
             nodes=self._memory.snapshot(now, knows_all_nodes=self._settled),
+            manual_plans=self.plans.finished_manual(now),
+            watching_since=self.watching_since,
+            saved_monotonic=now,
+            saved_at=self._downtime.saved_at(now),
         )
         return msgspec.json.encode(saved)
 
@@ -826,6 +856,8 @@ class Engine:
         self._detect_suspend(now)
         self.fleet.timeout_factor = self._local_health.tick(now)
         self.fleet.wall_offset = None if wall is None else wall - now
+        if downtime_s := self._downtime.tick(now, wall):
+            self._add_downtime(downtime_s)
         expired = self.pauses.expire(now)
         for pause in expired if self.leadership.leads else ():
             self.outbox.decision("vagus", "resume", pauses_text.scope_name(pause), pauses_text.EXPIRED)

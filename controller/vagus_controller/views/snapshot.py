@@ -352,7 +352,7 @@ def _pair_view(engine: Engine, situation: Situation, pair: Pair, now: float, at:
         status=status,
         origin=intent.origin,
         reason=reason,
-        since_s=max(now - intent.since, 0.0) if intent.since else now - engine.started,
+        since_s=max(now - intent.since, 0.0) if intent.since else now - engine.watching_since,
         paths=tuple(_path_view(engine, each, now) for each in paths.values()),
         drill=engine.drills.last.get(pair),
         move_warnings=tuple(

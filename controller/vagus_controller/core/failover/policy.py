@@ -371,7 +371,8 @@ class FailoverPolicy:
                 self._set_intent(decision, now)
                 self._adopted[pair] = decision
             elif intent is not None and len(used) == 2 and not on_backup and intent.origin != "operator":
-                del self.intents[pair]
+                if intent.origin != "default" or intent.trial_from:
+                    del self.intents[pair]
                 self._adopted.pop(pair, None)
 
     def pop_adopted(self) -> list[Decision]:

@@ -14,7 +14,6 @@ from collections.abc import Callable, Collection
 from msgspec import Struct
 
 from vagus_controller.core.failover.pauses import Pauses
-from vagus_controller.core.failover.pauses_text import scope_name
 from vagus_controller.core.failover.policy import FailoverPolicy, Pair
 from vagus_controller.core.fleet.fleet import Fleet
 from vagus_controller.core.fleet.node_keys import NodeKeys
@@ -244,26 +243,27 @@ class Handover:
     def _validate_inherited(self, inherited: InheritedWork, newest_term: Term, now: float) -> None:
         """Check whether the pauses and the plan received from the previous leader are still current.
 
-        If they are, record the pauses in the ledger. Otherwise discard the pauses and the plan. They are outdated if
-        another controller has led in the meantime, or if someone has published an old message again.
+        If they are not, discard them. They are outdated if another controller has led in the meantime, or if someone
+        has published an old message again.
         """
         if self._order_log.term >= newest_term:
-            for pause in self._pauses.active:
-                self._outbox.decision(pause.who, "pause", scope_name(pause), text.pause_kept(pause, now))
+            # This controller's ledger lacks the pauses that were made on another one.
+            for pause in self._pauses.active if self.other_leader else ():
+                self._outbox.event("controller", "pause", pause.target or "fleet", text.pause_kept(pause, now))
             return
         author, epoch = self._order_log.author, self._order_log.term[0]
         for pause in self._pauses.active:
             self._warn_pause_lost(text.pause_outdated(pause, author, epoch), pause.target)
         self._pauses.restore((), now)
         if inherited.plan is not None:
-            self._plans.give_up(inherited.plan, text.outdated(author, epoch), inherited.plan.done)
+            self._plans.give_up(inherited.plan, text.outdated(author, epoch), inherited.plan.done, now)
         self._inherited = _NO_WORK
 
     def resume_plan(self, fleet: Fleet, failover: FailoverPolicy, now: float) -> None:
         """Continue the previous leader's plan. If one of the remaining pairs is paused, stop before the next stage."""
         plan = (self._inherited or _NO_WORK).plan
         if plan is not None and not plan.steps:
-            self._plans.give_up(plan, text.PLAN_TOO_LARGE, plan.done)
+            self._plans.give_up(plan, text.PLAN_TOO_LARGE, plan.done, now)
         elif plan is not None:
             executor = self._plans.executor
             rest = remaining_work(plan, fleet, failover, lambda pair: executor.on_trial(pair) is not None)

@@ -41,7 +41,7 @@ def outdated(author: str, epoch: int) -> str:
 
 
 def pause_kept(pause: Pause, now: float) -> str:
-    return f"still active: {pause.reason or 'no reason given'}, for another {seconds(pause.until - now)}"
+    return f"{_pause(pause)} continues for another {seconds(pause.until - now)}: {pause.reason or 'no reason given'}"
 
 
 def pause_overruled(pause: Pause, leader: str, *, same_name: bool) -> str:

@@ -21,6 +21,7 @@ from collections.abc import Callable, Collection, Iterable
 from typing import Final, Literal
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from vagus_controller.core.detect.link.text import headline
 from vagus_controller.core.failover.decision import CoolDown, PlanSummary
@@ -108,8 +109,8 @@ class Plans:
         self._failure_streak = 0
         self._cooldown_until = 0.0
         self._cooldown_reason = ""
-        # The previous leader's plans that this controller recorded but did not continue.
-        self._inherited: deque[PlanView] = deque(maxlen=_MAX_INHERITED)
+        # The finished plans of earlier runs and leaders, each with its start.
+        self._inherited: deque[tuple[float, PlanView]] = deque(maxlen=_MAX_INHERITED)
 
     def busy(self, now: float) -> PlanSummary | CoolDown | None:
         """Return the reason why a non-urgent automatic plan cannot start now, or None.
@@ -221,9 +222,9 @@ class Plans:
             stages = split_into_stages(remaining.waiting)
         if not stages:
             if remaining.skipped:
-                self.give_up(order, text.nothing_left(remaining.skipped), remaining.moved)
+                self.give_up(order, text.nothing_left(remaining.skipped), remaining.moved, now)
             else:
-                self._record_inherited(order, text.finished(remaining.moved, order.count), "done")
+                self._record_inherited(order, text.finished(remaining.moved, order.count), "done", now)
             return
         plan = MovePlan(
             id=self.executor.new_id(),
@@ -240,25 +241,25 @@ class Plans:
             waiting = {step.pair for step in remaining.waiting}
             self.halt(waiting.__contains__, stops_plan(paused, inherited=True), now)
 
-    def give_up(self, order: PlanOrder, reason: str, moved: int) -> None:
+    def give_up(self, order: PlanOrder, reason: str, moved: int, now: float) -> None:
         """Record that a plan from before a takeover or restart will not be continued."""
-        self._record_inherited(order, text.given_up(moved, order.count, reason), "stopped")
+        self._record_inherited(order, text.given_up(moved, order.count, reason), "stopped", now)
 
-    def _record_inherited(self, order: PlanOrder, message: str, state: Literal["done", "stopped"]) -> None:
+    def _record_inherited(self, order: PlanOrder, message: str, state: Literal["done", "stopped"], now: float) -> None:
         self._outbox.decision(order.who, "plan", "fleet", f"{order.what}: {order.reason}", outcome=message)
         severity = Severity.WARNING if state == "stopped" else Severity.INFO
         self._outbox.event("controller", "failover", "fleet", text.plan_ended(order.what, message), severity)
-        self._inherited.appendleft(
-            PlanView(
-                id=self.executor.new_id(),
-                who=order.who,
-                what=order.what,
-                reason=order.reason,
-                state=state,
-                outcome=message if state == "stopped" else "",
-                stages=(),
-            )
+        view = PlanView(
+            id=self.executor.new_id(),
+            who=order.who,
+            what=order.what,
+            reason=order.reason,
+            state=state,
+            outcome=message if state == "stopped" else "",
+            stages=(),
         )
+        self._inherited.appendleft((now, view))
+        self._outbox.save()
 
     def abandon(self, reason: str, now: float) -> None:
         """Drop all running moves and plans without finishing them, because this controller is no longer the leader."""
@@ -424,7 +425,24 @@ class Plans:
     def views(self, now: float) -> tuple[PlanView, ...]:
         """Return the running and recent plans, newest first."""
         shown = [plan_view(run, now) for run in (*self.executor.running, *self.executor.recent)]
-        return tuple(sorted((*shown, *self._inherited), key=lambda view: -view.id))
+        return self._with_inherited(shown, now)
+
+    def _with_inherited(self, views: Iterable[PlanView], now: float) -> tuple[PlanView, ...]:
+        inherited = (replace(view, age_s=now - started) for started, view in self._inherited)
+        return tuple(sorted((*views, *inherited), key=lambda view: -view.id))
+
+    def finished_manual(self, now: float) -> tuple[PlanView, ...]:
+        """Return the operators' latest finished plans, which are saved across restarts."""
+        runs = (run for run in self.executor.recent if run.plan.who != "vagus" and not run.plan.drill)
+        return self._with_inherited((plan_view(run, now) for run in runs), now)[:_MAX_INHERITED]
+
+    def restore(self, finished: Collection[PlanView], now: float) -> None:
+        self._inherited.extend((now - view.age_s, view) for view in finished)
+        self.executor.skip_ids(max((view.id for view in finished), default=0))
+
+    def add_downtime(self, downtime_s: float, restored_at: float) -> None:
+        for index, (started, view) in enumerate(list(self._inherited)):
+            self._inherited[index] = started - downtime_s * (started <= restored_at), view
 
 
 def split_into_stages(steps: tuple[Decision, ...], dead: Collection[Pair] = ()) -> tuple[tuple[Decision, ...], ...]:

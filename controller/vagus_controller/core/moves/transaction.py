@@ -316,6 +316,9 @@ class Executor:
         self._next_id += 1
         return self._next_id - 1
 
+    def skip_ids(self, used: int) -> None:
+        self._next_id = max(self._next_id, used + 1)
+
     @property
     def running(self) -> list[PlanRun]:
         return list(self._runs.values())

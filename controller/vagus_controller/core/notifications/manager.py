@@ -14,6 +14,7 @@ from typing import Final, Protocol
 
 import msgspec
 
+from vagus_controller.core.downtime import Downtime
 from vagus_controller.core.incidents import migrations, timeline_text
 from vagus_controller.core.incidents.elections import ElectionNote
 from vagus_controller.core.incidents.lifecycle import Incidents
@@ -82,20 +83,14 @@ class IncidentManager:
         # The state must also be saved when one of these changes: the epoch (leadership term), the incidents that caused
         # a move but are not shown to operators yet, and `uncounted`. This holds their values from the last tick.
         self._pending: tuple[object, ...] = ()
-        # Unix time minus monotonic time, now and as the restored state implies it. The two differ by the time between
-        # the last save and the restart.
-        self._wall_offset: float | None = None
-        self._restored_offset: float | None = None
+        self._downtime = Downtime()
 
     def tick(self, now: float, wall: float | None, *, leads: bool, epoch: int) -> None:
         """Update the incidents and send the notifications that are due.
 
         `wall` is None if the Unix time is unknown. The incidents then get 0 as their timestamps.
         """
-        self._wall_offset = None if wall is None else wall - now
-        downtime_s = 0.0
-        if self._wall_offset is not None and self._restored_offset is not None:
-            downtime_s, self._restored_offset = max(self._wall_offset - self._restored_offset, 0.0), None
+        if downtime_s := self._downtime.tick(now, wall):
             self.tracker.add_downtime(downtime_s)
         while self._restored_elections:
             election = self._restored_elections.pop(0)
@@ -138,12 +133,11 @@ class IncidentManager:
 
         `final` is true for the last save before the controller stops, after which no more notifications are sent.
         """
-        offset = self._wall_offset if self._restored_offset is None else self._restored_offset
         saved = _SavedIncidentState(
             incidents=msgspec.Raw(self.tracker.dump_state(now)),
             notices=self.policy.snapshot(now, final=final),
             unsent=self._outbox.unsent(),
-            saved_at=None if offset is None else now + offset,
+            saved_at=self._downtime.saved_at(now),
             saved_monotonic=now,
             occurrences=self.tracker.occurrences.snapshot(now),
             elections=[each._replace(at=now - each.at) for each in (*self._restored_elections, *self.uncounted)],
@@ -170,7 +164,7 @@ class IncidentManager:
         if damage := self.tracker.restore(bytes(saved.incidents), now):
             return damage
         self.policy.restore(saved.notices, self.tracker.reports(now), now)
-        self._restored_offset = None if saved.saved_at is None else saved.saved_at - now
+        self._downtime.restore(saved.saved_at, now)
         self._restored_elections = [each._replace(at=now - each.at) for each in saved.elections]
         self._outbox.notify(saved.unsent)
         self._published = {incident.id: _significant_fields(incident) for incident in self.tracker.open(now)}

@@ -381,8 +381,7 @@ def test_pause_survives_takeover_and_expires_on_time(takeover: str, scope: str, 
     harness.replace_controller(takeover)
     [pause] = EngineSnapshot(harness.engine, harness.now).full_view().pauses
     assert (pause.scope, pause.target, pause.who, pause.reason) == (scope, target, "eva", "work")
-    [line] = [entry for entry in harness.entries("pause") if "still active" in entry.reason]
-    assert line.who == "eva"
+    assert all(entry.reason.startswith("work") for entry in harness.entries("pause"))
     while harness.now < started_at + 59:
         harness.run(TICK_S)
         assert harness.pair("a--b").assigned == "overlay"
