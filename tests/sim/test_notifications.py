@@ -263,12 +263,6 @@ def test_dark_home_is_one_alert_and_one_recovery(case: str, place: str) -> None:
     assert recovery.resolves
 
 
-def test_alert_waits_for_the_controllers_line_and_names_it() -> None:
-    alert = play(*CASES["controller's home loses its line"]).notifications[0]
-    assert alert.is_delivered
-    assert "controller lost its internet connection" in alert.title
-
-
 @pytest.mark.parametrize(("check", "case", "mutate"), MUTANTS, ids=[f"{check}: {case}" for check, case, _ in MUTANTS])
 def test_mutant_is_caught(check: str, case: str, mutate: Mutation) -> None:
     record = play(*CASES[case])

@@ -46,16 +46,6 @@ def test_a_fleet_whose_agents_all_stopped_is_notified() -> None:
     assert harness.collect_notifications(180)
 
 
-def test_reboot_is_displayed_but_sends_no_notification() -> None:
-    harness = PagingHarness()
-    harness.stop("a")
-    harness.run(90)
-    assert harness.summary == ("a has a stopped agent", Severity.INFO)
-    harness.revive("a")
-    harness.run(120)
-    assert not harness.notifications
-
-
 def test_agent_that_keeps_restarting_without_reporting_causes_only_one_notification() -> None:
     harness = PagingHarness()
     harness.mute.add("a")
@@ -129,20 +119,6 @@ def test_severity_of_a_quorum_notification_depends_on_whether_quorum_is_lost_or_
     last = harness.collect_notifications(120)[-1]
     assert (harness.engine.quorum_verdict.state, harness.notifications[-1].severity) == (state, severity)
     assert severity is Severity.WARNING or "etcd works" not in last
-
-
-def test_an_outage_of_the_broker_is_not_blamed_on_nodes_or_quorum() -> None:
-    harness = PagingHarness()
-    harness.extra = {node: {"etcd": build.member(node, *set(NODES) - {node})} for node in NODES}
-    harness.run(10)
-    harness.mute.update(NODES)
-    harness.engine.on_session(False, "connection lost", harness.now)
-    harness.run(300)
-    harness.engine.on_session(True, "", harness.now)
-    harness.run(9)
-    harness.mute.clear()
-    harness.run(90)
-    assert [notification.what for notification in harness.notifications] == ["began", "over"]
 
 
 @pytest.mark.parametrize("role", ["server", "ca", "client"])

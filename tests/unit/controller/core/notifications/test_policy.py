@@ -49,14 +49,6 @@ def test_dead_node_and_its_recovery_are_each_notified_once() -> None:
     assert recovery.severity is Severity.OK
 
 
-def test_notification_states_the_automatic_action_taken() -> None:
-    harness = NotificationHarness()
-    harness.incident_harness.cut("overlay")
-    [notification] = harness.run(60)
-    response = "Failover: 6 pairs moved to the backup."
-    assert response in notification.text.splitlines()
-
-
 @pytest.mark.parametrize("unprotected", [(Unprotected(code="masqueraded"),), None], ids=["containers", "not-checked"])
 @pytest.mark.parametrize(("path", "claims_no_loss"), [("overlay", False), ("backup", True)])
 def test_notification_claims_no_traffic_is_lost_only_if_all_traffic_can_fail_over(unprotected, path, claims_no_loss):

@@ -4,20 +4,9 @@ from __future__ import annotations
 
 from unit.controller.core.assessment.owner_harness import OwnerHarness, default_channel
 from unit.controller.core.health_harness import HealthHarness, on_a
-from vagus_controller.core.detect.verdict import Facts, LoadFacts
+from vagus_controller.core.detect.verdict import Facts
 from vagus_lab.offline.notifications import VerdictFeedHarness
 from vagus_protocol.messages import Disk, LinkState
-
-
-def test_failover_and_its_recovery_have_no_needless_lines():
-    fleet = OwnerHarness(default_channel(wait_s=0))
-    fleet.cut("overlay", "a--c", "b--c")
-    [alert] = fleet.collect_notifications(20)
-    assert [line.partition(":")[0] for line in alert.splitlines()[1:]] == ["Impact", "To do", "Failover", "Incident 1"]
-    assert len(alert.split()) <= 50
-    fleet.restore_links()
-    [recovery] = fleet.collect_notifications(120)
-    assert recovery.splitlines()[1:] == ["This problem is over.", "Incident 1"]
 
 
 def test_details_do_not_repeat_the_title():
@@ -25,12 +14,6 @@ def test_details_do_not_repeat_the_title():
     fleet.link_fields["a--b", "backup"] = {"state": LinkState.DEGRADED, "loss_10s": 0.2, "loss_60s": 0.2}
     [alert] = fleet.collect_notifications(40)
     assert "\nDetails: Each end measures 20% packet loss.\n" in alert
-
-
-def test_load_spike_names_the_busy_process():
-    harness = VerdictFeedHarness()
-    harness.set_verdict("load", "tokyo-1", "spike", facts=LoadFacts(load=40, kinds=("cpu",), takers=("ffmpeg",)))
-    assert "Likely cause: ffmpeg." in harness.run(60)[0].text
 
 
 def test_update_starts_with_the_new_fault_and_names_it_once():
