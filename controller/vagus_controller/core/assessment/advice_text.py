@@ -15,7 +15,9 @@ from vagus_controller.models.phrases import join_limited
 
 NO_ACTION: Final = "No action is needed."
 NOT_URGENT: Final = "This is not urgent."
-CONTROLLER: Final = "Check that the MQTT broker is running, and that the controller can reach it."
+CONTROLLER: Final = (
+    "Check that the MQTT broker is running (`systemctl status vagus-broker`), and that the controller can reach it."
+)
 KEEP_MEMBERS: Final = "Do not restart the etcd members that are still running."
 QUORUM: Final = "On the controller, `sudo vagusctl why quorum` shows the state of each member."
 _AGENT_LOG: Final = "On {node}, `sudo journalctl -u vagus-agent -n 20` shows why the agent is not reporting."

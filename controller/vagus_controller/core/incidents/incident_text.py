@@ -509,7 +509,7 @@ def _consequence(group: list[Trouble]) -> str:
         case "load":
             return _load(group)
         case "liveness":
-            return f"{join_limited(node_labels(names))} {absence(first.state, len(names))}"
+            return f"{join_limited(node_labels(sorted(names)))} {absence(first.state, len(names))}"
         case "machine":
             return join_limited(map(machine_fault, group))
         case "stuck" if first.state in ("stuck", "unfit"):
