@@ -45,8 +45,9 @@ RESCAN_S: Final = 60.0
 # The agent looks for the processes that use the most CPU only while the machine is busy. Busy means at least this
 # number of running or blocked tasks per core.
 _BUSY_PER_CORE: Final = 2
-# The machine also counts as busy once all cores have been in use for this many seconds.
-_SATURATED_S: Final = 120.0
+# The machine also counts as busy once all cores have been in use for this many seconds. This covers the
+# spikes of a node whose load threshold is low.
+_SATURATED_S: Final = 5.0
 # How often the active tasks are counted in each report interval. More samples give a more accurate average load.
 _SAMPLES: Final = 4
 # The kernel truncates a process name to 15 bytes (TASK_COMM_LEN minus the terminating zero).
@@ -168,7 +169,7 @@ class SystemProbe:
         self._samples = 0
         # The times at which to sample before the next report, in descending order, so that the next one can be popped.
         self._sample_times: list[float] = []
-        self._top_processes = TopProcesses(proc, self._sample_process, self._group_of)
+        self.top_processes = TopProcesses(proc, self._sample_process, self._group_of)
 
     def schedule_samples(self, due: float, interval: float) -> None:
         """Plan when to count the active tasks before the next report.
@@ -182,9 +183,9 @@ class SystemProbe:
         """Count the active tasks if a count is due. Call this whenever the agent is awake anyway."""
         if self._sample_times and now >= self._sample_times[-1]:
             self._sample_times.pop()
-            self.sample(now)
+            self.sample()
 
-    def sample(self, now: float) -> int | None:
+    def sample(self) -> int | None:
         """Count the tasks that are running or blocked right now, and return how many are running. Never raises."""
         if not self._has_own_task_counts:
             return None
@@ -193,7 +194,7 @@ class SystemProbe:
         if len(tail) < 4 or tail[2] != "procs_blocked":
             return None
         running = parse_int(tail[1])
-        self._record_tasks(running, parse_int(tail[3]), max(1, self._cores), now)
+        self._record_tasks(running, parse_int(tail[3]), max(1, self._cores))
         return running
 
     @property
@@ -201,12 +202,12 @@ class SystemProbe:
         """Return False in a container whose load only `read` can determine."""
         return self._has_own_task_counts
 
-    def read_load(self, last: System, now: float) -> System | None:
+    def read_load(self, last: System) -> System | None:
         """Return `last` with new figures for the load only, or None if the tasks cannot be counted.
 
         This is far cheaper than `read`. It needs no thread, because the kernel's own files never hang.
         """
-        if (running := self.sample(now)) is None:
+        if (running := self.sample()) is None:
             return None
         return replace(
             last,
@@ -221,7 +222,7 @@ class SystemProbe:
         if self._has_own_task_counts:
             self.disk_stalls.observe(read(f"{self._proc}/diskstats") or "", self._disks, now)
 
-    def _record_tasks(self, running: int | None, blocked: int | None, cores: int, now: float) -> None:
+    def _record_tasks(self, running: int | None, blocked: int | None, cores: int) -> None:
         if running is None:
             return
         # Subtract the agent, which is itself running during this read.
@@ -229,7 +230,7 @@ class SystemProbe:
         with self._count_lock:
             self._active += active
             self._samples += 1
-            self._top_processes.step(now, self._is_busy(active, cores))
+            self.top_processes.observe(is_busy=self._is_busy(active, cores))
 
     def _is_busy(self, active: float, cores: int) -> bool:
         return active >= _BUSY_PER_CORE * cores or self._saturated_s >= _SATURATED_S
@@ -269,13 +270,13 @@ class SystemProbe:
         self._cores = stat.cores or os.cpu_count() or 1
         if self._has_own_task_counts:
             load1, load5, load15 = self._load()
-            self._record_tasks(stat.running, stat.blocked, self._cores, now)
+            self._record_tasks(stat.running, stat.blocked, self._cores)
             active = self._pop_mean()
         else:
             stat = stat._replace(running=None, blocked=None)
             active = self._container.update(self._cores, cpu[4], elapsed)
             load1, load5, load15 = self._container.averages
-            self._top_processes.step(now, self._is_busy(active, self._cores))
+            self.top_processes.observe(is_busy=self._is_busy(active, self._cores))
         segments = tcp_counters(self._read_text(f"{self._proc}/net/snmp") or "")
         net = self._net()
         nics = [nic for name, nic in net.items() if name != "lo"]
@@ -318,7 +319,7 @@ class SystemProbe:
             throttling=self._sensors.throttling(),
             sensors=self._sensors.readings(now),
             processes=self._processes(elapsed),
-            busiest=self._top_processes.top,
+            busiest=self.top_processes.top,
             wifi=self._wifi,
             unread=storage.unread + self._empty_sources(memory, temperature_c) + self._hanging_sources(),
             degraded_raids=storage.raids,

@@ -1,21 +1,29 @@
 """Finds the processes that use the most CPU while the machine is under load.
 
 `system.py` monitors only the configured processes, because scanning all processes all the time would cost too much.
-This module scans all processes, but only while tasks are waiting for the CPU. Each step of a scan reads a small batch
-of processes, and there are several steps per report. The difference between two complete scans gives the CPU use of
-each process.
+This module scans all processes, but only while the machine is busy. The difference between two scans gives the CPU use
+of each process. Scans have a thread of their own, so they delay neither probes nor reports.
 """
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Callable
+from time import monotonic
 from typing import Final, NamedTuple
 
 from vagus_protocol.messages import Process
+from vagus_runtime import threads
 from vagus_runtime.system_files import pids
 
-# Processes to read per call. A larger batch finishes a scan sooner but delays the event loop more.
-BATCH_SIZE: Final = 48
+# Seconds between the first two scans, which give the first result.
+_FIRST_PAUSE_S: Final = 1.0
+# Later scans read at most this many processes per second on average. A higher rate follows changes sooner, but adds to
+# the load.
+_PROCESSES_PER_S: Final = 250
+_MIN_PAUSE_S: Final = 2.0
+# Scans start and stop after this many samples in a row agree. One sample is often noise.
+_AGREEING_SAMPLES: Final = 2
 # Processes that use less than this fraction of a core are not reported, because they do not explain the load.
 _MIN_CORES: Final = 0.3
 _MAX_REPORTED: Final = 3
@@ -30,17 +38,8 @@ class ProcessSample(NamedTuple):
     rss_bytes: int
 
 
-class _ScanEntry(NamedTuple):
-    sample: ProcessSample
-    at: float
-    cores: float | None
-
-
 class TopProcesses:
-    """Scans all processes in batches.
-
-    `top` holds the busiest processes of the latest scan. Processes of the same group are added together.
-    """
+    """Pass each sample of the load to `observe`, and call `start_if_busy` regularly."""
 
     def __init__(
         self,
@@ -52,52 +51,67 @@ class TopProcesses:
 
         `group_of(pid, name)` returns the name under which a process is counted.
         """
-        self.top: tuple[Process, ...] = ()
         self._proc = proc
         self._sample = sample
         self._group_of = group_of
-        self._pending: list[str] = []
-        self._previous_scan: dict[str, _ScanEntry] = {}
-        self._current_scan: dict[str, _ScanEntry] = {}
+        self._is_busy = False
+        self._disagreeing = 0
+        self._task: asyncio.Task[None] | None = None
+        self._top: tuple[Process, ...] = ()
+        # The previous scan: when each process was read, and its counters.
+        self._previous: dict[str, tuple[float, ProcessSample]] = {}
+        self._previous_at = 0.0
 
-    def step(self, now: float, busy: bool) -> None:
-        """Sample the next batch of processes. Call this often. If the machine is not `busy`, discard all results."""
-        if not busy:
-            if self._previous_scan or self._current_scan:
-                self.top, self._pending, self._previous_scan, self._current_scan = (), [], {}, {}
-            return
-        if not self._pending:
-            self._finish_scan()
-        for _ in range(min(BATCH_SIZE, len(self._pending))):
-            pid = self._pending.pop()
-            sample = self._sample(pid)
-            if sample is None:
-                continue
-            previous = self._previous_scan.get(pid)
-            comparable = previous is not None and previous.sample.started == sample.started and now > previous.at
-            cores = (
-                (sample.cpu_s - previous.sample.cpu_s) / (now - previous.at)
-                if comparable and previous is not None
-                else None
-            )
-            self._current_scan[pid] = _ScanEntry(sample, now, cores)
+    @property
+    def top(self) -> tuple[Process, ...]:
+        """The busiest processes of the latest scan. Processes of the same group are added together."""
+        return self._top if self._is_busy else ()
 
-    def _finish_scan(self) -> None:
-        """Compute the results of the finished scan and start the next one."""
+    def observe(self, *, is_busy: bool) -> None:
+        self._disagreeing = 0 if is_busy == self._is_busy else self._disagreeing + 1
+        if self._disagreeing >= _AGREEING_SAMPLES:
+            self._is_busy, self._disagreeing = is_busy, 0
+
+    def start_if_busy(self) -> None:
+        """Start scanning in the background, until the machine is calm. Call this in the event loop."""
+        if self._is_busy and (self._task is None or self._task.done()):
+            self._task = asyncio.create_task(self._scan_while_busy())
+
+    async def _scan_while_busy(self) -> None:
+        try:
+            while self._is_busy:
+                is_first = not self._previous
+                await threads.run("processes", self.scan)
+                pause_s = max(_MIN_PAUSE_S, len(self._previous) / _PROCESSES_PER_S)
+                await asyncio.sleep(_FIRST_PAUSE_S if is_first else pause_s)
+        finally:
+            self._top, self._previous = (), {}
+
+    def scan(self, clock: Callable[[], float] = monotonic) -> None:
+        """Read every process, and compare it with the previous scan."""
+        started_at = clock()
+        current = {pid: (clock(), sample) for pid in pids(self._proc) if (sample := self._sample(pid))}
+        if self._previous:
+            self._top = self._busiest(current)
+        self._previous, self._previous_at = current, started_at
+
+    def _busiest(self, current: dict[str, tuple[float, ProcessSample]]) -> tuple[Process, ...]:
         sums: dict[str, Process] = {}
-        for pid, scanned in self._current_scan.items():
-            if scanned.cores is None:
-                continue
-            name = self._group_of(pid, scanned.sample.name) if scanned.cores else scanned.sample.name
+        for pid, (at, sample) in current.items():
+            since, before = self._previous.get(pid, (0.0, None))
+            if before is not None and before.started == sample.started:
+                used_s = sample.cpu_s - before.cpu_s
+            else:
+                # A new process has used all its CPU time since the previous scan. A build consists of such processes.
+                since, used_s = self._previous_at, sample.cpu_s
+            cores = max(0.0, used_s) / (at - since) if at > since else 0.0
+            name = self._group_of(pid, sample.name) if cores else sample.name
             group = sums.get(name)
             sums[name] = Process(
                 name=name,
                 count=1 + (group.count if group else 0),
-                cpu=max(0.0, scanned.cores) + (group.cpu if group else 0.0),
-                rss_bytes=scanned.sample.rss_bytes + (group.rss_bytes if group else 0),
+                cpu=cores + (group.cpu if group else 0.0),
+                rss_bytes=sample.rss_bytes + (group.rss_bytes if group else 0),
             )
         busiest = sorted(sums.values(), key=lambda process: -process.cpu)[:_MAX_REPORTED]
-        if self._previous_scan:
-            self.top = tuple(process for process in busiest if process.cpu >= _MIN_CORES)
-        self._previous_scan, self._current_scan = self._current_scan, {}
-        self._pending = pids(self._proc)
+        return tuple(process for process in busiest if process.cpu >= _MIN_CORES)

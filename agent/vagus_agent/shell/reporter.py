@@ -152,13 +152,14 @@ class Reporter:
             if etcd is not None:
                 sources.system.sample_disks(now)
             may_hold = self._core.may_hold_report(etcd, self._snapshot(), now)
-            load = sources.system.read_load(system, now) if system and may_hold else None
+            load = sources.system.read_load(system) if system and may_hold else None
             if system is None or load is None:
                 system = await sources.system.collect(now)
                 self._report(system)
             elif not self._core.hold_report(load, system, now):
                 system = replace(await sources.system.collect(now), active_mean=load.active_mean)
                 self._report(system)
+            sources.system.top_processes.start_if_busy()
             base_s = self._base_interval_s()
             # Rates over a very short time would be noise, so skip a tick that is about to come.
             due = ticks.next_tick(base_s, now + base_s / 4)

@@ -3,6 +3,7 @@
 import os
 import subprocess
 import sys
+from functools import partial
 from pathlib import Path
 
 import psutil
@@ -186,7 +187,7 @@ def test_reading_only_the_load_keeps_the_other_metrics(host: FakeHost) -> None:
     full = probe.read(100.0)
     host.write("proc/stat", stat_with_tasks(3, 1))
     host.write("proc/loadavg", "7.00 1.00 1.00 1/100 1")
-    load = probe.read_load(full, 102.0)
+    load = probe.read_load(full)
     assert load is not None
     assert (load.active_mean, load.runnable, load.load1, load.disks) == (3.0, 2, 7.0, full.disks)
 
@@ -194,9 +195,9 @@ def test_reading_only_the_load_keeps_the_other_metrics(host: FakeHost) -> None:
 def test_mean_task_count_includes_samples_between_reports(host: FakeHost) -> None:
     probe = host.make_probe()
     assert probe.read(100.0).active_mean == 28.0
-    for number, (running, blocked) in enumerate(((1, 0), (3, 2), (1, 0))):
+    for running, blocked in ((1, 0), (3, 2), (1, 0)):
         host.write("proc/stat", stat_with_tasks(running, blocked))
-        probe.sample(100.5 + number / 2)
+        probe.sample()
     host.write("proc/stat", stat_with_tasks(9, 4))
     second = probe.read(102.0)
     # The four samples are running plus blocked tasks, minus one for the agent itself: 0, 4, 0 and 12.
@@ -233,7 +234,7 @@ def test_unreadable_task_count_sample_is_skipped(host: FakeHost, stat: str) -> N
     probe = host.make_probe()
     probe.read(100.0)
     host.write("proc/stat", stat)
-    probe.sample(101.0)
+    probe.sample()
     host.write("proc/stat", stat_with_tasks(3, 0))
     assert probe.read(102.0).active_mean == 2.0
 
@@ -245,12 +246,14 @@ def test_busiest_processes_are_reported_only_under_high_load(host: FakeHost) -> 
     for step in range(12):
         for pid, name in hogs.items():
             host.set_process(pid, name, started=7, ticks=step * hertz if name != "sh" else 0)
-        probe.sample(100.0 + step)
+        probe.sample()
+        probe.top_processes.scan(partial(float, step))
     system = probe.read(112.0)
     (busiest,) = system.busiest
     assert (busiest.name, busiest.count, busiest.cpu) == ("python (x)", 2, pytest.approx(2.0, rel=0.1))
     host.write("proc/stat", stat_with_tasks(2, 0))
-    assert probe.read(114.0).busiest == ()
+    assert probe.read(114.0).busiest == (busiest,)
+    assert probe.read(116.0).busiest == ()
 
 
 def test_processes_are_not_scanned_while_load_is_low(host: FakeHost, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -258,8 +261,8 @@ def test_processes_are_not_scanned_while_load_is_low(host: FakeHost, monkeypatch
     host.set_process(500, "sh", started=7, ticks=0)
     probe = host.make_probe()
     monkeypatch.setattr(probe, "_sample_process", lambda pid: pytest.fail(f"process {pid} was sampled"))
-    for step in range(9):
-        probe.sample(100.0 + step)
+    for _ in range(9):
+        probe.sample()
 
 
 def test_unavailable_system_metrics_are_omitted(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -432,10 +435,11 @@ def test_conntrack_usage_is_missing_until_the_module_is_loaded(host: FakeHost) -
 
 def test_process_is_named_if_all_cores_stay_busy_at_a_low_load(host: FakeHost) -> None:
     probe = host.make_probe()
-    for now in range(0, 200, 10):
+    for now in range(0, 40, 10):
         stat = PI_STAT.replace("running 26", "running 5").replace("blocked 3", "blocked 0")
         host.write("proc/stat", stat.replace("cpu  1000", f"cpu  {now * 400}"))
         host.set_process(7, "ffmpeg", started=1, ticks=now * 400)
+        probe.top_processes.scan(partial(float, now))
         system = probe.read(now)
     assert [process.name for process in system.busiest] == ["ffmpeg"]
 
@@ -474,7 +478,7 @@ def test_container_reports_its_own_load_instead_of_the_hosts(host: FakeHost, mon
     probe = host.make_probe()
     probe.read(0.0)
     host.write("proc/stat", PI_STAT.replace("1000 200 300 8000 400 10 20 70", "1050 200 300 8750 400 10 20 70", 1))
-    probe.sample(1.0)
+    probe.sample()
     system = probe.read(2.0)
     assert (system.runnable, system.blocked) == (None, None)
     # The container uses about 6% of four cores. The fake /proc also shows the host's 26 tasks and load average of 25,

@@ -114,5 +114,6 @@ def test_busy_processes_are_counted_under_their_container(machine, has_helper, n
     for now in range(3):
         for pid, program, parent in ((200, "sh", 100), (201, "ffmpeg", 200), (300, "ffmpeg", 1)):
             machine.process(pid, program, parent=parent, cpu_s=now)
-        system.sample(now)
+        system.sample()
+        system.top_processes.scan(lambda now=now: now)
     assert [(each.name, each.cpu) for each in system.read(3).busiest] == [(f"container {name}", 2), ("ffmpeg", 1)]
