@@ -55,7 +55,7 @@ class PublicStatusConfig(Section, frozen=True, kw_only=True):
 
     title: str
     group: tuple[StatusGroup, ...] = ()
-    # Show each group's uptime (the share of time its nodes reported) over this many days. 0 hides it.
+    # Show each group's uptime (the share of time its nodes were up) over this many days. 0 hides it.
     uptime_days: Literal[0, 30, 90] = 0
     # Whether to show the titles of open incidents, which reveal the names of nodes, sites and paths.
     incidents: bool = False

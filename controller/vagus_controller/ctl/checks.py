@@ -144,12 +144,17 @@ def _try(client: ApiClient, body: dict[str, Any]) -> str:
     raise CtlError(f"not saved: down from {trial.node}: {trial.reason.rstrip('.')}. {remedy}, or save it with --force")
 
 
+def _uptime(share: float, observed_s: float) -> str:
+    # A controller of release 0.9 does not send the observed time.
+    return uptime_percent(share) + (f" over {tables.duration(observed_s)}" if observed_s else "")
+
+
 def _print_checks(console: Console, views: tuple[ServiceCheckView, ...]) -> None:
     columns = (
         TableColumn("check"),
         TableColumn("state"),
         TableColumn("response", 1),
-        TableColumn("24 h", 2),
+        TableColumn("uptime", 2),
         TableColumn("node", 3),
         TableColumn("target", 4),
         TableColumn("note", wraps=True),
@@ -159,7 +164,7 @@ def _print_checks(console: Console, views: tuple[ServiceCheckView, ...]) -> None
             view.name,
             text(view.state, view.severity),
             tables.duration(view.response_s),
-            tables.ABSENT if view.uptime is None else uptime_percent(view.uptime),
+            tables.ABSENT if view.uptime is None else _uptime(view.uptime, view.observed_s),
             view.node,
             view.address or tables.ABSENT,
             "; ".join(filter(None, ("in agent.toml" * view.in_file, "public" * view.public, view.reason))),

@@ -75,7 +75,7 @@ export class Strip {
       const span = data.step_s * data.slots.length;
       const { observed_s: observed, pairs_moved: moved } = data.total;
       const failovers = moved ? `${plural(moved, 'pair')} failed over` : this.#onlyMonitors ? '' : 'No failovers';
-      const summary = !observed ? 'Nothing observed' : failovers ? `${failovers} in ${duration(observed)} observed` : `${duration(observed)} observed`;
+      const summary = !observed ? 'Nothing observed' : failovers ? `${failovers} in ${duration(observed)}` : `${duration(observed)} observed`;
       return [
         ...rows.flatMap((row) => [h('span.strip-name', {}, row.name), beats(data, row), h('strong.strip-total', { 'data-field': row.field }, observed || data.total[row.field] ? duration(data.total[row.field]) : '—')]),
         h('p.strip-axis.muted', {}, h('span', {}, span > 86400 ? `${duration(span)} ago` : '24 h ago'), h('span', {}, summary), h('span', {}, 'now')),
