@@ -177,6 +177,8 @@ class LoadFacts(Facts, frozen=True, gc=False, kw_only=True):
     load: float
     kinds: tuple[str, ...]
     takers: tuple[str, ...] = ()
+    # How much the causes explain (see `causes.weight`). An incident keeps the explanation with the highest weight.
+    weight: float = 0.0
     subsiding: bool = False
     is_lasting: bool = False
     per_core: float = 0.0

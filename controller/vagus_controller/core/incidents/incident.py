@@ -381,13 +381,16 @@ class Incident:
             explained = height == record.peak and bool(self._tailscale_killed_on(fleet))
             extent = self._extent(active)
             spread = height[:2] == record.peak[:2] and extent > self._peak_extent
+            explained |= self.cause.kind == "load" and extent > 0 and bool(record.peak_doubts) and not record.doubts
             if renamed or explained or spread or (bool(causes), *height) > (record.peak[1] > 0, *record.peak):
                 self._peak_extent = extent
                 record.peak, record.peak_title = height, self._title(active if causes else [], whole=True)
                 record.peak_why, record.peak_doubts, record.peak_called = record.why, record.doubts, record.called
 
-    def _extent(self, active: list[Trouble]) -> int:
-        """Return how many links or nodes of the cause are in the state that the title names."""
+    def _extent(self, active: list[Trouble]) -> float:
+        """Return how many links or nodes of the cause are in the title's state, or how well a spike is explained."""
+        if self.cause.kind == "load":
+            return sum(trouble.facts.weight for trouble in active if isinstance(trouble.facts, LoadFacts))
         if self.cause.kind not in ("link", "liveness"):
             return 0
         called = grade(self.cause.kind, self.record.called)

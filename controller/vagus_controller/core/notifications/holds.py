@@ -57,6 +57,9 @@ class Holds:
         reason = suppression_reason(replace(due, routine_spike=routine_spike, may_be_blip=may_be_blip))
         if reason is None:
             self._explain(channel, view, "")
+        elif self._is_unreported(channel, view) and reason is Suppression.ROUTINE_SPIKE:
+            is_stolen = "steal" in view.spike_causes
+            self._explain(channel, view, holds_text.routine_spike(channel.name, is_stolen=is_stolen))
         elif self._is_unreported(channel, view):
             why = holds_text.suppressed(channel.name, reason, wait.wait_s(channel, view), ongoing=bool(view.faults))
             self._explain(channel, view, why)

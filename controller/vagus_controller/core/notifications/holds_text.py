@@ -10,7 +10,6 @@ from vagus_controller.models.durations import seconds
 QUIET_HOURS: Final = "quiet hours"
 NO_CHANNEL: Final = "No notification was sent, because there is no channel. Add one under Settings."
 _SUPPRESSED: Final = {
-    Suppression.ROUTINE_SPIKE: "it was notified of a spike with the same cause before, or brief CPU steal explains it",
     Suppression.QUIET_HOURS: "of its quiet hours",
     Suppression.MAINTENANCE: "of a maintenance window",
     Suppression.MUTE: "of a mute",
@@ -19,6 +18,11 @@ _SUPPRESSED: Final = {
 
 def filtered(channel: str) -> str:
     return f'The channel "{channel}" was not notified, because it takes other severities, kinds or sites.'
+
+
+def routine_spike(channel: str, *, is_stolen: bool) -> str:
+    because = "brief CPU steal explains it" if is_stolen else "it was notified of a spike with the same cause before"
+    return f'The channel "{channel}" was not notified, because {because}.'
 
 
 def suppressed(channel: str, reason: Suppression, wait_s: float, *, ongoing: bool) -> str:

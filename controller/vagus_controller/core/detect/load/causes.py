@@ -87,6 +87,11 @@ def find_causes(report: Report, system: System, context: SpikeContext) -> list[S
     return causes
 
 
+def weight(found: Iterable[SpikeCause]) -> float:
+    """Return how much the causes explain: the cores that named processes use, plus 1 for each other known cause."""
+    return sum(sum(cause.cores) if cause.kind in ("process", "cpu") else 1.0 for cause in found)
+
+
 def does_harm(report: Report, election_s: float) -> bool:
     """Return whether a link is degraded, or etcd does not answer reads within its election timeout."""
     return is_etcd_slow(report, election_s) or any(each.state is LinkState.DEGRADED for each in report.links)

@@ -122,6 +122,7 @@ class _NodeLoad:
 
     __slots__ = (
         "at",
+        "best_causes",
         "cause_at",
         "covered",
         "culprits",
@@ -161,6 +162,8 @@ class _NodeLoad:
         self.reported_level = -1.0
         # The processes that were identified as the cause of the current spike.
         self.culprits: tuple[str, ...] = ()
+        # The causes that have explained the most of the current spike.
+        self.best_causes: tuple[SpikeCause, ...] = ()
         self.verdict: Verdict | None = None
         # When the firmware began to throttle the processor, or None if it is not throttling.
         self.throttled_at: float | None = None
@@ -430,7 +433,7 @@ class LoadDetector:
             series.reported_level = -1.0
         else:
             self.causes.pop(node, None)
-            series.culprits = series.covered = ()
+            series.culprits = series.covered = series.best_causes = ()
             level, usual = _per_core(series.surge, system)
             if series.reported_level < 0.0 or abs(level - series.reported_level) >= _TEXT_UPDATE_STEP:
                 series.reported_level = level
@@ -539,13 +542,19 @@ class LoadDetector:
             # Keep blaming the process that caused the spike, even if it now uses less CPU or is no longer reported.
             found[-1] = SpikeCause("process", processes=series.culprits)
         self.causes[node] = tuple(found)
+        if not ending and causes.weight(found) > causes.weight(series.best_causes):
+            series.best_causes = tuple(found)
         previous = series.verdict
         lasted_s = now - previous.since if previous is not None and previous.state == "spike" else 0.0
         series.on_spike(found[0].kind, lasted_s)
         # The busiest process of a thrashing machine is the kernel's kswapd, or a victim.
         is_thrashing = found[0].kind == "memory" and "memory" in series.stalls
         evidence = text.evidence(system, causes.impaired_links(report))
-        reason = text.subsiding(level, system.cores) if ending else text.spike(level, usual, system.cores, found)
+        reason = (
+            text.subsiding(level, system.cores, series.best_causes)
+            if ending
+            else text.spike(level, usual, system.cores, found)
+        )
         if ending and previous is not None:
             is_stolen = isinstance(previous.facts, StolenLoad)
         else:
@@ -557,6 +566,7 @@ class LoadDetector:
             load=level * system.cores,
             kinds=tuple(cause.kind for cause in found),
             takers=() if is_thrashing else culprits or series.culprits,
+            weight=0.0 if ending else causes.weight(found),
             subsiding=ending,
             is_lasting=progress.length_s >= _LASTING_S,
             per_core=progress.peak * _core_scale(system),

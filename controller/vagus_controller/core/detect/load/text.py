@@ -25,9 +25,11 @@ def spike(level: float, usual: float, cores: int, causes: Iterable[SpikeCause]) 
     return f"{tasks}, and the node has {count(cores, 'core')}. Likely cause: {join_and(map(describe, causes))}"
 
 
-def subsiding(level: float, cores: int) -> str:
+def subsiding(level: float, cores: int, causes: Iterable[SpikeCause]) -> str:
     """Describe a spike whose load has dropped, but not yet for long enough to end it."""
-    return f"the spike is ending, with {count(round(level * cores), 'task')} left on {count(cores, 'core')}"
+    left = f"{count(round(level * cores), 'task')} left on {count(cores, 'core')}"
+    cause = join_and(describe(each._replace(cores=())) for each in causes)
+    return f"the spike is ending, with {left}" + (f". Likely cause: {cause}" if cause else "")
 
 
 def describe(cause: SpikeCause) -> str:
