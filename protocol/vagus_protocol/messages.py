@@ -432,6 +432,8 @@ class Process(Message, frozen=True, kw_only=True):
     count: Count
     cpu: Annotated[float, Meta(ge=0, le=1e6)]
     rss_bytes: Count
+    # How many of the `count` processes were running or waiting for a core. Only `System.busiest` has this.
+    running: Count = 0
 
 
 class System(Message, frozen=True, kw_only=True):

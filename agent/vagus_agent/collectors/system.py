@@ -91,6 +91,7 @@ class _ProcessCounters(NamedTuple):
     started: int
     cpu: int
     rss_bytes: int
+    is_running: bool
 
 
 class _DiskCounters(NamedTuple):
@@ -477,7 +478,9 @@ class SystemProbe:
 
     def _sample_process(self, pid: str) -> ProcessSample | None:
         ticks = _parse_ticks(read(f"{self._proc}/{pid}/stat") or "")
-        return ProcessSample(ticks.name, ticks.started, ticks.cpu / _TICKS_PER_S, ticks.rss_bytes) if ticks else None
+        if ticks is None:
+            return None
+        return ProcessSample(ticks.name, ticks.started, ticks.cpu / _TICKS_PER_S, ticks.rss_bytes, ticks.is_running)
 
     def _group_of(self, pid: str, name: str) -> str:
         """A configured process keeps its own name, because the controller knows its usual load under that name."""
@@ -597,7 +600,9 @@ def _parse_ticks(stat: str) -> _ProcessCounters | None:
         return None
     # The indexes select utime, stime, starttime and rss. In proc(5), these are fields 14, 15, 22 and 24, because
     # proc(5) counts from 1 and includes pid and comm.
-    return _ProcessCounters(name, int(fields[19]), int(fields[11]) + int(fields[12]), int(fields[21]) * _PAGE_BYTES)
+    return _ProcessCounters(
+        name, int(fields[19]), int(fields[11]) + int(fields[12]), int(fields[21]) * _PAGE_BYTES, fields[0] == "R"
+    )
 
 
 def _same_device(file: str, directory: str) -> bool | None:

@@ -24,8 +24,10 @@ _PROCESSES_PER_S: Final = 250
 _MIN_PAUSE_S: Final = 2.0
 # Scans start and stop after this many samples in a row agree. One sample is often noise.
 _AGREEING_SAMPLES: Final = 2
-# Processes that use less than this fraction of a core are not reported, because they do not explain the load.
+# Processes that use less than this fraction of a core explain no load, unless at least `_MIN_RUNNING` of them wait
+# for a core. The scheduler can give a whole container or session a small share, however many tasks it has.
 _MIN_CORES: Final = 0.3
+_MIN_RUNNING: Final = 4
 _MAX_REPORTED: Final = 3
 
 
@@ -36,6 +38,7 @@ class ProcessSample(NamedTuple):
     started: int
     cpu_s: float
     rss_bytes: int
+    is_running: bool = False
 
 
 class TopProcesses:
@@ -105,13 +108,14 @@ class TopProcesses:
                 # A new process has used all its CPU time since the previous scan. A build consists of such processes.
                 since, used_s = self._previous_at, sample.cpu_s
             cores = max(0.0, used_s) / (at - since) if at > since else 0.0
-            name = self._group_of(pid, sample.name) if cores else sample.name
+            name = self._group_of(pid, sample.name) if cores or sample.is_running else sample.name
             group = sums.get(name)
             sums[name] = Process(
                 name=name,
                 count=1 + (group.count if group else 0),
                 cpu=cores + (group.cpu if group else 0.0),
                 rss_bytes=sample.rss_bytes + (group.rss_bytes if group else 0),
+                running=sample.is_running + (group.running if group else 0),
             )
-        busiest = sorted(sums.values(), key=lambda process: -process.cpu)[:_MAX_REPORTED]
-        return tuple(process for process in busiest if process.cpu >= _MIN_CORES)
+        busy = (each for each in sums.values() if each.cpu >= _MIN_CORES or each.running >= _MIN_RUNNING)
+        return tuple(sorted(busy, key=lambda each: (-max(each.cpu, each.running), -each.cpu))[:_MAX_REPORTED])

@@ -21,6 +21,7 @@ class FakeProc:
         self.now = 50.0
         self.readers: set[threading.Thread] = set()
         self.names: dict[int, str] = {}
+        self.running: set[int] = set()
         self.started = dict.fromkeys(cores, 5)
         for pid in cores:
             (proc / str(pid)).mkdir()
@@ -33,7 +34,7 @@ class FakeProc:
         if number not in self.cores:
             return None
         name = self.names.get(number, f"p{number}")
-        return ProcessSample(name, self.started[number], self.cores[number] * self.now, 1 << 20)
+        return ProcessSample(name, self.started[number], self.cores[number] * self.now, 1 << 20, number in self.running)
 
     def run(self, steps: int) -> list[tuple[str, float]]:
         for _ in range(steps):
@@ -62,6 +63,13 @@ def test_processes_with_the_same_name_are_summed(tmp_path: Path) -> None:
     proc.names = dict.fromkeys(range(1, 20), "worker")
     assert proc.run(4) == [("worker", 1.9)]
     assert proc.busiest.top[0].count == 19
+
+
+def test_program_that_fills_the_run_queue_is_reported_although_it_gets_little_cpu(tmp_path: Path) -> None:
+    proc = FakeProc(tmp_path, dict.fromkeys(range(1, 17), 0.01) | {20: 0.9, 21: 0.1})
+    proc.names, proc.running = dict.fromkeys(range(1, 17), "worker"), set(proc.cores)
+    assert proc.run(2) == [("worker", 0.16), ("p20", 0.9)]
+    assert proc.busiest.top[0].running == 16
 
 
 def test_reused_pid_counts_as_a_new_process(tmp_path: Path) -> None:

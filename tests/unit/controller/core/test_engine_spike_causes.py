@@ -18,6 +18,9 @@ def load(**cores: float) -> Fault:
     return on_a(active_mean=20, runnable=20, cpu_user=0.97, busiest=programs(**cores))
 
 
+STARVED = on_a(
+    active_mean=20, runnable=20, busiest=(Process(name="transcode", count=16, running=16, cpu=0.2, rss_bytes=1),)
+)
 SHORT_OF_MEMORY = on_a(active_mean=20, runnable=20, psi_memory=Pressure(some=0.3, full=0.0))
 
 
@@ -30,6 +33,7 @@ SHORT_OF_MEMORY = on_a(active_mean=20, runnable=20, psi_memory=Pressure(some=0.3
         ([load(), load(transcode=3.5), "restart", load()], "transcode"),
         ([load(), load(transcode=3.5), "restart", load(cron=0.7)], "transcode"),
         ([load(), "restart", load(), load(transcode=3.5)], "transcode"),
+        ([load(), STARVED], "transcode"),
         ([load(), SHORT_OF_MEMORY, load()], "memory pressure"),
     ],
     ids=[
@@ -39,6 +43,7 @@ SHORT_OF_MEMORY = on_a(active_mean=20, runnable=20, psi_memory=Pressure(some=0.3
         "restart",
         "minor after restart",
         "named after restart",
+        "small share of the CPU",
         "memory",
     ],
 )

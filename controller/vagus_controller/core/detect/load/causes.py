@@ -28,6 +28,8 @@ _STEAL_SHARE: Final = 0.1
 # `_PROCESS_EXTRA_CORES` cores more than usual.
 _PROCESS_CORES: Final = 0.5
 _PROCESS_EXTRA_CORES: Final = 0.3
+# A program that gets less CPU is blamed if it has at least this share of the running tasks.
+_QUEUE_SHARE: Final = 1 / 3
 # TCP retransmissions count as a cause if at least `_RETRANSMITS` segments are resent per second. The resent segments
 # must also be at least `_RETRANSMIT_SHARE` of all segments sent.
 _RETRANSMITS: Final = 20.0
@@ -76,7 +78,7 @@ def find_causes(report: Report, system: System, context: SpikeContext) -> list[S
     storm = _find_retransmit_storm(report, context)
     if storm is not None:
         causes.append(storm)
-    busy = busy_processes(system, context)
+    busy = _blamed_processes(system, context)
     if busy:
         names, cores = tuple(each.name for each in busy), tuple(each.cpu for each in busy)
         causes.append(SpikeCause("process", processes=names, cores=cores))
@@ -176,6 +178,14 @@ def busy_processes(system: System, context: SpikeContext) -> list[Process]:
         if process.cpu >= max(_PROCESS_CORES, context.usual.get(process.name, 0.0) + _PROCESS_EXTRA_CORES):
             by_name.setdefault(process.name, process)
     return sorted(by_name.values(), key=lambda process: -process.cpu)[:_MAX_PROCESSES]
+
+
+def _blamed_processes(system: System, context: SpikeContext) -> list[Process]:
+    """Return the programs whose processes fill the run queue, and then those that use much CPU."""
+    least = max(_QUEUE_SHARE * (system.runnable or 0), 2 * system.cores)
+    queued = {process.name: process for process in system.busiest if process.running >= least}
+    busy = (process for process in busy_processes(system, context) if process.name not in queued)
+    return [*queued.values(), *busy][:_MAX_PROCESSES]
 
 
 def impaired_links(report: Report) -> list[Link]:
