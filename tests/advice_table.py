@@ -84,7 +84,7 @@ FIRST_ROUND: Final = (
         _service("web.service", "ExecStart=sleep infinity")
         + "; vagusctl health require web.service; systemctl stop web",
         "web.service is not running",
-        ends="web.service on austin has recovered",
+        ends="web.service on austin is no longer failing",
     ),
     Fault(
         "failing-check/FailingCheck",

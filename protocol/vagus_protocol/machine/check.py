@@ -83,6 +83,8 @@ class Check(Generic[F]):
     is_unwatched: Callable[[Observation, str], bool] = never
     # Whether the owner has removed or changed the subject, which ends an open fault in the same way.
     is_removed: Callable[[Observation, str], bool] = never
+    # Whether the subject is absent or stopped. That is often brief, so the fault ends as usual, but not as a recovery.
+    is_gone: Callable[[Observation, str], bool] = never
     # Whether the condition now counts as usual, which ends an open fault in the same way.
     is_accepted: Callable[[Observation, str], bool] = never
     # The key of the owner's threshold that the condition uses.

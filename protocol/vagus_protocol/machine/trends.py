@@ -39,6 +39,8 @@ class Trends:
         self.etcd_disk: EtcdDiskWatch | None = None
         self.oom = OomHistory()
         self.forecasts: dict[str, DiskForecast] = {}
+        # The disks that earlier reports listed, and the latest one does not.
+        self.unmounted: set[str] = set()
         self.step_s = self.watched_s = self.kills_counted_s = 0.0
         self.reported_at: float | None = None
         self._valid_until = 0.0
@@ -64,6 +66,7 @@ class Trends:
         if system.cpu_user is not None and system.cpu_system is not None:
             self.cpu.observe(system.cpu_user + system.cpu_system, self.step_s, now)
         mounts = (*(disk.mount for disk in system.disks), *(entry.what for entry in system.unread))
+        self.unmounted = self.unmounted.union(self.forecasts).difference(mounts)
         self.forecasts = {mount: self.forecasts.get(mount) or DiskForecast() for mount in mounts}
         for disk in system.disks:
             self.forecasts[disk.mount].observe(disk.free_bytes, now)

@@ -15,6 +15,7 @@ from vagus_controller.core.assessment.problem import ALERTING, NODE_CONDITIONS, 
 from vagus_controller.core.assessment.traffic import cut_by_move
 from vagus_controller.core.detect.kubernetes.detector import KubernetesDetector
 from vagus_controller.core.detect.kubernetes.facts import DifferenceKind
+from vagus_controller.core.detect.machine.fault import REMOVED
 from vagus_controller.core.detect.verdict import Facts, Verdict, VerdictKind, next_verdict
 from vagus_controller.core.failover.policy import FailoverPolicy
 from vagus_controller.core.fleet import access
@@ -100,7 +101,17 @@ class Conditions:
                 self._unobserved_at[key] = now
             if key in self._unobserved_at and now - self._unobserved_at[key] < _REDISCOVERY_S:
                 return self._verdict(kind, subject, "unknown", Severity.UNKNOWN, Facts(), now, text.UNKNOWN)
-        return self._verdict(kind, subject, "well", Severity.OK, Facts(), now, text.ended(previous))
+        state = REMOVED if self._has_vanished(kind, subject) else "well"
+        return self._verdict(kind, subject, state, Severity.OK, Facts(), now, text.ended(previous))
+
+    def _has_vanished(self, kind: str, node: str) -> bool:
+        """Return whether a condition has ended only because its Node was deleted, or its feature was turned off."""
+        if kind == "access":
+            return (report := self._fleet.nodes[node].report) is None or report.access is None
+        if kind not in KUBERNETES_KINDS.values() or not self._cluster.current:
+            return False
+        peers = self._pod_peers.get(node, ()) if kind == "pods" else ()
+        return node not in self._cluster.nodes or (bool(peers) and self._cluster.nodes.keys().isdisjoint(peers))
 
     def _is_observed(self, kind: str, node: str, now: float) -> bool:
         fleet = self._fleet

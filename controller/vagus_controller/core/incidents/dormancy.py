@@ -9,6 +9,7 @@ from vagus_controller.core.detect.machine.detector import MachineDetector
 from vagus_controller.core.detect.machine.fault import parse_fault
 from vagus_controller.core.detect.thresholds import Limits
 from vagus_controller.core.fleet.fleet import Fleet
+from vagus_controller.core.incidents import endings
 from vagus_controller.core.incidents.correlation import Correlation
 from vagus_controller.core.incidents.incident import Incident
 from vagus_controller.core.incidents.recurrence import is_planned
@@ -43,7 +44,8 @@ class Dormancy:
             return None
         if causes and not any(self._fleet.nodes.keys() >= set(nodes_of(each.key)) for each in causes):
             return Ending.UNCONFIGURED
-        return Ending.THRESHOLD_CHANGED if any(each.limits != self._limits(each) for each in causes) else None
+        is_relaxed = any(endings.is_relaxed(each.key[0], each.limits, self._limits(each)) for each in causes)
+        return Ending.THRESHOLD_CHANGED if is_relaxed else None
 
     def is_seen_to_be_absent(self, incident: Incident) -> bool:
         """Return whether the incident's fault can be checked now, and is not active in another incident."""

@@ -2,16 +2,19 @@
 
 from __future__ import annotations
 
+import math
 from typing import Final
 
 from vagus_controller.core.detect.link.status import Condition
 from vagus_controller.core.detect.machine.fault import ACCEPTED, EASED, IGNORED, REMOVED, REPLACED
+from vagus_controller.core.detect.thresholds import Limits
 from vagus_controller.core.detect.verdict import AcceptedLoad, LinkFacts, Verdict
 from vagus_controller.core.incidents.report import Ending
 from vagus_protocol.machine.checks.memory import OUT_OF_MEMORY
 
-# The states of a machine's last verdict on a fault that are no recovery.
+# The states of a last verdict that are no recovery. etcd's state is "none" once no agent watches a member.
 _FAULT_ENDINGS: Final = {
+    "none": Ending.UNCONFIGURED,
     IGNORED: Ending.IGNORED,
     REMOVED: Ending.UNCONFIGURED,
     EASED: Ending.EASED,
@@ -30,7 +33,11 @@ def reason(state: str, verdict: Verdict) -> Ending | None:
         return Ending.ACCEPTED if continues else None
     if isinstance(facts, AcceptedLoad):
         return Ending.ACCEPTED
-    if verdict.kind != "machine":
-        return None
     # An OOM kill is an event, so no report can show that it is gone.
     return _FAULT_ENDINGS.get(verdict.state, Ending.QUIET if state == OUT_OF_MEMORY else None)
+
+
+def is_relaxed(kind: str, before: Limits, after: Limits) -> bool:
+    """Return whether a change of the thresholds can have ended a problem of that kind."""
+    keys = {"load": ("load_per_core",), "link": ("link_loss", "link_rtt_s")}.get(kind, (*before, *after))
+    return any(after.get(key, math.inf) > before.get(key, -math.inf) for key in keys if key in before or key in after)

@@ -89,6 +89,12 @@ _PAIR_PHRASES: Final = {
     "needs-approval": "a move of the traffic between {} needs approval",
     "forwarding-cut": "some traffic between {} is cut off on the backup",
 }
+_REMOVALS: Final = {
+    **dict.fromkeys(("kubelet", "cluster"), "{} is no longer a Kubernetes Node"),
+    "pods": "{} or a peer that it could not reach is no longer a Kubernetes Node",
+    "access": "vagus no longer applies the tailnet's access rules on {}",
+    "quorum": "vagus no longer watches etcd",
+}
 _FLEET_RECOVERIES: Final = {
     "": "the controller saves its history again",
     "certificates": "certificates are valid",
@@ -280,8 +286,10 @@ def recovered(cause: IncidentCause) -> str:
 
 def ending(cause: IncidentCause, causes: list[Trouble]) -> str:
     """Say how an incident's cause ended. `causes` holds the problems that make up the cause."""
-    if any(trouble.ending is Ending.THRESHOLD_CHANGED for trouble in causes):
-        return f"a threshold for {_link(cause.subject) or 'the fleet'} was changed"
+    if (unseen := [each for each in causes if each.ending not in (None, Ending.QUIET)]) and unseen != causes:
+        return f"{ending(cause, unseen)}, and the rest has recovered"
+    if relaxed := [_link(each.subject) for each in causes if each.ending is Ending.THRESHOLD_CHANGED]:
+        return f"a threshold for {join_limited(dict.fromkeys(relaxed))} was changed"
     if any(trouble.ending is Ending.IGNORED for trouble in causes):
         ignored = (machine_fault(trouble) for trouble in causes if trouble.ending is Ending.IGNORED)
         return f"now ignored: {join_limited(ignored)}"
@@ -306,8 +314,10 @@ def ending(cause: IncidentCause, causes: list[Trouble]) -> str:
         cause = cause._replace(path=paths.pop())
     if not removed:
         return recovered(cause)
-    if of_checks := fault_text.removed(*parse_fault(removed[0].key[1])[::2]):
-        return of_checks
+    if removed[0].key[0] in _REMOVALS:
+        return _REMOVALS[removed[0].key[0]].format(join_limited(node_labels([each.subject for each in removed])))
+    if of_machine := fault_text.removed(*parse_fault(removed[0].key[1])):
+        return of_machine
     names = list(dict.fromkeys(_link(trouble.subject) for trouble in removed))
     return f"{join_limited(names)} {_be(names)} no longer part of the fleet"
 

@@ -31,6 +31,7 @@ import math
 from collections.abc import Callable, Iterable
 from contextlib import suppress
 from typing import Final
+from weakref import WeakKeyDictionary
 
 import msgspec
 
@@ -154,6 +155,8 @@ class Incidents:
         # holds the results until then.
         self._unconfirmed: dict[Key, float] = {}
         self._deferred: dict[Key, Verdict] = {}
+        # When each ended fault of a machine was gone, which is a while before its detector is sure of that.
+        self._gone_at: WeakKeyDictionary[Trouble, float] = WeakKeyDictionary()
         self._restored_at = -math.inf
         self._actions: list[tuple[float, LedgerEntry]] = []
         # The finished restarts of tailscaled that the next tick records, and whether another attempt is planned.
@@ -265,7 +268,9 @@ class Incidents:
             if back and self._correlation.scopes.has_problems(incident.cause):
                 report = msgspec.structs.replace(report, ending=incident_text.are_back(back))
         peripheral = self.is_large_fleet and is_peripheral(report, self._fleet)
-        return msgspec.structs.replace(report, is_peripheral=peripheral, monitored=monitored_nodes(report, self._fleet))
+        unrecovered = tuple(":".join(key) for key, each in incident.troubles.items() if each.ended_at and each.ending)
+        monitored = monitored_nodes(report, self._fleet)
+        return msgspec.structs.replace(report, is_peripheral=peripheral, monitored=monitored, unrecovered=unrecovered)
 
     def _has_links_left(self, cause: IncidentCause) -> bool:
         """Return whether a cause that covers every node or every path has links that another fault still keeps down."""
@@ -333,7 +338,7 @@ class Incidents:
             self._deferred[key] = verdict
             return
         if health == "good":
-            has_new_limits = trouble is not None and trouble.limits != self._limits(trouble)
+            has_new_limits = trouble is not None and endings.is_relaxed(key[0], trouble.limits, self._limits(trouble))
             ending = (trouble and endings.reason(trouble.state, verdict)) or verdict
             self._end_trouble(key, Ending.THRESHOLD_CHANGED if has_new_limits else ending, now, at)
         elif incident is None or trouble is None:
@@ -383,6 +388,8 @@ class Incidents:
         trouble, incident = self._correlation.active_trouble(key), self._correlation.incident_for(key)
         if trouble is not None and incident is not None:
             trouble.ended_at, trouble.ending = now, ending if isinstance(ending, Ending) else None
+            if key[0] == "machine":
+                self._gone_at[trouble] = ending.since if isinstance(ending, Verdict) else now
             self._recurrences.on_eased(incident, trouble, trouble.rated_at, now)
             self._correlation.on_ended(trouble, at)
             heading, line = timeline_text.recovery(trouble, ending)
@@ -601,6 +608,8 @@ class Incidents:
         self._close(incident, "over", now, at)
 
     def _close(self, incident: Incident, state: IncidentState, now: float, at: float) -> None:
+        for trouble in incident.troubles.values():
+            trouble.ended_at = trouble.ended_at and self._gone_at.get(trouble, trouble.ended_at)
         incident.close(state, now, at)
         incident.changed = False
         self._past.add(incident)
@@ -928,13 +937,16 @@ class Incidents:
         self.occurrences.add_downtime(downtime_s)
         for incident in (*self._correlation.live.values(), *self._past.by_id.values()):
             restored = [trouble for trouble in incident.troubles.values() if trouble.detected_at <= self._restored_at]
-            if not (incident.record.id and restored):
-                continue
-            incident.add_downtime(downtime_s)
             for trouble in restored:
                 trouble.started_at -= downtime_s
-                trouble.active_since -= downtime_s
                 trouble.ended_at = None if trouble.ended_at is None else trouble.ended_at - downtime_s
+            if not incident.record.id:
+                # A hidden incident starts its wait again, and is dated back once it is announced.
+                incident.record.at += downtime_s * bool(restored)
+            elif restored:
+                incident.add_downtime(downtime_s)
+                for trouble in restored:
+                    trouble.active_since -= downtime_s
             if incident.is_open:
                 self._changed[incident.record.id] = incident
 

@@ -92,6 +92,8 @@ class IncidentReport(IncidentView, frozen=True, kw_only=True):
     recovered: bool = True
     # Whether the cause was an event, such as an OOM kill, that has ended only by not happening again.
     went_quiet: bool = False
+    # The keys of the problems that have ended without being seen to recover.
+    unrecovered: tuple[str, ...] = ()
     # The keys of the problems that have moved to other incidents.
     moved_out: tuple[str, ...] = ()
     # Whether all of the incident's problems, including the ended ones, may have been blips.

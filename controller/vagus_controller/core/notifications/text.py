@@ -100,7 +100,7 @@ def describe(
         news = "recovered for now; " * (kind == "update" and bool(changes.recovered))
         has_other_kinds = any(not key.startswith(f"{view.cause.kind}:") for key in changes.recovered)
         has_more = has_other_kinds or bool(changes.recovered_earlier)
-        lines = _labelled({"Recovered": join_limited(map(_subject, changes.recovered)) * has_more})
+        lines = _labelled(_ended(view, changes)) * has_more
         return _join(
             prefix + news + view.title + suffix, [*lines, *repeats_text.between(view, changes), _reference(view, url)]
         )
@@ -197,7 +197,7 @@ def _alert(
     is_repairing = any(awaiting_restart(each.facts) for each in view.faults.values())
     parts = {
         "New": _sentences(view, *limit_lines(new, _MAX_LISTED)),
-        "Recovered": join_limited(map(_subject, changes.recovered)),
+        **_ended(view, changes),
         "Repair": " ".join(f"{each.text} {each.advice}".rstrip() for each in changes.restarts),
         # New advice is the news of an update, so it goes above the impact. So does a repair by vagus.
         **({"To do": to_do} if (kind == "update" and changes.advice) or is_repairing else {}),
@@ -211,6 +211,13 @@ def _alert(
     return subject, _labelled(parts)
 
 
+def _ended(view: IncidentReport, changes: IncidentChanges) -> dict[str, str]:
+    return {
+        label: join_limited(_subject(key) for key in changes.recovered if (key in view.unrecovered) == is_unseen)
+        for label, is_unseen in (("Recovered", False), ("No longer reported", True))
+    }
+
+
 def _news_first(view: IncidentReport, kind: NotificationKind, changes: IncidentChanges, new: Sequence[str]) -> str:
     """Return the incident's title, after a few words on what is new. `new` describes the new faults."""
     if kind == "worse" and (changes.more_severe or repeats_text.worsening(changes)):
@@ -221,7 +228,7 @@ def _news_first(view: IncidentReport, kind: NotificationKind, changes: IncidentC
         return f"{new[0]}; {rest}" if _unstated(new[:1], rest) else view.title
     if kind == "update" and changes.advice:
         return f"{_new_advice(view, changes)}; {view.title}"
-    return f"partly recovered; {view.title}" if changes.recovered else view.title
+    return f"partly recovered; {view.title}" if _ended(view, changes)["Recovered"] else view.title
 
 
 def _new_advice(view: IncidentReport, changes: IncidentChanges) -> str:

@@ -49,8 +49,9 @@ def describe(
             "Note": repeats_text.ONLY_IF_WORSE * any(view.recurring for view in views),
         }
     elif others:
-        title = f"update, {fault.severity.value}: {count(len(due), 'node')} recovered; {_headline(fault, others)}"
-        parts = {"Still affected": _names(others), "Recovered": _names(due)}
+        ended = "recovered" if message.phase == "recovered" else "no longer reported"
+        title = f"update, {fault.severity.value}: {count(len(due), 'node')} {ended}; {_headline(fault, others)}"
+        parts = {"Still affected": _names(others), ended.capitalize(): _names(due)}
     else:
         outcome = {"recovered": "resolved", "resolved": f"resolved by {join_limited({v.resolved_by for v in views})}"}
         is_back = (fault.kind, message.phase) == ("liveness", "recovered")

@@ -97,6 +97,10 @@ def is_unread(seen: Observation, mount: str) -> bool:
     return any(entry.what == mount for entry in seen.unread) or blind_spots.may_be_unlisted(seen, mount)
 
 
+def is_unmounted(seen: Observation, mount: str) -> bool:
+    return mount in seen.trends.unmounted
+
+
 def _has_unknown_health(seen: Observation, mount: str) -> bool:
     if seen.system is None:
         return True
@@ -176,6 +180,7 @@ CHECKS: Final[tuple[Check[Any], ...]] = (
         code="read-only-disk",
         find=lambda seen: ((mount, ReadOnlyDisk(mount)) for mount in _read_only(seen, of_pods=False)),
         facts=ReadOnlyDisk,
+        is_gone=is_unmounted,
         is_hidden=_has_unknown_health,
         # If the agent cannot write either, that is reported at once, and so is its cause.
         shorter_hold=lambda seen: None if seen.report.unwritten is None else 0.0,
@@ -213,6 +218,7 @@ CHECKS: Final[tuple[Check[Any], ...]] = (
         code="disk-errors",
         find=_errors,
         facts=DiskErrors,
+        is_gone=is_unmounted,
         is_hidden=_has_unknown_errors,
         title="disk {subject} has errors on {node}",
         recovery="disk {subject} on {node} reports no errors",
@@ -230,6 +236,7 @@ CHECKS: Final[tuple[Check[Any], ...]] = (
         code="disk-errors",
         find=_btrfs_errors,
         facts=BtrfsErrors,
+        is_gone=is_unmounted,
         is_hidden=_has_unknown_errors,
         title="disk {subject} has errors on {node}",
         recovery="disk {subject} on {node} reports no errors",

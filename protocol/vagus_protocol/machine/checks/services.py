@@ -150,7 +150,8 @@ _CONSEQUENCES: Final = {
 }
 _FAILED_SERVICE: Final[dict[str, Any]] = {
     "code": "failed-service",
-    "recovery": "{subject} on {node} has recovered",
+    # A unit also stops failing when its owner stops or removes it.
+    "recovery": "{subject} on {node} is no longer failing",
     "explains": _CONSEQUENCES,
     "stops_a_server": True,
 }

@@ -8,7 +8,7 @@ from typing import Any, Final, NamedTuple
 
 from vagus_protocol.health import DEFAULT_DISK_USED
 from vagus_protocol.machine.check import AT_ONCE, WHILE_REPORTED, Check, always
-from vagus_protocol.machine.checks.mounts import REFUSED_WRITES, is_unread
+from vagus_protocol.machine.checks.mounts import REFUSED_WRITES, is_unmounted, is_unread
 from vagus_protocol.machine.eviction import disks_of, find_kubelet
 from vagus_protocol.machine.observation import Observation
 from vagus_protocol.messages import Disk
@@ -139,6 +139,7 @@ CHECKS: Final[tuple[Check[Any], ...]] = (
         find=_full,
         facts=LowSpace,
         is_hidden=is_unread,
+        is_gone=is_unmounted,
         timing=AT_ONCE,
         severity=Severity.CRITICAL,
         stage_of="low-disk-space",
@@ -156,6 +157,7 @@ CHECKS: Final[tuple[Check[Any], ...]] = (
         find=lambda seen: _inodes_above(seen, "full-disk", _NO_INODES),
         facts=LowInodes,
         is_hidden=is_unread,
+        is_gone=is_unmounted,
         timing=AT_ONCE,
         severity=Severity.CRITICAL,
         stage_of="low-disk-space",
@@ -171,6 +173,7 @@ CHECKS: Final[tuple[Check[Any], ...]] = (
         find=_above_threshold,
         facts=FullDisk,
         is_hidden=is_unread,
+        is_gone=is_unmounted,
         threshold="disk_used",
         timing=WHILE_REPORTED,
         stage_of="low-disk-space",
@@ -186,6 +189,7 @@ CHECKS: Final[tuple[Check[Any], ...]] = (
         find=_low,
         facts=LowSpace,
         is_hidden=is_unread,
+        is_gone=is_unmounted,
         threshold="disk_used",
         title="disk {subject} is filling up on {node}",
         recovery=_HAS_ROOM,
@@ -199,6 +203,7 @@ CHECKS: Final[tuple[Check[Any], ...]] = (
         find=lambda seen: _inodes_above(seen, "low-disk-space", DEFAULT_DISK_USED),
         facts=LowInodes,
         is_hidden=is_unread,
+        is_gone=is_unmounted,
         title="disk {subject} is running out of inodes on {node}",
         recovery=_HAS_ROOM,
         detail=lambda disk: f"it has used {disk.used:.0%} of them, and each new file needs one",
@@ -210,6 +215,7 @@ CHECKS: Final[tuple[Check[Any], ...]] = (
         find=_near_eviction,
         facts=NearEviction,
         is_hidden=is_unread,
+        is_gone=is_unmounted,
         title="disk {subject} is filling up on {node}",
         recovery=_HAS_ROOM,
         detail=lambda disk: (

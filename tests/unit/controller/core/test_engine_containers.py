@@ -8,7 +8,6 @@ import shutil
 import pytest
 from msgspec.structs import replace
 
-import wording
 from unit.agent.workloads.inspected import NEVER, checked, details, task, unit
 from unit.agent.workloads.workload_machine import WorkloadMachine, workload_machine
 from unit.controller.core.health_harness import HEALTHY_UNITS, NOON, HealthHarness, on_a
@@ -306,7 +305,7 @@ def test_failed_docker_explains_its_socket_and_its_containers(kiosk, service):
     machine.start_docker()
     machine.set_containers(**healthy, tunnel=checked("unhealthy"))
     [title] = kiosk.live(6).splitlines()
-    assert title.endswith(f"{service}.service on a has {wording.RECOVERED}")
+    assert title.endswith(f"{service}.service on a is no longer failing")
 
 
 def test_container_that_outlives_dockerd_is_not_called_stopped(kiosk):

@@ -310,4 +310,5 @@ def _verdict(node: str, record: FaultRecord, previous: Verdict | None, repair: R
 def _ending(node: str, record: FaultRecord, state: str, now: float) -> Verdict:
     describe = text.recovery if state in (WELL, RECOVERED) else text.title_of
     reason = describe(record.check.code, node, record.subject)
-    return Verdict("machine", node, state, Severity.OK, reason, (), now, fault=fault_id(record.check, record.subject))
+    name = fault_id(record.check, record.subject)
+    return Verdict("machine", node, state, Severity.OK, reason, (), now - record.absent_s, fault=name)

@@ -60,8 +60,12 @@ def recovery(code: str, node: str, subject: str) -> str:
     )
 
 
-def removed(node: str, subject: str) -> str:
-    """Return the ending of a fault whose check, Service or program is gone, or "" for any other subject."""
+def removed(node: str, code: str, subject: str) -> str:
+    """Return the ending of a fault whose subject is gone, or "" if only its node can be gone."""
+    if code == "kubernetes-pressure":
+        return fill("{node} is no longer a Kubernetes Node", node, subject)
+    if subject.startswith("/"):
+        return fill("vagus no longer sees disk {subject} on {node}", node, subject)
     if program := UNWATCHED_PROGRAMS.get(subject):
         return f"{program} on {node_label(node)} has stopped, or you have chosen not to watch it"
     if subject.startswith(SERVICE_PREFIX):

@@ -152,9 +152,9 @@ class FaultTracker:
             elif self._has_ended(record, seen, step_s * counts):
                 ended.append(key)
         waiting = _waiting_to_end(records, ended)
-        for key in ended:
-            if key not in waiting:
-                del records[key]
+        for record in (records.pop(key) for key in ended if key not in waiting):
+            if record.check.is_gone(seen, record.subject):
+                dropped[fault_id(record.check, record.subject)] = REMOVED
         pending = (record for key, record in records.items() if key in found or record.due_in_s <= 0)
         self._confirm([record for record in pending if not record.is_fault], seen)
         return dropped

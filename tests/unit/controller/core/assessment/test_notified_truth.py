@@ -104,7 +104,7 @@ def test_fault_is_resolved_only_when_its_reporter_sees_it_end(kind):
     fleet.run(100)
     assert [each.what for each in fleet.notifications] == ["began"]
     fleet.extra.clear()
-    reports()(fleet)
+    reports(access=Access(state="enforced"))(fleet)
     [recovery] = fleet.collect_notifications(260)
     assert "This problem is over" in recovery
 
