@@ -48,7 +48,7 @@ def kind_during(view: IncidentReport, sent: SentRecord, wait_s: float, now: floa
 
 
 def is_more_frequent(view: IncidentReport, sent: SentRecord) -> bool:
-    return view.recurring and not sent.over and view.worsenings > sent.worsenings
+    return view.recurring and bool(view.occurrences) and not sent.over and view.worsenings > sent.worsenings
 
 
 def lasts_longer(view: IncidentReport, wait_s: float, now: float) -> bool:

@@ -30,7 +30,8 @@ def between(view: IncidentReport, changes: IncidentChanges) -> list[str]:
     last = f" It last occurred {f'{seconds(view.absent_s)} ago' if view.absent_s >= 1.0 else 'just now'}{length}."
     advice = [f"To do: {view.advice}"] * bool(view.advice)
     state = "The fault is gone for now, but keeps coming back." if last_s else "This keeps happening."
-    return [*[_pace(view)] * changes.is_more_frequent, state + last, *advice, f"Note: {ONLY_IF_WORSE}"]
+    pace = [_pace(view)] if changes.is_more_frequent else []
+    return [*pace, state + last, *advice, f"Note: {ONLY_IF_WORSE}"]
 
 
 def note(view: IncidentReport, changes: IncidentChanges) -> str:

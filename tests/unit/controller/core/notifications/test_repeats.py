@@ -12,6 +12,8 @@ from unit.controller.core.assessment.owner_harness import default_channel
 from unit.controller.core.health_harness import HealthHarness, on_a
 from vagus_controller.config import HealthRule, NotifyConfig
 from vagus_controller.core.detect.verdict import LoadFacts, QuorumFacts, Verdict
+from vagus_controller.core.incidents.report import IncidentChanges
+from vagus_controller.core.notifications.text import describe
 from vagus_controller.models.records import Severity
 from vagus_lab.offline.days.fleet import play
 from vagus_lab.offline.days.scenarios import shops
@@ -239,6 +241,13 @@ def test_recovery_mentions_a_recurring_fault_between_its_occurrences():
     home = flaky_home(30)
     assert home.spike() == ["began", "over"]
     assert re.search(r"Still open: berlin-1 keeps dropping out, .* \(last 1 h \d min ago\)", home.sent[-1].text)
+
+
+def test_recurring_fault_whose_occurrences_are_forgotten_can_be_described():
+    home = flaky_home(30)
+    [report] = home.incident_harness.incidents.reports(home.incident_harness.now)
+    _, body = describe(replace(report, occurrences=()), "lasts", IncidentChanges(), "")
+    assert "This keeps happening." in body
 
 
 def test_reboot_that_first_looks_like_a_stopped_agent_ends_as_a_reboot():
