@@ -72,6 +72,7 @@ from vagus_controller.core.fleet.node import KnownNode
 from vagus_controller.core.fleet.pair import ordered, parse_pair, subject
 from vagus_controller.core.fleet.peering import PeerEvidence
 from vagus_controller.core.fleet.rosters import Rosters
+from vagus_controller.core.fleet.sight import Sight
 from vagus_controller.core.incidents.elections import count_elections
 from vagus_controller.core.incidents.grace import GracePeriods
 from vagus_controller.core.incidents.lifecycle import Incidents
@@ -1085,9 +1086,9 @@ class Engine:
     def silent(self, node: str, now: float) -> bool:
         """Return whether a node is unknown, offline or late with its reports."""
         state = self.fleet.nodes.get(node)
-        if state is None or state.stopped_cleanly or state.lost_connection:
-            return True
-        return state.report_at is not None and now - state.report_at > self.fleet.late_after(state)
+        return (
+            state is None or state.lost_connection or self.fleet.sight(state, now) not in (Sight.FRESH, Sight.UNHEARD)
+        )
 
     # --- Publishing to nodes -----------------------------------------------------------------------------------------
 

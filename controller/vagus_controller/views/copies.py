@@ -7,6 +7,7 @@ from typing import Final
 from vagus_controller.core.engine import Engine
 from vagus_controller.core.fleet import monitoring
 from vagus_controller.core.fleet.fleet import Fleet, Pair
+from vagus_controller.core.fleet.sight import Sight
 from vagus_controller.models.views import CopiesView, CopyEnd
 from vagus_controller.views import copies_text as text
 from vagus_protocol.messages import CopyState, CopySupport
@@ -51,9 +52,9 @@ def _end(fleet: Fleet, name: str, peer: str, now: float) -> CopyEnd:
     if node is None:
         return CopyEnd(node=name, state="silent")
     copies, entry = node.copies.latest, node.copies.peers.get(peer)
-    if node.stopped_cleanly:
+    if (sight := fleet.sight(node, now)) is Sight.STOPPED:
         state = "stopped"
-    elif node.report_at is None or now - node.report_at > fleet.silent_after(node):
+    elif not sight.has_evidence:
         state = "silent"
     elif copies is None:
         state = "unknown"

@@ -278,7 +278,7 @@ def _fault_view(engine: Engine, verdict: Verdict, now: float) -> HealthFaultView
 
 def _relaying(engine: Engine, name: str, now: float) -> tuple[RelayView, ...]:
     state, links = engine.fleet.nodes[name], engine.links.relayed_by(name)
-    is_reporting = state.report_at is not None and now - state.report_at <= engine.fleet.silent_after(state)
+    is_reporting = engine.fleet.sight(state, now).has_evidence
     counters = state.report.relayed if is_reporting and state.report is not None else ()
     views = []
     for path in sorted({path for _, path in links} | {counter.path for counter in counters}):

@@ -153,7 +153,7 @@ class FleetChecks:
         state = self._fleet.nodes.get(node)
         if state is None or node in self._removed:
             return CheckState.NO_NODE
-        if state.presence is None or self._is_silent(node, now):
+        if state.presence is None or state.lost_connection or not self._fleet.sight(state, now).has_evidence:
             return CheckState.UNSEEN
         return {True: None, False: CheckState.REFUSED, None: CheckState.TOO_OLD}[state.presence.accepts_checks]
 
@@ -207,12 +207,6 @@ class FleetChecks:
                 yield CheckStatus(node, result.name, result.target, None, obstacle, None)
             else:
                 yield CheckStatus(node, result.name, result.target, None, _state_of(result), result)
-
-    def _is_silent(self, node: str, now: float) -> bool:
-        state = self._fleet.nodes[node]
-        if state.report_at is None or state.stopped_cleanly or state.lost_connection:
-            return True
-        return now - state.report_at > self._fleet.silent_after(state)
 
 
 def _state_of(result: Service | None) -> CheckState:

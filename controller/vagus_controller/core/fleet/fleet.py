@@ -48,6 +48,7 @@ from vagus_controller.core.fleet.node import (
     NodeState,
 )
 from vagus_controller.core.fleet.rtt_baseline import RttBaseline
+from vagus_controller.core.fleet.sight import Sight
 from vagus_controller.models.profiles import NO_PROFILE, NodeProfile
 from vagus_controller.models.records import Severity
 from vagus_protocol.machine.observation import ClaimRefusal, RepairNote
@@ -235,7 +236,7 @@ class Fleet:
             return tuple(notices)
         if not self._accept_session(state, report.session, report.seq, report.boot_id, now, notices):
             return tuple(notices)
-        if report.seq <= state.seq and not self._is_silent(state, now):
+        if report.seq <= state.seq and not self._has_sent_nothing(state, now):
             return tuple(notices)
         lost = report.seq - state.seq - 1
         if state.seq >= 0 and lost > 0 and not self._was_disconnected_since(state.report_at):
@@ -434,11 +435,17 @@ class Fleet:
         # Calm nodes that fail together become late up to one hold apart. The second hold waits for all of them.
         return self.config.liveness.silent_intervals * state.base_interval_s + 2 * state.hold_s
 
+    def sight(self, state: NodeState, now: float) -> Sight:
+        if state.stopped_cleanly:
+            return Sight.STOPPED
+        if state.report_at is None:
+            return Sight.UNHEARD
+        if (age_s := now - state.report_at) <= self.late_after(state):
+            return Sight.FRESH
+        return Sight.LATE if age_s <= self.silent_after(state) and now <= state.silent_at else Sight.SILENT
+
     def is_fresh(self, state: NodeState, now: float) -> bool:
-        """Return whether the node's latest report is recent and its agent has not shut down since."""
-        if state.report_at is None or state.stopped_cleanly:
-            return False
-        return now - state.report_at <= self.late_after(state)
+        return self.sight(state, now) is Sight.FRESH
 
     def link(self, node: str, peer: str, path: str) -> LinkSeen | None:
         """Return the latest state that `node` reported for its link to `peer` over `path`, even if it is stale."""
@@ -622,7 +629,7 @@ class Fleet:
             is_new = seq > state._old_sessions[session]
             if is_new or seq == NO_SEQ:
                 self._record_duplicate(state, session, boot_id, now, notices)
-            if not self._is_silent(state, now):
+            if not self._has_sent_nothing(state, now):
                 state._old_sessions[session] = max(seq, state._old_sessions[session])
                 return False
             if is_new and state.duplicates is not None:
@@ -680,7 +687,7 @@ class Fleet:
                 event = TwoAgents((state.session, session), state.duplicates.two_machines)
                 notices.append(Notice("duplicate", state.name, event, Severity.CRITICAL))
 
-    def _is_silent(self, state: NodeState, now: float) -> bool:
+    def _has_sent_nothing(self, state: NodeState, now: float) -> bool:
         seen_at = max(state.report_at or 0.0, state.presence_at or 0.0)
         return now - seen_at > self.silent_after(state)
 

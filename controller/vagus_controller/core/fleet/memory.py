@@ -50,7 +50,7 @@ class NodeMemory:
         fleet, reported_at = self._fleet, state.known.reported_at if state.known else None
         if state.report_at is not None:
             # The time is saved only for a silent node. For any other, it would be out of date after a crash.
-            is_silent = state.stopped_cleanly or now - state.report_at > fleet.silent_after(state)
+            is_silent = not fleet.sight(state, now).has_evidence
             saved = self._saved.get(state.name)
             reported_at = state.report_at + fleet.wall_offset if is_silent and fleet.wall_offset is not None else None
             if saved and saved.reported_at and reported_at and abs(saved.reported_at - reported_at) < 1.0:

@@ -58,7 +58,7 @@ def _node(engine: Engine, state: NodeState, relaying: Collection[str], now: floa
     broker = _host(report.broker)
     return prediction.NodeEvidence(
         site=state.site,
-        reports=not state.stopped_cleanly and now - (state.report_at or 0.0) <= engine.fleet.silent_after(state),
+        reports=engine.fleet.sight(state, now).has_evidence,
         reflex=presence.reflex,
         # Also include the paths on which the node is relaying now.
         relays=frozenset({offer.name for offer in presence.paths if offer.relay}.union(relaying)),

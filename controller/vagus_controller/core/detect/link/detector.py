@@ -194,7 +194,7 @@ class LinkDetector:
             self._topology = fleet.topology
             self._prune_removed(fleet)
         names, self._change_cursor = fleet.changed_since(self._change_cursor)
-        silent = {state.name for state in fleet.overdue(now) if _is_silent(fleet, state, now)}
+        silent = {state.name for state in fleet.overdue(now) if not fleet.sight(state, now).has_evidence}
         names += sorted(silent ^ self._silent)
         self._silent = silent
         self._changed.update((pair, None) for name in names for pair in fleet.pairs_of(name))
@@ -409,7 +409,3 @@ def _public_ports(fleet: Fleet, link: LinkStatus) -> tuple[tuple[str, int], ...]
 def _is_starting(ends: Ends, now: float) -> bool:
     waiting = (end for end in ends if end is not None and end.link.state is LinkState.UNKNOWN)
     return all(end.link.since_s + now - end.at < _STARTUP_S for end in waiting)
-
-
-def _is_silent(fleet: Fleet, state: NodeState, now: float) -> bool:
-    return state.report_at is None or now - state.report_at > fleet.silent_after(state) or now > state.silent_at

@@ -154,7 +154,7 @@ def worst_defect(fleet: Fleet, pair: Pair, ends: Ends) -> Defect | None:
 def find_overload(fleet: Fleet, pair: Pair, now: float) -> Overload | None:
     for node in pair:
         state = fleet.nodes.get(node)
-        if state is None or state.report_at is None or now - state.report_at > fleet.silent_after(state):
+        if state is None or not fleet.sight(state, now).has_evidence:
             continue
         report = state.report
         if report is None or (system := report.system) is None:

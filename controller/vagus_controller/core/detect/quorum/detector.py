@@ -204,7 +204,7 @@ class QuorumDetector:
         # never reported that it runs etcd.
         self._update_membership(list(fleet.nodes.values()), reports, now)
         voters = self._allow_for_election(self._collect_voters(fleet, hosts, now), now)
-        voters = sight.with_hidden_majority(fleet, voters)
+        voters = sight.with_hidden_majority(fleet, voters, now)
         self._member_nodes = frozenset(voter.node for voter in voters if voter.node is not None)
         self._track_leadership(voters, now)
         self.elections.observe(fleet, voters, self.timers, now)
