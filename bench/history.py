@@ -161,7 +161,7 @@ def fill(folder: Path, reports: Sequence[Report], seed: int, days: float, share:
     """Write `days` of history for the nodes of `reports` into `folder`, and return the size of the file."""
     store = archive.Archive(f"sqlite:///{folder}/vagus.db", HistoryConfig())
     store._open()
-    engine, now = store._engine, int(time.time())
+    engine, now = store._database.engine, int(time.time())
     assert engine is not None
     with engine.begin() as connection:
         for first in range(0, len(reports), _COPIES):

@@ -34,13 +34,13 @@ from typing import Final, NamedTuple, TypeVar
 
 import msgspec
 import sqlalchemy as sa
-from sqlalchemy.engine import URL, Connection, Engine, make_url
+from sqlalchemy.engine import URL, Connection, make_url
 from sqlalchemy.exc import SQLAlchemyError
 
 from vagus_controller.config import HistoryConfig
 from vagus_controller.core.fleet.node import NodeState
 from vagus_controller.history import charts, rollup
-from vagus_controller.history.database import Database, close_engine
+from vagus_controller.history.database import Database
 from vagus_controller.history.figures import scaled_values, unscale
 from vagus_controller.history.rollup import HOUR, LEVELS, MINUTE, RAW, Chunk, Level, MetricSample, Sampler
 from vagus_controller.models.chart_views import NodeHistory, PairHistory, Sparklines
@@ -80,7 +80,6 @@ _SHRINK_FACTOR: Final = 0.9
 # its index entry. `_PAGE_OVERHEAD` is a factor that allows for partly filled pages.
 _ROW_BYTES: Final = 60
 _PAGE_OVERHEAD: Final = 1.15
-_STOP_WAIT_S: Final = 5.0
 # Maximum bytes of a row after decompression. The largest real row, for a node with 160 links, is under a megabyte.
 _MAX_EXPANDED: Final = 16 << 20
 
@@ -143,7 +142,6 @@ class Archive:
         # A second clock for deciding which rows have expired. A row is deleted only if it is too old by both this clock
         # and the wall clock. A wall clock that runs ahead therefore does not delete rows too early.
         self.expiry_clock: Callable[[], float] = lambda: math.inf
-        self._engine: Engine | None = None
         # Used only by the event loop.
         self._groups: list[list[str]] = [[] for _ in range(_SAMPLE_GROUPS)]
         self._group_of: dict[str, int] = {}
@@ -177,7 +175,6 @@ class Archive:
         self.used_share = 0.0
         self._lost = 0
         self._problem = ""
-        self._writer: threading.Thread | None = None
 
     @property
     def problem(self) -> str:
@@ -196,35 +193,22 @@ class Archive:
 
     def start(self) -> None:
         """Start the writer thread, which opens the database. Wait at most `START_TIMEOUT_S` for the database."""
-        self._writer = self._database.start_writer("vagus-history", self._try_open, self._run_writer)
-
-    def _try_open(self) -> None:
-        try:
-            self._open()
-        except Exception as error:
-            # No error may end the thread here. The writer loop opens the database again, and logs a traceback if the
-            # cause is a bug.
-            self._on_failure(error)
+        self._database.start_writer("vagus-history", self._open, self._run_writer, self._on_failure)
 
     def stop(self) -> None:
         """Flush pending samples and stop the writer; give up after 5 s."""
         self._stopping.set()
         self._wake.set()
-        if self._writer is not None:
-            self._writer.join(_STOP_WAIT_S)
-        if self._engine is not None:
-            close_engine(self._engine)
+        self._database.join_writer()
+        self._database.close()
 
     def _open(self) -> None:
-        with self._database.opened() as (engine, connection):
+        with self._database.opened() as connection:
             numbers = {row.name: row.id for row in connection.execute(sa.select(_nodes))}
             until = {row.level: row.until for row in connection.execute(sa.select(_marks))}
-        with self._lock:
-            self._engine, previous = engine, self._engine
-            self._node_ids = numbers
-            self._rolled_until = {level: until.get(level.name, 0) for level in self._rolled_until}
-        if previous is not None:
-            close_engine(previous)
+            with self._lock:
+                self._node_ids = numbers
+                self._rolled_until = {level: until.get(level.name, 0) for level in self._rolled_until}
 
     # --- called from the event loop ----------------------------------------------------------------------------------
 
@@ -288,7 +272,7 @@ class Archive:
         """Run one round of the writer thread: turn the queued reports into samples, and write the completed minutes."""
         try:
             self._sample_queued()
-            if self._problem or self._engine is None:
+            if self._problem or not self._database.is_open:
                 self._open()
             self._apply_shifts()
             self._restore_sparks()
@@ -341,9 +325,8 @@ class Archive:
             since = max(since, until - int(self._keep_s[RAW]))
             for level, mark in self._rolled_until.items():
                 self._set_mark(level, min(mark, min(since, since + by_s) // level.row_s * level.row_s))
-            assert self._engine is not None
             for number in self._node_ids.values():
-                with self._engine.begin() as connection:
+                with self._database.engine.begin() as connection:
                     rows = [
                         _shifted(chunk, by_s) for chunk in self._read_rows(connection, RAW, number, since, until + 1)
                     ]
@@ -357,8 +340,7 @@ class Archive:
             del self._shifts[0]
 
     def _set_mark(self, level: Level, until: int) -> None:
-        assert self._engine is not None
-        with self._engine.begin() as connection:
+        with self._database.engine.begin() as connection:
             connection.execute(sa.delete(_marks).where(_marks.c.level == level.name))
             connection.execute(sa.insert(_marks).values(level=level.name, until=until))
         with self._lock:
@@ -383,9 +365,8 @@ class Archive:
                 self._prune_at = time.monotonic() + _PRUNE_INTERVAL_S
 
     def _flush(self, ready: dict[str, list[MetricSample]]) -> None:
-        assert self._engine is not None
         rows = []
-        with self._database.track_wait(), self._engine.begin() as connection:
+        with self._database.track_wait(), self._database.engine.begin() as connection:
             for node, samples in ready.items():
                 number = self._node_id(connection, node)
                 for _, group in groupby(samples, lambda sample: sample.at // RAW.row_s):
@@ -424,10 +405,9 @@ class Archive:
         range_start = self._rolled_until[level] = min(self._rolled_until[level], until)
         if range_start == until:
             return
-        assert self._engine is not None
         for nodes in _batches(sorted(self._node_ids)):
             rows = []
-            with self._engine.begin() as connection:
+            with self._database.engine.begin() as connection:
                 for node in nodes:
                     number = self._node_ids[node]
                     chunks = list(self._read_rows(connection, finer, number, range_start, until))
@@ -458,10 +438,9 @@ class Archive:
         wall = int(self._clock[0])
         if self._restored or not wall:
             return
-        assert self._engine is not None
         since = wall - charts.SPARK_S * charts.SPARK_POINTS
         for node, number in list(self._node_ids.items()):
-            with self._engine.connect() as connection:
+            with self._database.engine.connect() as connection:
                 chunks = list(self._read_rows(connection, MINUTE, number, since, wall))
             with self._lock:
                 spark = self._sparks.setdefault(node, charts.SparkBuffer())
@@ -487,25 +466,22 @@ class Archive:
             self._delete_old(wall)
         self.used_share = 1.0 if self._retention_share < 1.0 else self._used_bytes() / self._max_bytes
         if not self._database.is_sqlite and self._retention_share < 1.0:
-            assert self._engine is not None
-            with self._engine.connect().execution_options(isolation_level="AUTOCOMMIT") as connection:
+            with self._database.engine.connect().execution_options(isolation_level="AUTOCOMMIT") as connection:
                 connection.execute(sa.text(f"vacuum {', '.join(table.name for table in _rows.values())}"))
 
     def _delete_old(self, wall: int) -> None:
-        assert self._engine is not None
         for level, keep_s in self._keep_s.items():
             oldest = max(int(wall - keep_s * self._retention_share), 0)
             ids = _rows[level].c.id
             for numbers in _batches(sorted(self._node_ids.values())):
-                with self._engine.begin() as connection:
+                with self._database.engine.begin() as connection:
                     for number in numbers:
                         old = sa.and_(ids >= _row_id(number, 0), ids < _row_id(number, oldest))
                         connection.execute(sa.delete(_rows[level]).where(old))
                 self._stopping.wait(_YIELD_S)
 
     def _used_bytes(self) -> int:
-        assert self._engine is not None
-        with self._engine.connect() as connection:
+        with self._database.engine.connect() as connection:
             if self._database.is_sqlite:
                 pages, free, size = (
                     int(connection.exec_driver_sql(f"PRAGMA {name}").scalar_one())
@@ -581,12 +557,12 @@ class Archive:
         # order, the sample is found twice. In the opposite order, it would be missed.
         with self._lock:
             waiting = list(self._waiting.get(node, ()))
-            number, until, engine = self._node_ids.get(node), dict(self._rolled_until), self._engine
+            number, until = self._node_ids.get(node), dict(self._rolled_until)
         chunks: list[Chunk] = []
         seen: set[int] = set()
         if number is not None:
             try:
-                with self._database.reading(engine) as connection:
+                with self._database.reading() as connection:
                     if connection is not None:
                         for level in (HOUR, MINUTE):
                             if step_s >= level.record_s and start < until[level]:

@@ -35,6 +35,7 @@ _BUSY_TIMEOUT_S: Final = 2.0
 _HANG_TIMEOUT_S: Final = 20.0
 # Maximum seconds that the controller waits for a database at startup.
 START_TIMEOUT_S: Final = 5.0
+_STOP_WAIT_S: Final = 5.0
 # Maximum number of threads that read at the same time.
 MAX_READERS: Final = 8
 _SIGNS_OF_DAMAGE: Final = ("not a database", "malformed", "unsupported file format", "Could not decode to UTF-8")
@@ -79,6 +80,17 @@ class Database:
         # For each thread that is waiting for the database: the thread's ID, and the time when the wait began.
         self._waiting_since: dict[int, float] = {}
         self._readers = threading.BoundedSemaphore(MAX_READERS)
+        self._engine: Engine | None = None
+        self._writer: threading.Thread | None = None
+
+    @property
+    def is_open(self) -> bool:
+        return self._engine is not None
+
+    @property
+    def engine(self) -> Engine:
+        assert self._engine is not None
+        return self._engine
 
     @property
     def name(self) -> str:
@@ -113,12 +125,10 @@ class Database:
         self._expects_content = False
 
     @contextmanager
-    def opened(self) -> Iterator[tuple[Engine, Connection]]:
-        """Open the database and create any missing tables.
+    def opened(self) -> Iterator[Connection]:
+        """Open the database, create any missing tables, and yield a connection with an open transaction.
 
-        Yield a new engine and a connection with an open transaction.
-
-        If an error occurs, the engine is closed. Otherwise the engine stays open for the caller.
+        If the block succeeds, the new engine replaces `engine`. Otherwise the new engine is closed.
         """
         self._check_emptied()
         self._newer_version = self._detect_newer_version()
@@ -128,11 +138,14 @@ class Database:
                 if not self.is_sqlite:
                     self._check_postgresql(connection)
                 self._create_tables(connection)
-                yield engine, connection
+                yield connection
         except BaseException:
             engine.dispose()
             raise
         self._expects_content = True
+        self._engine, previous = engine, self._engine
+        if previous is not None:
+            close_engine(previous)
 
     def _create_engine(self, *, fallback: bool) -> Engine:
         if self.is_sqlite:
@@ -254,32 +267,46 @@ class Database:
             else:
                 del self._waiting_since[thread]
 
-    def start_writer(self, name: str, setup: Callable[[], None], loop: Callable[[], None]) -> threading.Thread:
+    def start_writer(
+        self, name: str, setup: Callable[[], None], loop: Callable[[], None], on_failure: Callable[[Exception], None]
+    ) -> None:
         """Start a thread that runs `setup` and then `loop`. Return once `setup` is done, or after `START_TIMEOUT_S`."""
         ready = threading.Event()
 
         def work() -> None:
-            with self.track_wait():
-                setup()
+            try:
+                with self.track_wait():
+                    setup()
+            except Exception as error:
+                # No error may end the thread here. The loop opens the database again, and logs a traceback if the cause
+                # is a bug.
+                on_failure(error)
             ready.set()
             loop()
 
-        thread = threading.Thread(target=work, name=name, daemon=True)
-        thread.start()
+        self._writer = threading.Thread(target=work, name=name, daemon=True)
+        self._writer.start()
         ready.wait(START_TIMEOUT_S)
-        return thread
+
+    def join_writer(self) -> None:
+        if self._writer is not None:
+            self._writer.join(_STOP_WAIT_S)
+
+    def close(self) -> None:
+        if self._engine is not None:
+            close_engine(self._engine)
 
     @contextmanager
-    def reading(self, engine: Engine | None) -> Iterator[Connection | None]:
+    def reading(self) -> Iterator[Connection | None]:
         """Yield a connection for reading, or None if the database is not open or hangs.
 
         A hung disk blocks at most `MAX_READERS` threads.
         """
-        if engine is None or self.is_hung or not self._readers.acquire(timeout=_HANG_TIMEOUT_S):
+        if not self.is_open or self.is_hung or not self._readers.acquire(timeout=_HANG_TIMEOUT_S):
             yield None
             return
         try:
-            with self.track_wait(), engine.connect() as connection:
+            with self.track_wait(), self.engine.connect() as connection:
                 yield connection
         finally:
             self._readers.release()

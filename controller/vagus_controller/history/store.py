@@ -21,12 +21,12 @@ from typing import Any, Final, NamedTuple
 
 import msgspec
 import sqlalchemy as sa
-from sqlalchemy.engine import Connection, Engine, make_url
+from sqlalchemy.engine import Connection, make_url
 from sqlalchemy.exc import SQLAlchemyError
 
 from vagus_controller.core.incidents.incident import shift_timestamps
 from vagus_controller.history import journals
-from vagus_controller.history.database import Database, close_engine
+from vagus_controller.history.database import Database
 from vagus_controller.history.journals import E, Journal, from_row, to_row
 from vagus_controller.models.records import IncidentView, LedgerEntry, Severity
 from vagus_controller.models.row_facts import EventFacts, SettingsFacts
@@ -43,7 +43,6 @@ _BATCH: Final = 1000
 _COMMIT_DELAY_S: Final = 0.1
 # The number of free database pages to release per vacuum step. 1000 pages are about 4 MB.
 _VACUUM_PAGES: Final = 1000
-_STOP_WAIT_S: Final = 5.0
 _PRUNE_INTERVAL_S: Final = 600.0
 _PRUNE_EVERY_ROWS: Final = 1000
 _RETRY_S: Final = 2.0
@@ -84,7 +83,6 @@ class HistoryStore:
         self._database = Database(make_url(url), journals.metadata, journals.schema, SCHEMA_VERSION)
         self._keep_s = keep_days * 86400
         self._keep_rows = keep_rows
-        self._engine: Engine | None = None
         self._events = Journal(journals.events, EventEntry)
         self._ledger = Journal(journals.ledger, LedgerEntry)
         self._incidents = Journal(journals.incidents, IncidentView)
@@ -100,7 +98,6 @@ class HistoryStore:
         self._problem = ""
         self._prune_at = 0.0
         self._prune_rows = 0
-        self._writer: threading.Thread | None = None
 
     @property
     def problem(self) -> str:
@@ -122,45 +119,33 @@ class HistoryStore:
 
     def start(self) -> None:
         """Start the writer thread, which opens the database. Wait at most `START_TIMEOUT_S` for the database."""
-        self._writer = self._database.start_writer("vagus-store", self._try_open, self._run_writer)
-
-    def _try_open(self) -> None:
-        try:
-            self._open()
-        except Exception as error:
-            # No error may end the thread here. The writer loop opens the database again, and logs a traceback if the
-            # cause is a bug.
-            self._on_failure(error)
+        self._database.start_writer("vagus-store", self._open, self._run_writer, self._on_failure)
 
     def stop(self) -> None:
         """Flush pending rows and stop the writer; give up after 5 s."""
         with self._lock:
             self._stopping = True
             self._wake.notify()
-        if self._writer is not None:
-            self._writer.join(_STOP_WAIT_S)
+        self._database.join_writer()
         with self._lock:
             unwritten = sum(len(journal.waiting) for journal in self._journals)
         if unwritten:
             log.error("store: %d rows were not written: %s", unwritten, self._problem or "the disk is too slow")
-        if self._engine is not None:
-            close_engine(self._engine)
+        self._database.close()
 
     def _open(self) -> None:
-        with self._database.opened() as (engine, connection):
+        with self._database.opened() as connection:
             last = [
                 connection.scalar(sa.select(sa.func.max(source.table.c.id))) or self._database.newest_id(source.table)
                 for source in self._journals
             ]
             self._events.add_facts_column(connection)
             self._ledger.add_facts_column(connection)
-        with self._lock:
-            for journal, newest in zip(self._journals, last, strict=True):
-                journal.next_id = max(journal.next_id, newest + 1) if journal.used else newest + 1
-            self._engine, previous = engine, self._engine
-            self._needs_reopen = False
-        if previous is not None:
-            close_engine(previous)
+            # The IDs must be known before `is_open` becomes true.
+            with self._lock:
+                for journal, newest in zip(self._journals, last, strict=True):
+                    journal.next_id = max(journal.next_id, newest + 1) if journal.used else newest + 1
+                self._needs_reopen = False
 
     # --- writing -------------------------------------------------------------------------------------------------
 
@@ -282,7 +267,7 @@ class HistoryStore:
     @property
     def is_open(self) -> bool:
         """Whether the database is open and working, so that data from earlier runs can be read."""
-        return self._engine is not None and not self._problem
+        return self._database.is_open and not self._problem
 
     def newest_at(self, before: int) -> float:
         """Return the time of the newest event with an ID below `before`, or 0.0 if there is none."""
@@ -374,7 +359,7 @@ class HistoryStore:
 
     def _read(self, query: sa.Select[Any]) -> list[dict[str, Any]]:
         try:
-            with self._database.reading(self._engine) as connection:
+            with self._database.reading() as connection:
                 if connection is None:
                     return []
                 # SQLAlchemy's column names are a subclass of str, which msgspec does not accept as keys.
@@ -435,8 +420,7 @@ class HistoryStore:
             unsaved = dict(self._unsaved)
         if not unsaved:
             return
-        assert self._engine is not None
-        with self._engine.connect() as connection:
+        with self._database.engine.connect() as connection:
             if self._database.is_sqlite:
                 connection.exec_driver_sql("PRAGMA synchronous=FULL")
                 connection.commit()
@@ -481,8 +465,7 @@ class HistoryStore:
             }
         if not outcomes and not any(entries for _, entries in batches):
             return False
-        assert self._engine is not None
-        with self._engine.begin() as connection:
+        with self._database.engine.begin() as connection:
             for journal, entries in batches:
                 if entries:
                     connection.execute(self._insert(journal.table), journal.rows(entries))
@@ -505,8 +488,7 @@ class HistoryStore:
         """Apply the pending clock corrections. Call this only after the affected rows are on disk."""
         while self._shifts:
             shift = self._shifts[0]
-            assert self._engine is not None
-            with self._engine.begin() as connection:
+            with self._database.engine.begin() as connection:
                 for journal, first, end in zip(self._journals, shift.first, shift.end, strict=True):
                     table = journal.table
                     condition = sa.and_(table.c.id >= first, table.c.id < end, table.c.at > shift.later_than)
@@ -534,9 +516,8 @@ class HistoryStore:
         now = time.monotonic()
         if now < self._prune_at and self._prune_rows < _PRUNE_EVERY_ROWS:
             return
-        assert self._engine is not None
         for table in (journal.table for journal in self._journals):
-            with self._engine.connect() as connection:
+            with self._database.engine.connect() as connection:
                 newest_too_many = connection.scalar(
                     sa.select(table.c.id).order_by(table.c.id.desc()).offset(self._keep_rows).limit(1)
                 )
@@ -551,18 +532,16 @@ class HistoryStore:
 
     def _delete(self, table: sa.Table, condition: sa.ColumnElement[bool]) -> None:
         """Delete rows in small transactions, so that other writes need not wait for one large transaction."""
-        assert self._engine is not None
         count = _BATCH
         while count == _BATCH:
             batch = sa.select(table.c.id).where(condition).limit(_BATCH)
-            with self._engine.begin() as connection:
+            with self._database.engine.begin() as connection:
                 count = connection.execute(sa.delete(table).where(table.c.id.in_(batch))).rowcount
             self._write_state()
 
     def _vacuum(self) -> None:
         """Return free pages to the file system, and truncate the write-ahead log, which never shrinks by itself."""
-        assert self._engine is not None
-        with self._engine.connect() as connection:
+        with self._database.engine.connect() as connection:
             cursor = connection.connection.cursor()
             before, free = None, cursor.execute("PRAGMA freelist_count").fetchone()[0]
             # Stop if nothing was freed: a database created by another program may not support incremental vacuum.

@@ -244,7 +244,7 @@ def test_only_a_limited_number_of_history_queries_wait_for_a_hanging_disk(
     store = HistoryStore(f"sqlite:///{folder}/vagus.db", keep_days=1, keep_rows=1000)
     sd_card.call_inside(store.start)
     # A frozen file system blocks only writes, and a query does not always write.
-    sa.event.listen(store._engine, "engine_connect", lambda _connection: (sd_card.path / "touched").touch())
+    sa.event.listen(store._database.engine, "engine_connect", lambda _connection: (sd_card.path / "touched").touch())
     sd_card.set_frozen(True)
     readers = [
         Thread(target=store.events, args=[HistoryQuery(10)], daemon=True) for _ in range(3 * database.MAX_READERS)

@@ -44,11 +44,10 @@ def test_chart_data_stays_within_its_size_limit_in_postgresql(postgresql: Postgr
     archive = Archive(database.url, HistoryConfig(raw_hours=200.0, minute_days=9.0))
     archive._max_bytes = max_bytes = 3_000_000
     archive._open()
-    assert archive._engine is not None
     try:
         sizes, at = [], START
         for _ in range(12):
-            with archive._engine.begin() as connection:
+            with archive._database.engine.begin() as connection:
                 number = archive._node_id(connection, "a")
                 # Include rows large enough for PostgreSQL to store them out of line (TOAST).
                 for level, step, size in ((RAW, RAW.row_s, 700), (MINUTE, MINUTE.row_s, 2600)):

@@ -147,8 +147,7 @@ def test_connection_options_in_the_url_take_effect(own_database: PostgresDatabas
     store = HistoryStore(f"{own_database.url}&options=-c%20statement_timeout%3D4321&connect_timeout=7", 90.0, 1000)
     store.start()
     try:
-        assert store._engine is not None
-        with store._engine.connect() as connection:
+        with store._database.engine.connect() as connection:
             assert connection.exec_driver_sql("show statement_timeout").scalar() == "4321ms"
             assert connection.exec_driver_sql("show application_name").scalar().startswith("vagus schema ")
     finally:

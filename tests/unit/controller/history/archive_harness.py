@@ -69,8 +69,7 @@ class ArchiveHarness:
     def restart(self, *, crash: bool = False) -> None:
         if not crash:
             self.archive.write_pending(flush_all=True)
-        assert self.archive._engine is not None
-        self.archive._engine.dispose()
+        self.archive._database.engine.dispose()
         self.open()
 
     def loads(self, start: float, end: float, step: int, node: str = "a") -> list[float | None]:
