@@ -70,19 +70,21 @@ def reusing() -> Iterator[None]:
         pool.close()
 
 
-async def run(name: str, call: Callable[[], T]) -> T:
+async def run(name: str, call: Callable[[], T], discard: Callable[[T], object] | None = None) -> T:
     """Run `call` in a daemon thread and return its result. If a thread has to be started, it is called `name`.
 
     If the caller is cancelled or the process exits, nothing waits for the thread. `asyncio.to_thread` is unsuitable for
     two reasons. Hung calls can occupy all its threads, and the process cannot exit while one of them is blocked.
+    `discard` gets a result that arrives after the caller was cancelled.
     """
     loop = asyncio.get_running_loop()
     future: asyncio.Future[T] = loop.create_future()
 
     def settle(result: T | None, error: BaseException | None) -> None:
         if future.done():
-            return
-        if error is not None:
+            if discard is not None and result is not None:
+                discard(result)
+        elif error is not None:
             future.set_exception(error)
         else:
             future.set_result(result)  # type: ignore[arg-type]

@@ -20,7 +20,6 @@ import logging
 import random
 import select
 import ssl
-import threading
 from collections.abc import Callable
 from time import monotonic
 from typing import Any, Final
@@ -31,6 +30,7 @@ from paho.mqtt.reasoncodes import ReasonCode
 
 from vagus_controller import config
 from vagus_protocol.brokers import PING_AFTER_S, RETURN_SOON_S, Rotation
+from vagus_runtime import threads
 from vagus_runtime.mqtt import BrokerUnreachable, MqttConnection
 from vagus_runtime.rate_limit import LogRateLimiter
 
@@ -266,7 +266,7 @@ class BrokerSession:
 
     async def _attempt(self, index: int) -> _BufferedMqttClient | None:
         try:
-            return await _run_in_thread(lambda: self._open(index))
+            return await self._open(index)
         except Exception as error:
             if not isinstance(error, BrokerUnreachable):
                 error = BrokerUnreachable(
@@ -284,17 +284,21 @@ class BrokerSession:
     async def _try_preferred(self, index: int) -> _BufferedMqttClient | None:
         """Try to connect to a more preferred broker. Return the client, or None if the attempt fails."""
         try:
-            return await _run_in_thread(lambda: self._open(index))
+            return await self._open(index)
         except Exception as error:
             log.debug("mqtt: still disconnected: %s", error)
             return None
 
-    def _open(self, index: int) -> _BufferedMqttClient:
-        """Connect and log in to a broker. This call blocks. Raises `BrokerUnreachable`."""
-        client = _BufferedMqttClient(self._settings.protocol, self._client_id, self._handle_message)
-        client.will_set(*self._will, qos=1, retain=True)
-        client.log_in(self._settings, self._settings.brokers[index])
-        return client
+    async def _open(self, index: int) -> _BufferedMqttClient:
+        """Connect and log in to a broker in a thread, because a DNS lookup can hang. Raises `BrokerUnreachable`."""
+
+        def log_in() -> _BufferedMqttClient:
+            client = _BufferedMqttClient(self._settings.protocol, self._client_id, self._handle_message)
+            client.will_set(*self._will, qos=1, retain=True)
+            client.log_in(self._settings, self._settings.brokers[index])
+            return client
+
+        return await threads.run("mqtt-connect", log_in, discard=MqttConnection.close)
 
     async def _serve(self, index: int, client: _BufferedMqttClient) -> tuple[int, _BufferedMqttClient | None]:
         """Run one MQTT session until it ends.
@@ -450,30 +454,3 @@ class BrokerSession:
         """Log `text` and `detail`. The same `text` is logged at most once a minute, even if `detail` changes."""
         if self._log_limiter.due(monotonic(), key, text):
             log.log(level, "%s%s", text, detail)
-
-
-async def _run_in_thread(work: Callable[[], _BufferedMqttClient]) -> _BufferedMqttClient:
-    """Run `work` on its own daemon thread. A hanging DNS lookup then blocks neither the event loop nor shutdown."""
-    loop = asyncio.get_running_loop()
-    future: asyncio.Future[_BufferedMqttClient] = loop.create_future()
-
-    def deliver(client: _BufferedMqttClient | None, error: Exception | None) -> None:
-        if future.done():
-            if client is not None:
-                client.close()
-        elif client is not None:
-            future.set_result(client)
-        elif error is not None:
-            future.set_exception(error)
-
-    def run() -> None:
-        client, failure = None, None
-        try:
-            client = work()
-        except Exception as error:
-            failure = error
-        with contextlib.suppress(RuntimeError):
-            loop.call_soon_threadsafe(deliver, client, failure)
-
-    threading.Thread(target=run, name="mqtt-connect", daemon=True).start()
-    return await future

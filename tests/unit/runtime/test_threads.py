@@ -28,3 +28,17 @@ def test_hung_calls_do_not_block_other_calls() -> None:
 
     with threads.reusing():
         assert asyncio.run(results()) == [True] * 20 + [None]
+
+
+def test_result_that_arrives_after_cancellation_is_discarded() -> None:
+    release = threading.Event()
+
+    async def discarded() -> bool:
+        late = asyncio.Queue()
+        call = asyncio.create_task(threads.run("test", lambda: release.wait(30), discard=late.put_nowait))
+        await asyncio.sleep(0)
+        call.cancel()
+        release.set()
+        return await asyncio.wait_for(late.get(), 30)
+
+    assert asyncio.run(discarded()) is True
