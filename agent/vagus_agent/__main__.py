@@ -38,7 +38,7 @@ from vagus_agent.config import Config  # noqa: E402
 from vagus_agent.settings.loader import ConfigError, check_contents, load, load_keys  # noqa: E402
 from vagus_protocol.path_names import OVERLAY, name_overlay  # noqa: E402
 from vagus_protocol.phrases import count  # noqa: E402
-from vagus_runtime.output import handle_output_errors  # noqa: E402
+from vagus_runtime.output import echo, handle_output_errors  # noqa: E402
 from vagus_runtime.service_user import acting_as  # noqa: E402
 from vagus_runtime.settings import read_toml  # noqa: E402
 
@@ -56,7 +56,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
         return _run(Path(DEFAULT_CONFIG))
     options = _build_parser().parse_args(arguments)
     if options.version:
-        _echo(f"vagus-agent {__version__}")
+        echo(f"vagus-agent {__version__}")
         return 0
     if options.command is None:
         _build_parser().print_help()
@@ -238,7 +238,7 @@ def _run_install_command(options: argparse.Namespace) -> int:
     try:
         if options.command == "setup":
             commands.set_up_node(
-                _echo,
+                echo,
                 check=options.check,
                 yes=options.yes,
                 enable_failover=options.enable_failover,
@@ -246,12 +246,12 @@ def _run_install_command(options: argparse.Namespace) -> int:
                 watch_containers=options.watch_containers,
             )
         elif options.command == "discover":
-            commands.discover(_echo)
+            commands.discover(echo)
         elif options.command == "enforce-access":
-            commands.enforce_access(_echo)
+            commands.enforce_access(echo)
         else:
             keep = options.keep_addresses
-            commands.uninstall(["node"], _echo, check=options.check, yes=options.yes, keep_addresses=keep)
+            commands.uninstall(["node"], echo, check=options.check, yes=options.yes, keep_addresses=keep)
     except (InstallError, OSError) as error:
         return _fail(str(error), EXIT_FAILED)
     return 0
@@ -261,7 +261,7 @@ def _write_bug_report(settings: Path, file: Path) -> int:
     from vagus_agent.diagnostics import bug_report
 
     try:
-        bug_report.collect(settings.absolute(), file, _echo)
+        bug_report.collect(settings.absolute(), file, echo)
     except OSError as error:
         return _fail(f"{file} cannot be written: {error.strerror}. Name another file", EXIT_FAILED)
     return 0
@@ -274,7 +274,7 @@ def _run_tunnel_command(config: Config, action: str) -> int:
     if not _can_change_routes():
         return _fail("changing interfaces requires root: run this with sudo", EXIT_FAILED)
     try:
-        interface.run(config, action, _echo)
+        interface.run(config, action, echo)
     except OSError as error:
         return _fail(f"tunnel {action}: {error.strerror or error}", EXIT_FAILED)
     if action == "down":
@@ -290,7 +290,7 @@ def _restore_access(config: Config) -> int:
     if not _can_change_routes():
         return _fail("changing the access rules requires root: run this with sudo", EXIT_FAILED)
     try:
-        _echo(access_rules.restore(config))
+        echo(access_rules.restore(config))
     except OSError as error:
         remedy = "Start the agent, or close the backup with `sudo systemctl stop vagus-tunnel`"
         return _fail(f"cannot restore the access rules: {error.strerror or error}. {remedy}", EXIT_FAILED)
@@ -304,7 +304,7 @@ def _fall_back(file: Path) -> int:
     if not _can_change_routes():
         return _fail("changing routes requires root: run this with sudo", EXIT_FAILED)
     try:
-        fallback_command.run(file, _echo)
+        fallback_command.run(file, echo)
     except SteeringError as error:
         return _fail(str(error), EXIT_FAILED)
     return 0
@@ -320,8 +320,8 @@ def _check_config(path: Path, *, files: bool) -> int:
             check_contents(path, config)
     # The peers in the file say little if the agent learns more from the controller.
     peers = "peers from the controller" if config.roster is not None else count(len(config.peers), "peer")
-    _echo(f"{path}: valid: node {config.node} of fleet {config.fleet}")
-    _echo(f"  {peers}; paths: {', '.join(p.name for p in config.paths)}")
+    echo(f"{path}: valid: node {config.node} of fleet {config.fleet}")
+    echo(f"  {peers}; paths: {', '.join(p.name for p in config.paths)}")
     if config.etcd is not None:
         from vagus_agent.collectors import etcd
 
@@ -336,10 +336,6 @@ def _can_change_routes() -> bool:
         if line.startswith("CapEff:"):
             return bool(int(line.split()[1], 16) >> _CAP_NET_ADMIN & 1)
     return os.geteuid() == 0
-
-
-def _echo(text: str) -> None:
-    sys.stdout.write(text + "\n")
 
 
 def _fail(text: str, code: int) -> int:

@@ -13,7 +13,7 @@ from vagus_protocol import __version__
 from vagus_protocol.signing import KEY_BYTES
 from vagus_protocol.topics import is_name
 from vagus_runtime import durable, examples, extras
-from vagus_runtime.output import handle_output_errors, is_output_error
+from vagus_runtime.output import echo, handle_output_errors, is_output_error
 from vagus_runtime.service_user import acting_as
 from vagus_runtime.settings import read_toml
 
@@ -39,7 +39,7 @@ EXIT_FAILED, EXIT_USAGE = 1, 2
 def main(arguments: Sequence[str] | None = None) -> int:
     options = _build_parser().parse_args(arguments)
     if options.version:
-        _echo(f"vagus-controller {__version__}")
+        echo(f"vagus-controller {__version__}")
         return 0
     if options.command is None:
         _build_parser().print_help()
@@ -52,12 +52,12 @@ def main(arguments: Sequence[str] | None = None) -> int:
         if options.command == "setup":
             return _set_up(options)
         if options.command == "provision":
-            provision(load(options.config), options.out, options.addresses, _echo)
+            provision(load(options.config), options.out, options.addresses, echo)
             return 0
         if options.command == "uninstall":
             from vagus_install import commands, remove
 
-            commands.uninstall(remove.ROLES, _echo, check=options.check, yes=options.yes, keep_addresses=False)
+            commands.uninstall(remove.ROLES, echo, check=options.check, yes=options.yes, keep_addresses=False)
             return 0
         if options.command == "example":
             sys.stdout.write(examples.text(Path(__file__).with_name("examples"), options.name))
@@ -65,7 +65,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
         if options.command == "check-config":
             return _check_config(options.config, files=not options.no_files)
         if options.command == "users":
-            console.run(load(options.config).http, options, _echo)
+            console.run(load(options.config).http, options, echo)
             return 0
         if options.command in maintenance.NAMES:
             return 0 if maintenance.run(options) else EXIT_FAILED
@@ -210,7 +210,7 @@ def _check_config(path: Path, *, files: bool) -> int:
             load_fleet_key(config)
             check_contents(path, config)
     nodes = f"{len(config.nodes)} nodes" if config.nodes else "any node that the broker accepts"
-    _echo(f"{path}: valid: controller {config.name} of fleet {config.fleet}, {nodes}, mode {config.failover.mode}")
+    echo(f"{path}: valid: controller {config.name} of fleet {config.fleet}, {nodes}, mode {config.failover.mode}")
     return 0
 
 
@@ -218,7 +218,7 @@ def _create_fleet_key(file: Path) -> int:
     if os.path.lexists(file):
         return _fail(f"{file}: already exists; a new fleet key would lock out every node", EXIT_FAILED)
     durable.write(file, secrets.token_hex(KEY_BYTES).encode() + b"\n", owner=(0, 0))
-    _echo(f"{file}: new fleet key, mode 0600. Back it up on another machine.")
+    echo(f"{file}: new fleet key, mode 0600. Back it up on another machine.")
     return 0
 
 
@@ -238,10 +238,10 @@ def _write_node_keys(options: argparse.Namespace) -> int:
     for node in options.nodes:
         text = keys_file(key, node, salts.get(node, ""))
         if options.out is None:
-            _echo(text)
+            echo(text)
         else:
             durable.write(options.out / f"{node}.toml", text.encode(), owner=(0, 0))
-            _echo(f"{options.out / node}.toml")
+            echo(f"{options.out / node}.toml")
     return 0
 
 
@@ -268,12 +268,8 @@ def _set_up(options: argparse.Namespace) -> int:
         auto=auto,
         yes=options.yes,
     )
-    setup_command.run(answers, options.broker, options.release.absolute(), options.config, _echo)
+    setup_command.run(answers, options.broker, options.release.absolute(), options.config, echo)
     return 0
-
-
-def _echo(text: str) -> None:
-    sys.stdout.write(text + "\n")
 
 
 def _fail(text: str, code: int) -> int:

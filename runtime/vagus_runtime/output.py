@@ -1,4 +1,4 @@
-"""Handles a standard output that cannot be written: a full disk, a closed pipe or a closed descriptor."""
+"""Writes a command's output, and handles a full disk, a closed pipe or a closed descriptor."""
 
 from __future__ import annotations
 
@@ -11,6 +11,10 @@ from collections.abc import Callable, Sequence
 
 Main = Callable[..., int]
 _OUTPUT_ERRNOS = (errno.EPIPE, errno.ENOSPC)
+
+
+def echo(text: str) -> None:
+    sys.stdout.write(text + "\n")
 
 
 def is_output_error(error: OSError) -> bool:

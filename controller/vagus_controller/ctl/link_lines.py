@@ -13,8 +13,9 @@ from rich.text import Text
 
 from vagus_controller.ctl.ratings import state_label
 from vagus_controller.ctl.styles import text
-from vagus_controller.ctl.symbols import GAP, Symbols, header_row, overflow_line, plural, row, section_title
+from vagus_controller.ctl.symbols import GAP, Symbols, header_row, overflow_line, row, section_title
 from vagus_controller.ctl.tables import duration, percent, transport, worst_measurement
+from vagus_controller.models.phrases import count
 from vagus_controller.models.records import Severity, rank, worst
 from vagus_controller.models.views import FleetView, PairView, PathView
 from vagus_protocol.path_names import path_label
@@ -217,11 +218,11 @@ def _worst_sites(cells: Mapping[tuple[str, str], _SiteCell], room: int, width: i
     lines = []
     for (site_a, site_b), cell in impaired[: room - 1]:
         location = f"within {site_a}" if site_a == site_b else f"{site_a} and {site_b}"
-        label = f"{location}: {cell.impaired} of {plural(cell.total, 'link')} impaired or moved"
+        label = f"{location}: {cell.impaired} of {count(cell.total, 'link')} impaired or moved"
         lines.append(text(f"{symbols.severity[cell.worst]} {label}", cell.worst))
     hidden = len(impaired) - len(lines)
-    more = f"{plural(hidden, 'more pair')} of sites with impaired links; " if hidden else ""
-    lines.append(text(f"{more}{plural(healthy, 'pair')} of sites healthy"))
+    more = f"{count(hidden, 'more pair')} of sites with impaired links; " if hidden else ""
+    lines.append(text(f"{more}{count(healthy, 'pair')} of sites healthy"))
     for line in lines:
         line.truncate(width, overflow="ellipsis")
     return lines

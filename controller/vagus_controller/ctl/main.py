@@ -8,7 +8,7 @@ import sys
 from datetime import UTC, datetime
 from functools import partial
 from pathlib import Path
-from typing import Annotated, Any, Final, NoReturn, TypeVar
+from typing import Annotated, Any, Final, NoReturn
 from urllib.parse import quote
 
 import typer
@@ -85,8 +85,6 @@ from vagus_protocol import __version__
 from vagus_protocol.messages import Mute
 from vagus_runtime.settings import ConfigError, read_line
 from vagus_runtime.text import trimmed
-
-T = TypeVar("T")
 
 _PAUSE_RANGE: Final = f"{MIN_PAUSE_S:.0f} s to {MAX_PAUSE_S / 86_400:.0f} days"
 _CONTEXT_SETTINGS: Final = {"help_option_names": ["-h", "--help"]}

@@ -17,11 +17,12 @@ from rich.text import Text
 from vagus_controller.ctl.link_lines import render_links
 from vagus_controller.ctl.node_lines import render_nodes
 from vagus_controller.ctl.styles import text
-from vagus_controller.ctl.symbols import GAP, Symbols, header_row, plural
+from vagus_controller.ctl.symbols import GAP, Symbols, header_row
 from vagus_controller.ctl.tables import duration, format_time, percent
 from vagus_controller.ctl.timeline import entry_text
 from vagus_controller.ctl.watch_state import WatchState
 from vagus_controller.models.hours import with_zone
+from vagus_controller.models.phrases import count
 from vagus_controller.models.records import Severity
 from vagus_controller.models.views import FleetView, MemberView, QuorumView, TimelineEntry
 
@@ -113,7 +114,7 @@ def _pause_lines(fleet: FleetView, age: float, height: int, symbols: Symbols) ->
         label = f"{symbols.severity[Severity.WARNING]} PAUSED  {scope}, {remaining} left ({pause.who}: {pause.reason})"
         lines.append(text(label, Severity.WARNING))
     if hidden := len(fleet.pauses) - len(lines):
-        lines.append(text(f"and {plural(hidden, 'more pause')}: sudo vagusctl status"))
+        lines.append(text(f"and {count(hidden, 'more pause')}: sudo vagusctl status"))
     if fleet.mutes:
         targets = ", ".join(f"{mute.scope} {mute.target}".strip() for mute in fleet.mutes)
         lines.append(text(f"{symbols.severity[Severity.INFO]} MUTED  {targets}", Severity.INFO))
@@ -133,7 +134,7 @@ def _incident_lines(fleet: FleetView, age: float, limit: int, symbols: Symbols) 
         label = f"{symbol} #{incident.id} {incident.title}, {open_for}{action}{acknowledged}"
         lines.append(text(label, incident.severity))
     if hidden := len(fleet.incidents) - len(lines):
-        lines.append(text(f"and {plural(hidden, 'more incident')}: sudo vagusctl incidents"))
+        lines.append(text(f"and {count(hidden, 'more incident')}: sudo vagusctl incidents"))
     return lines
 
 
@@ -147,7 +148,7 @@ def _quorum_lines(fleet: FleetView, width: int, height: int, symbols: Symbols) -
         f"QUORUM {symbols.severity[severity]} {quorum.verdict.state.replace('-', ' ')}",
         f"{quorum.answering}/{quorum.voters} answer, {_describe_margin(quorum)}",
         f"{leader}, term {'-' if quorum.term is None else quorum.term}",
-        f"{plural(quorum.leader_changes_1h, 'change')}/h",
+        f"{count(quorum.leader_changes_1h, 'change')}/h",
     ]
     lines = _wrap_lines("; ".join(parts), width, 2)
     if quorum.verdict.severity is not Severity.OK:
@@ -206,14 +207,14 @@ def _section_lines(
     entries = state.timeline
     wants = [max(len(fleet.pairs), 1), max(len(fleet.nodes), 1), max(len(entries), 1)]
     # Each section needs four lines: a heading and three rows. Leave out the sections that do not fit.
-    count = max(min(len(wants), room // 4), 0)
-    allocated = allocate_lines(room - count, wants[:count], (_LINKS_STEP, _NODES_STEP, _ENTRIES_STEP))
+    sections = max(min(len(wants), room // 4), 0)
+    allocated = allocate_lines(room - sections, wants[:sections], (_LINKS_STEP, _NODES_STEP, _ENTRIES_STEP))
     lines: list[Text] = []
-    if count > 0:
+    if sections > 0:
         lines += render_links(fleet, _ages(state.pairs_at, now), allocated[0] + 1, width, symbols)
-    if count > 1:
+    if sections > 1:
         lines += render_nodes(fleet, _ages(state.nodes_at, now), allocated[1] + 1, width, symbols)
-    if count > 2:
+    if sections > 2:
         lines += _entry_lines(entries, allocated[2] + 1, width, at, symbols)
     return lines
 

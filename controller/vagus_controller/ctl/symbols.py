@@ -37,10 +37,6 @@ def is_unhealthy(severity: Severity) -> bool:
     return rank(severity) > rank(Severity.INFO)
 
 
-def plural(count: int, noun: str) -> str:
-    return f"{count} {noun}" if count == 1 else f"{count} {noun}s"
-
-
 def section_title(title: str, severities: Sequence[Severity]) -> str:
     """Return a section title with the number of items and how many of them are unhealthy."""
     unhealthy = sum(map(is_unhealthy, severities))
