@@ -28,7 +28,6 @@ from contract.rollback.scripted_nodes import SITES, ScriptedNodes
 from contract.stored.record import sign_in
 from contract.webhook_receiver import WebhookReceiver
 from sources import REPOSITORY
-from vagus_controller.history.open_faults import _KNOWN_TO_0_6
 from vagus_controller.joining import provision
 from vagus_controller.recovery.catalog import all_files
 from vagus_controller.settings.loader import load
@@ -75,15 +74,8 @@ def old_schemas(old_tree: Path) -> dict[str, Any]:
     return stored_types.load_schemas(previous_release.environment(old_tree))
 
 
-def new_schemas(environ: dict[str, str]) -> dict[str, Any]:
-    schemas = stored_types.load_schemas(environ)
-    # The type allows any code here, but the controller puts the newer codes into another list.
-    schemas["saved faults"]["properties"]["machines"]["items"]["properties"]["code"] = {"enum": [*_KNOWN_TO_0_6]}
-    return schemas
-
-
 def test_previous_release_accepts_every_value_of_the_stored_types(old_schemas: dict[str, Any]) -> None:
-    rejected = stored_types.rejections(new_schemas({}), old_schemas)
+    rejected = stored_types.rejections(stored_types.load_schemas({}), old_schemas)
     assert not rejected, f"release {previous_release.VERSION} would reject {rejected}: store them elsewhere; {RULE}"
 
 
@@ -101,7 +93,7 @@ def test_new_field_or_value_that_the_previous_release_rejects_is_found(
         source = (package / file).read_text()
         assert before in source
         (package / file).write_text(source.replace(before, after))
-    rejected = stored_types.rejections(new_schemas({"PYTHONPATH": str(tmp_path)}), old_schemas)
+    rejected = stored_types.rejections(stored_types.load_schemas({"PYTHONPATH": str(tmp_path)}), old_schemas)
     assert {problem for problem in rejected if not problem.startswith("saved")} == {
         "settings.json.kept[].additions.channels[].loud: new field",
         "settings.json.kept[].additions.health[].action: new value 'restart'",

@@ -31,7 +31,6 @@ import math
 from collections.abc import Callable, Iterable
 from contextlib import suppress
 from typing import Final
-from weakref import WeakKeyDictionary
 
 import msgspec
 
@@ -156,7 +155,7 @@ class Incidents:
         self._unconfirmed: dict[Key, float] = {}
         self._deferred: dict[Key, Verdict] = {}
         # When each ended fault of a machine was gone, which is a while before its detector is sure of that.
-        self._gone_at: WeakKeyDictionary[Trouble, float] = WeakKeyDictionary()
+        self._gone_at: dict[Key, float] = {}
         self._restored_at = -math.inf
         self._actions: list[tuple[float, LedgerEntry]] = []
         # The finished restarts of tailscaled that the next tick records, and whether another attempt is planned.
@@ -389,7 +388,7 @@ class Incidents:
         if trouble is not None and incident is not None:
             trouble.ended_at, trouble.ending = now, ending if isinstance(ending, Ending) else None
             if key[0] == "machine":
-                self._gone_at[trouble] = ending.since if isinstance(ending, Verdict) else now
+                self._gone_at[key] = ending.since if isinstance(ending, Verdict) else now
             self._recurrences.on_eased(incident, trouble, trouble.rated_at, now)
             self._correlation.on_ended(trouble, at)
             heading, line = timeline_text.recovery(trouble, ending)
@@ -608,8 +607,8 @@ class Incidents:
         self._close(incident, "over", now, at)
 
     def _close(self, incident: Incident, state: IncidentState, now: float, at: float) -> None:
-        for trouble in incident.troubles.values():
-            trouble.ended_at = trouble.ended_at and self._gone_at.get(trouble, trouble.ended_at)
+        for key, trouble in incident.troubles.items():
+            trouble.ended_at = trouble.ended_at and min(self._gone_at.pop(key, now), trouble.ended_at)
         incident.close(state, now, at)
         incident.changed = False
         self._past.add(incident)
