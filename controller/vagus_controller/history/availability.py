@@ -66,6 +66,8 @@ class AvailabilityMeter:
         self._down: set[Pair] = set()
         self._interrupted: set[Pair] = set()
         self._moved: set[Pair] = set()
+        # When each node was last seen down or offline.
+        self._gone_at: dict[str, float] = {}
 
     def sample(self, engine: Engine, now: float) -> AvailabilitySample:
         """Return the downtime and moves since the last call."""
@@ -78,6 +80,7 @@ class AvailabilityMeter:
             return AvailabilitySample()
         troubled = {*engine.links.dead(), *engine.links.hindered()}
         gone = gone_nodes(engine) if troubled else set()
+        self._gone_at |= dict.fromkeys(gone, now)
         failed = {
             pair: paths
             for pair in troubled
@@ -85,9 +88,10 @@ class AvailabilityMeter:
         }
         down = {pair for pair, paths in failed.items() if engine.fleet.paths_of(pair)[0] in paths}
         interrupted = {pair for pair, paths in failed.items() if not paths.isdisjoint(_paths_in_use(engine, pair))}
-        outage_start = _outage_start(
-            engine, {pair: failed[pair] for pair in (down - self._down) | (interrupted - self._interrupted)}, now
-        )
+        new = {pair: failed[pair] for pair in (down - self._down) | (interrupted - self._interrupted)}
+        # The links of a node that has just returned failed long ago, but that time was the node's outage.
+        running_since = min((max(self._gone_at.get(node, -math.inf) for node in pair) for pair in new), default=now)
+        outage_start = max(_outage_start(engine, new, now), running_since)
         overlay_s = traffic_s = 0.0
         if down:
             overlay_s = now - max(self._overlay_until, min(previous_at if self._down else now, outage_start))

@@ -83,6 +83,18 @@ def test_overlapping_outages_count_once_for_the_fleet() -> None:
     assert nodes_down_s(fleet) == pytest.approx(80, abs=5)
 
 
+def test_outage_of_a_node_does_not_count_for_pairs_that_return_later_than_the_node() -> None:
+    fleet = SimulatedFleet(THREE)
+    fleet.agents["austin-1"].freeze()
+    fleet.set_path("overlay", ["austin-1"], cut=True)
+    fleet.run(60)
+    fleet.agents["austin-1"].thaw()
+    fleet.run(15)
+    total = fleet.availability.view("24h", fleet.at).total
+    assert 10 < total.overlay_down_s <= 15
+    assert total.traffic_down_s < 5
+
+
 def test_stopped_agent_is_neither_up_nor_down() -> None:
     fleet = SimulatedFleet(THREE)
     fleet.agents["austin-1"].stop()
