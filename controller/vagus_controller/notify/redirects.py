@@ -77,7 +77,7 @@ def _prepare(request: Any, redirect: Any) -> None:
         raise RedirectRefused(status, "that drops the notification: use the final URL, which must need no sign-in")
     if new.hostname != old.hostname and request.body and _is_body_secret.get():
         raise RedirectRefused(status, "to another host, which must not get the credentials: use the final URL")
-    if (new.hostname, new.path.rstrip("/")) != (old.hostname, old.path.rstrip("/")):
+    if (new.hostname, new.path.rstrip("/"), new.query) != (old.hostname, old.path.rstrip("/"), old.query):
         request.hooks = {"response": [*request.hooks["response"], partial(_refuse_web_page, status)]}
 
 

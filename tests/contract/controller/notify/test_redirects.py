@@ -70,6 +70,11 @@ def test_redirect_to_a_sign_in_page_is_a_failure_even_if_it_keeps_the_body(
     assert "sign-in page" in send("json://{}/{}", redirect(307, path))
 
 
+def test_sign_in_page_at_the_same_path_is_a_failure(redirect: Redirect, webhook: WebhookReceiver) -> None:
+    webhook.reply = b"<!DOCTYPE html><title>Welcome"
+    assert "sign-in page" in send("ntfy://{}/{}", redirect(307, "/?rd=ntfy"))
+
+
 @pytest.mark.parametrize("status", [307, 308])
 @pytest.mark.parametrize("url", ["json://{}/{}", "ntfy://{}/{}", "gotify://{}/{}"])
 def test_redirect_that_keeps_the_notification_delivers_it(
