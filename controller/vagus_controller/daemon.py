@@ -49,6 +49,7 @@ from vagus_controller.history.saved_state import StatePersistence
 from vagus_controller.history.store import HistoryStore
 from vagus_controller.joining.boards import BoardWatch
 from vagus_controller.joining.departures import Departures
+from vagus_controller.joining.former_operators import FormerOperators
 from vagus_controller.joining.membership import FleetMembership, fleet_hooks, known_names
 from vagus_controller.joining.profile_editor import ProfileEditor
 from vagus_controller.joining.replica import has_standby, with_standbys
@@ -254,6 +255,7 @@ class Controller:
             self._has_lost_channels,
         )
         self._membership = FleetMembership(self._engine, self._joiner, self._restart_soon, self._shared_joiner)
+        self._former_operators = FormerOperators(self._joiner, self._shared_joiner)
         self._departures = Departures(self._engine, self._joiner, self._settings, self._profiles)
         self._boards = BoardWatch(self._engine.fleet, self._profiles)
         self._shared_joiner.on_hardware = self._boards.record
@@ -347,7 +349,9 @@ class Controller:
             asyncio.ensure_future(self._files.run()),
         ]
         if self.config.join is not None:
-            joining = serve_joining(self._joiner, self.config.join, self._upgrades, self._shared_joiner)
+            joining = serve_joining(
+                self._joiner, self.config.join, self._upgrades, self._shared_joiner, self._former_operators.before_join
+            )
             catching_up = keep_catching_up(self._upgrades, self._rollout, self._engine, lambda: self._joiner.removed)
             tasks += [asyncio.ensure_future(joining), asyncio.ensure_future(catching_up)]
         if (join := self.config.join) is not None and join.brokers:
@@ -418,7 +422,7 @@ class Controller:
         assert access is not None
         if gap_s := self.clock.clock.gap_s:
             access.on_clock_jump(gap_s)
-        self._health.access = access
+        self._health.access = self._former_operators.access = access
         http = self.config.http
         check_editor = CheckEditor(self._engine, self._checks, self.state.check_uptime, monotonic)
         app = create_app(
@@ -491,6 +495,7 @@ class Controller:
             self._follow_leader()
             self._tables.tick()
             self._check_listing.tick()
+            self._former_operators.tick()
             self._membership.tick(started)
             self._departures.tick(started)
             self._deliveries.save_if_changed()

@@ -377,6 +377,11 @@ class AccessManager:
     def accounts(self) -> Accounts:
         return self._accounts
 
+    def current_accounts(self) -> Accounts:
+        """Return the accounts, including a change that `vagus-controller users` has just made."""
+        self._reload_if_changed()
+        return self._accounts
+
     @property
     def own_users(self) -> tuple[str, ...]:
         """The users that this controller's settings file defines, and that other controllers cannot change."""

@@ -55,7 +55,14 @@ _BLOCK_BYTES: Final = 1 << 16
 class JoinSite:
     """The ASGI application that serves joining and upgrading nodes."""
 
-    def __init__(self, joiner: Joiner, upgrades: Upgrades | None = None, shared: SharedJoiner | None = None) -> None:
+    def __init__(
+        self,
+        joiner: Joiner,
+        upgrades: Upgrades | None = None,
+        shared: SharedJoiner | None = None,
+        before_join: Callable[[], None] = lambda: None,
+    ) -> None:
+        self._before_join = before_join
         self._joiner = joiner
         self._shared = shared
         self._upgrades = upgrades or Upgrades()
@@ -109,6 +116,7 @@ class JoinSite:
         method = scope["method"]
         if secret == UPGRADE_PATH:
             return 200, await self._upgrade_file(subpath)
+        self._before_join()
         if self._shared is not None and self._shared.has(secret):
             return await _handle_shared(self._shared, scope, secret, subpath, body)
         if method == "GET" and subpath == "":
@@ -220,7 +228,11 @@ async def _read_body(receive: Callable[..., Any]) -> bytes:
 
 
 async def serve_joining(
-    joiner: Joiner, join: JoinConfig, upgrades: Upgrades | None = None, shared: SharedJoiner | None = None
+    joiner: Joiner,
+    join: JoinConfig,
+    upgrades: Upgrades | None = None,
+    shared: SharedJoiner | None = None,
+    before_join: Callable[[], None] = lambda: None,
 ) -> None:
     """Serve the join site until cancelled. Raises `OSError` if it cannot listen.
 
@@ -230,7 +242,7 @@ async def serve_joining(
         if await asyncio.to_thread(Path(join.certificate_file).exists):
             break
         await asyncio.sleep(_CERTIFICATE_POLL_S)
-    site = JoinSite(joiner, upgrades, shared)
+    site = JoinSite(joiner, upgrades, shared, before_join)
     listener = listen("new nodes", "join", join.host, join.port)
     await serve_until_cancelled(
         site,

@@ -253,6 +253,18 @@ class Joiner(TableStore):
         self._save(registry.remove(self._registry, name))
         self._audit(who, "remove node", name, "its broker password is revoked, and the other nodes drop it as a peer")
 
+    def open_invitations(self) -> list[RegistryEntry]:
+        """Return the entries whose line is unused and has not expired."""
+        now, nodes = self._clock(), self._registry.nodes if self.is_loaded else ()
+        return [entry for entry in nodes if entry.line and _has_unused_line(entry) and entry.line.ends_at > now]
+
+    def end_line(self, entry: RegistryEntry, reason: str) -> None:
+        """Let the entry's line expire now. Raises `Refused`."""
+        assert entry.line is not None
+        ended = replace(entry, line=replace(entry.line, ends_at=self._clock()))
+        self._save(registry.with_entry(self._registry, ended))
+        self._audit("vagus", "revoke join line", entry.name, f"its unused line has ended, because {reason}")
+
     @property
     def node_list(self) -> registry.Registry:
         return self._registry

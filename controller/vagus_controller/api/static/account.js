@@ -101,7 +101,7 @@ const actions = {
   revoke: (id) => sure('Revoke this token', 'Programs that use it lose access immediately.', 'Revoke', () => call('DELETE', `/tokens/${encodeURIComponent(id)}`).then(drawTokens)),
   viewer: (name) => sure(`Make ${name} a viewer`, 'Viewers see everything and cannot change anything. This applies at once.', 'Make viewer', role(name, 'viewer')),
   operator: (name) => sure(`Make ${name} an operator`, 'An operator can move the fleet’s traffic and change users.', 'Make operator', role(name, 'operator')),
-  remove: (name) => sure(`Remove ${name}`, 'Their sessions and API tokens end at once.', 'Remove', () => call('DELETE', user(name)).then(drawUsers).then(drawTokens).then(drawDevices)),
+  remove: (name) => sure(`Remove ${name}`, 'Their sessions, API tokens and join lines end at once.', 'Remove', () => call('DELETE', user(name)).then(drawUsers).then(drawTokens).then(drawDevices)),
   password(name) {
     const input = h('input', { type: 'password', autocomplete: 'new-password', minlength: 10, maxlength: 200, required: true });
     ask({
