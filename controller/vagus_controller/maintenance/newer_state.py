@@ -69,6 +69,8 @@ def newer_files(backup: BackupFiles, restoring: Restoring, echo: Printer, *, is_
             echo(f"     {table.name} was unreadable, and is now as in the backup: repeat any later removal or change")
     if removed := [name for result in results for name in result.removed]:
         echo(f"     Removed since the backup, and not restored: {', '.join(removed)}")
+    if revived := [name for result in results for name in result.revived]:
+        echo(f"     Removed since the backup, and now notified again: {', '.join(revived)}")
     if newer := [name for result in results for name in result.newer]:
         echo(f"     Newer than the backup, and kept: {', '.join(newer)}")
     return {os.path.normpath(path): data for result in results for path, data in result.files.items()}

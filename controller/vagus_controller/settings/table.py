@@ -72,7 +72,8 @@ def keep_newer(restoring: Restoring) -> Restored:
     history = entries.with_stamps(history, merged.stamps, restoring.now_ms)
     in_use = {table.url_file for table in filter(None, (*additions.channels, heartbeat))}
     files = {Path(path): f"{url}\n".encode() for path, url in urls.items() if path in in_use}
-    return restored(files | {file.path: backup.encode(history)}, before, after)
+    revived = sorted(key for key, entry in wanted.items() if "channel" in entry and key not in local.entries)
+    return restored(files | {file.path: backup.encode(history)}, before, after)._replace(revived=revived)
 
 
 def _backed_up_urls(restoring: Restoring, additions: Additions) -> dict[str, str]:

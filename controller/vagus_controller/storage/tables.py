@@ -109,6 +109,8 @@ class Restored(NamedTuple):
     files: Mapping[Path, bytes] = {}
     removed: Sequence[str] = ()
     newer: Sequence[str] = ()
+    # The channels that were removed since the backup, and that get notifications again.
+    revived: Sequence[str] = ()
 
 
 def restored(files: Mapping[Path, bytes], backup: Mapping[str, object], result: Mapping[str, object]) -> Restored:

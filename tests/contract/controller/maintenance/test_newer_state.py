@@ -185,7 +185,9 @@ def test_restore_brings_back_settings_and_checks_also_on_a_standby(host: Host, t
     if is_old:
         host.as_release_0_9()
     removed_ms = host.checks().get("NAS").changed_ms
-    assert "kept: channel later, channel phone, check later" in host.restore()
+    output = host.restore()
+    assert "kept: channel later, channel phone, check later" in output
+    assert "notified again: channel mail\n" in output
     restored = make_settings_store(host.state)
     asyncio.run(standby.adopt("austin", asyncio.run(restored.export())))
     for each in (restored, standby):
