@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 import wording
-from contract.controller_process import JOIN_SETTINGS, ControllerProcess
+from contract.controller_process import JOIN_SETTINGS, TOKEN, ControllerProcess
 from unit.controller.history.archive_harness import START, ArchiveHarness, ChartDatabaseFile, _no_write_pauses
 from unit.controller.history.store_harness import DatabaseFile, StoreOpener, event, fill_disk, opened, save_state
 from vagus_controller.api.auth import load_token
@@ -130,7 +130,8 @@ def test_expired_install_command_is_removed_once_a_full_disk_has_space_again(sma
     registry_file.save(
         small_disk, Registry(nodes=(RegistryEntry(name="tokyo", line=JoinLine(secret="0" * 64, ends_at=1.0)),))
     )
-    load_token(str(small_disk / "token"))
+    (small_disk / "token").touch(0o600)
+    (small_disk / "token").write_text(TOKEN)
     fill_disk(small_disk / "ballast")
     with Mosquitto() as broker:
         controller = ControllerProcess(broker, tmp_path, small_disk)
