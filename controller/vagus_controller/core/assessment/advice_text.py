@@ -29,7 +29,9 @@ _LIVENESS: Final[dict[str, str]] = {
     LivenessState.OFFLINE: "On {node}, run `sudo systemctl start vagus-agent`, unless you stopped it on purpose.",
     LivenessState.CUT_OFF: _AGENT_LOG,
     LivenessState.UNKNOWN: f"Check the power and {{network}} of {{place}}. {_AGENT_LOG}",
-    LivenessState.REBOOTED: "Check the power supply of {node}. `sudo journalctl -b -1 -e` there shows its last log.",
+    LivenessState.REBOOTED: (
+        "Check the power supply of {place}. On {node}, `sudo journalctl -b -1 -e` shows the last log."
+    ),
 }
 
 

@@ -151,8 +151,7 @@ def _recovery(
     elif view.went_quiet:
         lines = [repeats_text.stayed_away(EPISODE_S)]
     elif view.crashed:
-        node = view.crashed[0]
-        lines = [f"To do: {advice.liveness('rebooted', node_label(node), node)}"]
+        lines = [f"To do: {advice.liveness('rebooted', join_limited(node_labels(view.crashed)), view.crashed[0])}"]
     # "Tailscale on x has recovered" already says what was wrong. "x is back" does not.
     is_obvious = view.cause.kind in ("link", "load") and view.recovered and view.worst is not Severity.CRITICAL
     problem = view.title if changes.missed else changes.alert_title
@@ -325,8 +324,9 @@ def _sentences(view: IncidentReport, *clauses: str) -> str:
 
 
 def _faults(faults: Sequence[IncidentFault]) -> Iterator[str]:
-    """Describe each fault in a clause. Links with the same problem share one clause."""
+    """Describe each fault in a clause. Links or pairs with the same problem share one clause."""
     links = Counter((parse_link(each.subject)[1], link_problem(each.state)) for each in faults if each.kind == "link")
+    stuck = len(subjects(faults, "stuck", "stuck"))
     for fault in faults:
         cause = own_cause((fault.kind, fault.subject))
         if fault.kind == "quorum":
@@ -335,6 +335,8 @@ def _faults(faults: Sequence[IncidentFault]) -> Iterator[str]:
             yield fault.facts.brief
         elif fault.kind == "link" and (pairs := links[cause.path, link_problem(fault.state)]) > 1:
             yield f"{path_name(cause.path)} {link_problem(fault.state)} for {pairs} pairs"
+        elif (fault.kind, fault.state) == ("stuck", "stuck") and stuck > 1:
+            yield f"the traffic of {stuck} pairs cannot fail over"
         else:
             yield describe_cause(cause, fault.state, 1, None)
 
