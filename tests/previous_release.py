@@ -13,7 +13,8 @@ VERSION: Final = "0.9.0"
 COMMIT: Final = "20bca15b10c0"
 # The last release that kept no second copies of its files.
 COMMIT_0_7: Final = "d3aa7b5ba64c"
-_PACKAGES: Final = ("agent", "controller", "install", "protocol", "runtime")
+# The lab drives a release through its internals, so each release runs with its own.
+_PACKAGES: Final = ("agent", "controller", "install", "protocol", "runtime", "lab")
 
 
 def extract(tree: Path, commit: str = COMMIT) -> Path:
