@@ -181,7 +181,9 @@ def test_vagusctl_tries_a_check_before_it_saves(home: GallerySite) -> None:
     assert "not saved" in ctl("change router --no-self-signed")
     assert ctl("change router --name 'Main router' --public") == "Main router changed"
     home.advance(20)
-    assert re.search(r"Main router up \S+ ms 100 % pi-3 https://192.168.1.1 public SSH down .* refused", ctl(""))
+    assert re.search(
+        r"Main router up \S+ ms 100 % over \d+ s pi-3 https://192.168.1.1 public SSH down .* refused", ctl("")
+    )
 
     home.fleet.power_off("pi-3")
     home.advance(60)
