@@ -7,6 +7,7 @@ links are only modelled here, which keeps that search short.
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable, Sequence
 from dataclasses import replace
 from ipaddress import ip_network
@@ -23,7 +24,7 @@ from vagus_agent.routing import layout, steering
 from vagus_controller.core.detect.link import ends, evaluation, status
 from vagus_controller.core.failover import agent_moves, damping, guards, pauses, permits, policy, windows
 from vagus_controller.core.fleet import fleet
-from vagus_controller.core.incidents import correlation, incident, lifecycle, scopes
+from vagus_controller.core.incidents import causes, incident, lifecycle, scopes
 from vagus_controller.core.leader import leadership, predecessor
 from vagus_controller.core.moves import drills, transaction
 from vagus_controller.core.notifications.news import ChannelNews
@@ -298,22 +299,7 @@ def _never_resolves_incidents(patch: pytest.MonkeyPatch) -> None:
 
 def _keeps_trouble_in_two_incidents(patch: pytest.MonkeyPatch) -> None:
     """Keep a problem in its old incident when the problem moves to another incident, so that it appears in both."""
-    move = correlation.Correlation._move
-
-    def mutant(
-        self: correlation.Correlation,
-        trouble: scopes.Trouble,
-        target: incident.Incident,
-        at: float,
-        *,
-        belonged: bool = False,
-    ) -> None:
-        source = self.incident_for(trouble.key)
-        move(self, trouble, target, at, belonged=belonged)
-        if source is not None:
-            source.troubles[trouble.key] = trouble
-
-    patch.setattr(correlation.Correlation, "_move", mutant)
+    patch.setattr(incident.Incident, "remove_trouble", lambda *_, belonged: None)
 
 
 def _forgets_sent_notifications(patch: pytest.MonkeyPatch) -> None:
@@ -328,7 +314,7 @@ def _forgets_sent_notifications(patch: pytest.MonkeyPatch) -> None:
 
 def _hides_a_fault_in_an_old_incident(patch: pytest.MonkeyPatch) -> None:
     """Hide a new link failure in the incident of an earlier node failure, so that nobody is notified of it."""
-    patch.setattr(incident.Incident, "orphans", lambda _: [])
+    patch.setattr(causes, "_grace_s", lambda _: math.inf)
 
 
 def _sends_no_update(patch: pytest.MonkeyPatch) -> None:
@@ -347,7 +333,7 @@ def _blames_the_other_path(patch: pytest.MonkeyPatch) -> None:
         other = {settings.PATHS[0]: settings.PATHS[1], settings.PATHS[1]: settings.PATHS[0]}
         return cause._replace(path=other.get(cause.path, ""))
 
-    patch.setattr(correlation, "own_cause", mutant)
+    patch.setattr(causes, "own_cause", mutant)
 
 
 MUTANTS: tuple[tuple[str, Patch, int], ...] = (

@@ -331,7 +331,7 @@ class Engine:
         }
         if changed:
             self.machines.reword()
-            self.incidents.tracker.on_profiles_changed(changed, self._last_call_at)
+            self.incidents.tracker.on_profiles_changed(changed)
         self.rosters.peers.on_profiles_changed()
 
     def set_mutes(self, mutes: tuple[Mute, ...]) -> None:

@@ -72,7 +72,7 @@ def node_faults(fleet: FleetView, node: NodeView) -> list[FaultLines]:
         describe_fault(fleet, fault, node.name)
         for fault in fleet.faults
         if (node.name in fault.nodes or fault.kind == "controller" or (fault.dormant and fault.incident in dormant))
-        and not any(_is_same(fault, node.name, own) for own in health)
+        and not any(_is_same(fault, own) for own in health)
     ]
     entries += (describe_health(fleet, node, own) for own in health)
     return sorted(entries, key=lambda entry: -rank(entry.severity or Severity.OK))
@@ -117,12 +117,9 @@ def _machine_of(fault: FaultView) -> str:
     return fault.nodes[0] if is_own and len(fault.nodes) == 1 else ""
 
 
-def _is_same(fault: FaultView, node: str, own: HealthFaultView) -> bool:
-    # A line that many machines share has the title of none of them, but the advice of each.
-    if fault.kind == "machine" and fault.advice_by_node.get(node) == own.advice:
-        return True
+def _is_same(fault: FaultView, own: HealthFaultView) -> bool:
     shares_incident = own.incident is not None and own.incident == fault.incident
-    return fault.kind in ("machine", "incident") and (fault.title.lower() == own.title.lower() or shares_incident)
+    return own.id in fault.health_ids or (fault.kind in ("machine", "incident") and shares_incident)
 
 
 def _history(fleet: FleetView, fault: FaultView | HealthFaultView) -> str:

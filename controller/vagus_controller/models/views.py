@@ -71,6 +71,8 @@ class HealthFaultView(View, frozen=True, kw_only=True):
 
     `rule` is the name of the health rule that would ignore just this fault. For an ignored fault, it names the rule
     that does so.
+
+    `id` identifies the fault within the fleet.
     """
 
     code: str
@@ -83,6 +85,7 @@ class HealthFaultView(View, frozen=True, kw_only=True):
     since_s: float | None = None
     incident: int | None = None
     rule: str = ""
+    id: str = ""
 
 
 class DormantFaultView(View, frozen=True, kw_only=True):
@@ -532,6 +535,7 @@ class FaultView(View, frozen=True, kw_only=True):
     incident, once there is one. If several nodes share the fault, `advice_by_node` has each node's own advice.
 
     `dormant` is true for a recurring fault between two occurrences. Its `nodes` are then empty, because they work now.
+    `health_ids` has the `id` of each entry in the nodes' `health` that this fault stands for.
     """
 
     kind: FaultKind
@@ -549,6 +553,7 @@ class FaultView(View, frozen=True, kw_only=True):
     incident: int | None = None
     advice_by_node: dict[str, str] = field(default_factory=dict)
     dormant: bool = False
+    health_ids: tuple[str, ...] = ()
 
 
 class AvailabilitySlot(View, frozen=True, kw_only=True):

@@ -37,6 +37,7 @@ class FaultDraft(NamedTuple):
     incident: IncidentBrief | None = None
     # Each node's own advice, if several nodes share the line.
     advice_by_node: Mapping[str, str] = {}
+    health_ids: tuple[str, ...] = ()
 
     @property
     def severity(self) -> Severity:

@@ -11,8 +11,7 @@ from collections.abc import Container, Iterable, Iterator, Sequence
 from typing import Final
 
 from vagus_controller.core.assessment.conditions import KUBERNETES_KINDS
-from vagus_controller.core.assessment.places import has_failed
-from vagus_controller.core.assessment.problem import ALERTING, FleetProblem
+from vagus_controller.core.assessment.problem import ALERTING, FleetProblem, parse_link
 from vagus_controller.core.detect.kubernetes import text as kubernetes
 from vagus_controller.core.detect.liveness.facts import LivenessState
 from vagus_controller.core.detect.machine import text as machine_text
@@ -84,8 +83,8 @@ def _problems(engine: Engine, kind: str, subjects: Iterable[str]) -> list[FleetP
     return list(filter(None, (engine.assessment.problems.get((kind, subject)) for subject in subjects)))
 
 
-def _incidents(engine: Engine, fault: FaultDraft) -> Iterator[int]:
-    return filter(None, (engine.incidents.tracker.incident_of(problem.key) for problem in fault.problems))
+def _incidents(engine: Engine, problems: Iterable[FleetProblem]) -> Iterator[int]:
+    return filter(None, (engine.incidents.tracker.incident_of(problem.key) for problem in problems))
 
 
 def _worst_first(drafts: list[FaultDraft]) -> list[FaultDraft]:
@@ -93,8 +92,10 @@ def _worst_first(drafts: list[FaultDraft]) -> list[FaultDraft]:
 
 
 def _view(engine: Engine, fault: FaultDraft, now: float, acknowledged: Container[int] = ()) -> FaultView:
+    # A line about one path also has the problems of a cut-off pair's other path, which may have another cause.
+    on_path = [each for each in fault.problems if fault.path and parse_link(each.key[1])[1] == fault.path]
     # A line with several incidents counts as acknowledged only if all of them are.
-    incident = min(_incidents(engine, fault), key=acknowledged.__contains__, default=None)
+    incident = min(_incidents(engine, on_path or fault.problems), key=acknowledged.__contains__, default=None)
     return FaultView(
         kind=fault.kind,
         severity=fault.severity,
@@ -111,6 +112,7 @@ def _view(engine: Engine, fault: FaultDraft, now: float, acknowledged: Container
         incident=fault.incident.id if fault.incident else incident,
         advice_by_node=dict(fault.advice_by_node) if len(fault.nodes) > 1 else {},
         dormant=fault.incident is not None and is_dormant(fault.incident),
+        health_ids=fault.health_ids,
     )
 
 
@@ -145,8 +147,8 @@ def _absent_nodes(engine: Engine, lost_relays: Counter[str]) -> Iterator[FaultDr
     if not absent:
         return
     sizes = Counter(map(site_of, engine.fleet.nodes))
-    counts = Counter(site_of(verdict.subject) for verdict in absent)
-    failed = {site for site, number in counts.items() if site and has_failed(number, sizes[site])}
+    causes = (engine.incidents.tracker.cause_of(verdict.key) for verdict in absent)
+    failed = {cause.target for cause in causes if cause is not None and cause.scope == "site"}
     for same in _by_state(absent):
         counts = Counter(site_of(verdict.subject) for verdict in same)
         sites = sorted(site for site in failed if counts[site] > 1)
@@ -191,10 +193,13 @@ def _machine_faults(engine: Engine, now: float) -> Iterator[FaultDraft]:
         yield _node_fault(engine, "load", same, text.load(same))._replace(advice_by_node=by_node)
     verdicts = current(each for node in sorted(engine.fleet.nodes) for each in engine.machines.verdicts(node))
     for same in _same_faults(verdicts) if engine.incidents.tracker.is_large_fleet else ([each] for each in verdicts):
-        nodes, problems = tuple(each.subject for each in same), _problems(engine, "machine", (x.key[1] for x in same))
+        nodes, ids = tuple(each.subject for each in same), tuple(each.key[1] for each in same)
         by_node = {x.subject: machine_text.advice(x.facts) for x in same if isinstance(x.facts, MachineFault)}
         since = min(each.since for each in same)
-        yield FaultDraft("machine", problems, text.machine(same), "node", nodes, nodes, since, advice_by_node=by_node)
+        draft = FaultDraft(
+            "machine", _problems(engine, "machine", ids), text.machine(same), "node", nodes, nodes, since
+        )
+        yield draft._replace(advice_by_node=by_node, health_ids=ids)
     if drift := list(engine.assessment.of_kind("drift")):
         nodes = tuple(problem.verdict.subject for problem in drift)
         wording = text.drift(nodes, drift[0].verdict)
@@ -249,7 +254,7 @@ def _with_incidents(
     engine: Engine, drafts: list[FaultDraft], incidents: Sequence[IncidentBrief], now: float
 ) -> list[FaultDraft]:
     """Add a line for each open incident that no line shows yet, such as a lossy link or a fault on a silent node."""
-    shown = {number for draft in drafts if draft.kind != "approval" for number in _incidents(engine, draft)}
+    shown = {number for draft in drafts if draft.kind != "approval" for number in _incidents(engine, draft.problems)}
     missing = (each for each in incidents if each.troubles and each.id not in shown)
     for brief in [each for each in missing if each.cause.state != "needs-approval"][:_MAX_INCIDENTS]:
         cause = brief.cause

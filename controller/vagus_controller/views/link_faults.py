@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 from collections import Counter, defaultdict
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from typing import Literal
 
 from vagus_controller.core.assessment import advice_text
-from vagus_controller.core.assessment.places import Group, Grouping, pair_by_pair
+from vagus_controller.core.assessment.places import MIN_SCOPE_SHARE, Place
 from vagus_controller.core.assessment.problem import ALERTING, FleetProblem, PairTraffic, parse_link
-from vagus_controller.core.detect.link.status import DEAD, UNUSABLE, Condition
+from vagus_controller.core.detect.link.status import ANSWERING, DEAD, UNUSABLE, Condition
 from vagus_controller.core.detect.link.tailnet_text import (
     check_relays,
     connect_pair,
@@ -29,6 +29,7 @@ from vagus_controller.models.phrases import sentence
 from vagus_controller.models.views import FaultKind
 from vagus_controller.views import faults_text as text
 from vagus_controller.views.fault_draft import FaultDraft, gone_nodes, members
+from vagus_controller.views.pair_groups import Group, Grouping, as_groups, pair_by_pair
 from vagus_protocol.messages import LinkState
 
 
@@ -48,8 +49,6 @@ class LinkFaults:
         self._troubles: dict[tuple[str, str], list[Pair]] = defaultdict(list)
         # The pairs that have no usable path.
         self._lost: set[Pair] = set()
-        # For each path, the pairs whose relay is offline.
-        self._without_relay: dict[str, set[Pair]] = defaultdict(set)
         self._explained: set[Pair] = set()
         # The pairs that the tailnet's access rules do not connect.
         self._hidden: list[Pair] = []
@@ -61,7 +60,6 @@ class LinkFaults:
                 self._problems[pair][path] = problem
             elif path and problem.cause is not None and problem.cause[1] not in pair:
                 self.lost_relays[problem.cause[1]] += 1
-                self._without_relay[path].add(pair)
                 self._explained.add(pair)
         for pair in dict.fromkeys((*engine.links.dead(), *engine.links.hindered())):
             self._classify(pair)
@@ -127,28 +125,60 @@ class LinkFaults:
             yield self._fault("single-path", (), wording, group)
 
     def _failures(self) -> Iterator[FaultDraft]:
-        """Yield one fault for each group of failing links with a common cause, such as one node or one site.
+        """Yield the failing links under the places that `core/incidents` blames for them, or else pair by pair."""
+        paths_of = self._engine.fleet.paths_of
+        troubles = defaultdict(list, {line: list(pairs) for line, pairs in self._troubles.items()})
+        cut_off, others = self._by_place(self._lost, "", Condition.DOWN)
+        for group in as_groups(cut_off, []):
+            yield self._link_fault(group, "", Condition.DOWN)
+        # The paths of such a pair may have different causes.
+        for pair in others:
+            for path in paths_of(pair):
+                troubles[path, Condition.DOWN].append(pair)
+        unplaced = set(others)
+        for (path, state), pairs in troubles.items():
+            by_place, rest = self._by_place(pairs, path, state)
+            unplaced -= {pair for own in by_place.values() for pair in own if paths_of(pair)[0] == path}
+            for group in as_groups(by_place, [pair for pair in rest if pair not in self._lost]):
+                yield self._link_fault(group, path, state)
+        if unplaced:
+            yield self._link_fault(pair_by_pair(sorted(unplaced)), "", Condition.DOWN)
 
-        Pairs that have lost every path are grouped first. If such a pair shares no cause with the others, it may join a
-        group of pairs whose primary path is down. Any pairs that are still left form one last fault.
+    def _by_place(self, pairs: Iterable[Pair], path: str, state: str) -> tuple[dict[Place, list[Pair]], list[Pair]]:
+        """Sort the pairs by the place that is blamed for `path`, or for all paths. Also return the other pairs.
+
+        A place stays blamed while it recovers. The pairs that are left do not stand for the whole place.
         """
-        groups, lost = self._grouping.groups, set(self._lost)
-        for group in groups(lost):
-            if group.scope != "pair":
-                lost -= set(group.pairs)
-                yield self._link_fault(group, "", Condition.DOWN)
-        for (path, state), pairs in self._troubles.items():
-            also = [pair for pair in lost if state == Condition.DOWN and self._engine.fleet.paths_of(pair)[0] == path]
-            explained = (self._lost | self._without_relay[path]).difference(pairs, also)
-            present = (pair for pair in explained if self._gone.isdisjoint(pair))
-            for group in groups([*pairs, *also], present):
-                if group.scope != "pair":
-                    lost -= set(group.pairs)
-                    yield self._link_fault(group, path, state)
-                elif own := [pair for pair in group.pairs if pair not in lost]:
-                    yield self._link_fault(pair_by_pair(own), path, state)
-        if lost:
-            yield self._link_fault(pair_by_pair(sorted(lost)), "", Condition.DOWN)
+        by_place: dict[Place, list[Pair]] = defaultdict(list)
+        others: list[Pair] = []
+        for pair in sorted(pairs):
+            places = {
+                self._blamed_place(pair, each) for each in ([path] if path else self._engine.fleet.paths_of(pair))
+            }
+            place = places.pop() if len(places) == 1 else None
+            (by_place[place] if place is not None else others).append(pair)
+        for place, own in list(by_place.items()):
+            if len(own) < MIN_SCOPE_SHARE * (len(own) + self._count_working(place, own, path, state)):
+                others += by_place.pop(place)
+        return by_place, others
+
+    def _blamed_place(self, pair: Pair, path: str) -> Place | None:
+        cause = self._engine.incidents.tracker.cause_of(("link", f"{pair[0]}--{pair[1]}/{path}"))
+        if cause is None or cause.scope == "pair" or cause.scope == "apart":
+            return None
+        is_blamed = cause.target in pair if cause.scope == "node" else cause.kind == "link"
+        return (cause.scope, cause.target) if is_blamed else None
+
+    def _count_working(self, place: Place, failing: list[Pair], path: str, state: str) -> int:
+        """Count the place's other pairs that are seen to be better off on `path`, or on any path."""
+        engine, working = self._engine, 0
+        for pair in set(self._grouping.members(place)).difference(failing):
+            links = (
+                engine.links.verdicts.get((pair, each)) for each in ([path] if path else engine.fleet.paths_of(pair))
+            )
+            answering = (each for each in links if each is not None and each.state in ANSWERING)
+            working += any(state == Condition.DOWN or each.severity not in ALERTING for each in answering)
+        return working
 
     def _failed_at(self, pair: Pair, paths: Sequence[str]) -> float:
         """Return the time at which the pair's links on `paths` failed.
@@ -189,7 +219,9 @@ class LinkFaults:
             wording = text.unreported(group.targets, len(group.pairs))
         elif not path and all(map(self._uses_blocked_path, group.pairs)):
             wording = text.only_blocked_path(group.scope, group.targets, wording.advice)
-        elif not path and not self._grouping.is_complete(group):
+        elif not path and any(
+            self._count_working((group.scope, each), group.pairs, "", state) for each in group.targets or [""]
+        ):
             wording = text.mostly_cut_off(group.scope, group.targets, wording)
         fault = self._fault("link", self._problems_of(group, path or None), wording, group)
         lost = any(

@@ -273,6 +273,7 @@ def _fault_view(engine: Engine, verdict: Verdict, now: float) -> HealthFaultView
         since_s=max(now - verdict.since, 0.0),
         incident=engine.incidents.tracker.incident_of(verdict.key),
         rule=rule_name(fault.variant, fault.subject),
+        id=verdict.key[1],
     )
 
 

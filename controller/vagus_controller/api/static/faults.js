@@ -77,10 +77,7 @@ export function inOrder(fleet, faults) {
  * Return the entry of `node.health` that describes the same fault as the fleet's `fault`, if there is one.
  * @param {Api.NodeView} node @param {Api.FaultView} fault
  */
-export function healthFaultOf({ name, health }, fault) {
+export function healthFaultOf({ health }, fault) {
   if (fault.kind !== 'machine' && fault.kind !== 'incident') return undefined;
-  // A line that many machines share has the title of none of them, but the advice of each.
-  const shared = fault.kind === 'machine' && health.find(({ advice }) => advice === fault.advice_by_node[name]);
-  if (shared) return shared;
-  return health.find(({ title }) => title.toLowerCase() === fault.title.toLowerCase()) ?? health.find(({ incident }) => incident !== null && incident === fault.incident);
+  return health.find(({ id }) => fault.health_ids.includes(id)) ?? health.find(({ incident }) => incident !== null && incident === fault.incident);
 }

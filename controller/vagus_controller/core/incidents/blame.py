@@ -1,69 +1,300 @@
-"""Checks whether an incident's links are still evidence against the place that it blames, such as a node.
+"""Finds the places that are to blame for several troubles at once, such as a node, a site or the fleet.
 
-The evidence changes without any recovery. A link may turn out to have failed because its other end died. Or a node that
-was off may return, and show that the blamed node can be reached after all.
+A place has failed when nearly all of its links or nodes have a trouble. Old troubles, troubles with another explanation
+and links that nobody measures count neither for nor against it. The place that explains the most troubles is chosen
+first, and in a tie the smallest one.
+
+A **new** blame needs troubles that began within `SIMULTANEOUS_S`. For links, it also needs:
+
+- evidence from both ends since each link failed, because a link also fails when an end dies. Only the blamed node or
+  site itself may be unheard: it is to blame either way, and its incident waits for its report,
+- at least two pairs, unless the place is a pair, and
+- for a node or a site, the same path working elsewhere.
+
+A **standing** blame lasts until working links contradict it. Its recovered links still count for it.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+import heapq
+from collections import Counter, defaultdict
+from collections.abc import Iterable
+from functools import cached_property
+from typing import Final
 
-from vagus_controller.core.assessment.places import has_failed
-from vagus_controller.core.assessment.problem import classify_verdict, parse_link
-from vagus_controller.core.detect.verdict import Verdict
-from vagus_controller.core.fleet.fleet import Fleet, Pair
-from vagus_controller.core.incidents.incident import Incident
-from vagus_controller.core.incidents.scopes import IncidentCause, Scopes, Trouble
+from vagus_controller.core.assessment.places import MIN_SCOPE_SHARE, has_failed
+from vagus_controller.core.assessment.problem import Key, classify_verdict, parse_link
+from vagus_controller.core.detect.link.status import ANSWERING, DEAD, UNUSABLE, Condition
+from vagus_controller.core.fleet.fleet import Pair
+from vagus_controller.core.incidents import partitions
+from vagus_controller.core.incidents.scopes import SIMULTANEOUS_S, IncidentCause, Trouble
+from vagus_controller.core.incidents.situation import Blame, FaultSituation
+from vagus_protocol.messages import LinkState
 
+_NARROWEST_FIRST: Final = ("pair", "node", "site", "fleet", "sites")
+# The links of one fault recover one by one. A link contradicts a blame once it has worked for `_WORKING_S`. The links
+# that are left `_RECOVERS_WITHIN_S` after the last recovery may have a fault of their own.
+_WORKING_S: Final = 10.0
+_RECOVERS_WITHIN_S: Final = 30.0
+# Links that fail within this many seconds may form a partition. A larger outage than `_MAX_PARTITION_LINKS` links is
+# soon recognised as that of a site or the fleet.
+_PARTITION_WINDOW_S: Final = 60.0
+_MAX_PARTITION_LINKS: Final = 200
 
-def blames_a_place(cause: IncidentCause) -> bool:
-    return cause.kind == "link" and cause.scope not in ("pair", "apart")
-
-
-def rests_on_one_pair(incident: Incident, moved_out: Iterable[Trouble], fleet: Fleet) -> bool:
-    """Return whether the fault could as well be at the other end of the incident's only pair.
-
-    A link that has moved to the incident of a silent node remains evidence, if it failed while both ends reported.
-    """
-    earlier = (each for each in moved_out if each.because == "silent node" and _was_seen_by_both_ends(each, fleet))
-    causes = list(filter(incident.is_cause, (*incident.troubles.values(), *earlier)))
-    return len(_pairs(causes)) < 2 and not any(each.is_diagnosed_on(incident.cause.target) for each in causes)
-
-
-def _was_seen_by_both_ends(link: Trouble, fleet: Fleet) -> bool:
-    ends = map(fleet.nodes.get, parse_link(link.key[1])[0])
-    return all(end is not None and end.report_at is not None and end.report_at > link.detected_at for end in ends)
-
-
-def is_contradicted(incident: Incident, scopes: Scopes, verdicts: Mapping[tuple[Pair, str], Verdict]) -> bool:
-    """Return whether too many links of the blamed place work, not counting those that have recovered from its fault."""
-    cause, causes = incident.cause, filter(incident.is_cause, incident.troubles.values())
-    own = [each for each in causes if each.ended_at is None or each.because != "silent node"]
-    failed = sum(cause in each.counted or each.ended_at is not None for each in own)
-    if scopes.is_covered_by(cause, failed) or any(each.is_diagnosed_on(cause.target) for each in own):
-        return False
-    keys = {each.key for each in own}
-    others = (each for each in map(verdicts.get, scopes.links(cause)) if each and each.key not in keys)
-    working = sum(classify_verdict(each) == "good" for each in others)
-    return working > 0 and not has_failed(failed, failed + working)
+# Orders the places. The lowest is the best.
+_Rank = tuple[int, bool, int, bool, bool]
 
 
-def cause_for_pairs(links: list[Trouble]) -> IncidentCause | None:
-    """Return a cause that names exactly the pairs of `links`, or None if they have no node in common."""
-    pairs, path = _pairs(links), only_path(links)
-    if len(pairs) == 1:
-        return IncidentCause("link", "pair", "--".join(pairs[0]), path)
-    if not (common := set(pairs[0]).intersection(*pairs)):
+def find(situation: FaultSituation, roots: list[Trouble], lingering: list[Trouble]) -> dict[Key, IncidentCause]:
+    """Return the place of each trouble that shares one. `lingering` troubles can join a place, but are no evidence."""
+    return _Places(situation, roots, lingering).find() if roots else {}
+
+
+class _Places:
+    def __init__(self, situation: FaultSituation, roots: list[Trouble], lingering: list[Trouble]) -> None:
+        self._situation, self._scopes = situation, situation.scopes
+        self._roots = roots
+        self._lingering = set(lingering)
+        self._found: dict[Key, IncidentCause] = {}
+        self._members: dict[IncidentCause, list[Trouble]] = defaultdict(list)
+        for trouble in (*roots, *lingering):
+            for scope in trouble.scopes:
+                self._members[scope].append(trouble)
+        # The standing blames that no longer hold. Their troubles count as new.
+        self._lapsed: set[IncidentCause] = set()
+
+    def find(self) -> dict[Key, IncidentCause]:
+        self._cover()
+        left = filter(None, (self._blame_on(each) for each in self._roots if each.key not in self._found))
+        self._lapsed = {blame.cause for blame in left if blame.cause in self._members and blame.cause.scope != "pair"}
+        if self._lapsed:
+            self._cover()
+        self._find_partitions([each for each in self._roots if each.key[0] == "link" and self._is_narrow(each)])
+        return self._found
+
+    def _cover(self) -> None:
+        """Choose places, best first. A place can only lose troubles to a better one, so it is ranked again lazily."""
+        queue: list[tuple[_Rank, IncidentCause]] = [
+            ((-len(members), False, 0, False, False), place)
+            for place, members in self._members.items()
+            if len(members) > 1 or place in self._situation.blames
+        ]
+        heapq.heapify(queue)
+        while queue:
+            expected, place = heapq.heappop(queue)
+            if (judged := self._judge(place)) is None:
+                continue
+            rank, explained = judged
+            if rank > expected:
+                heapq.heappush(queue, (rank, place))
+            else:
+                self._found |= {each.key: place for each in explained}
+
+    def _judge(self, place: IncidentCause) -> tuple[_Rank, list[Trouble]] | None:
+        """Return the place's rank and the troubles that it explains, or None if the evidence does not single it out."""
+        left = [each for each in self._members[place] if each.key not in self._found]
+        if not left:
+            return None
+        has_failed_now = has_failed(self._failing[place], self._scopes.size(place) - self._unseen(place))
+        blame = self._standing(place)
+        if not (has_failed_now or blame):
+            return None
+        own = [each for each in left if self._is_under(each, place)]
+        others = [each for each in left if has_failed_now and self._can_join(each, place)]
+        explained = [*own, *others]
+        if blame is not None and (own or others) and self._is_sustained(blame, explained):
+            is_left_over = not has_failed_now and self._has_stopped_recovering(blame)
+            if is_left_over and self._has_ended_for_cluster(blame):
+                return None
+            return (-len(explained), is_left_over, _size_rank(place) * is_left_over, False, not place.path), explained
+        if place.scope in ("pair", "node"):
+            explained = [each for each in explained if each not in self._lingering]
+        if has_failed_now and self._is_proven(place, explained):
+            return (-len(explained), True, _size_rank(place), True, not place.path), explained
         return None
-    peers = sorted({node for pair in pairs for node in pair} - common)
-    return IncidentCause("link", "apart", f"{common.pop()}--{','.join(peers)}", path)
+
+    # --- which troubles a place can explain --------------------------------------------------------------------------
+
+    def _blame_on(self, trouble: Trouble) -> Blame | None:
+        """Return the blame of which the trouble is a root."""
+        return self._situation.blame_of[trouble.key] if self._situation.is_root(trouble) else None
+
+    def _is_under(self, trouble: Trouble, place: IncidentCause) -> bool:
+        blame = self._blame_on(trouble)
+        return (
+            blame is not None and blame.cause == place and (not trouble.rated.isolated or self._admits(place, trouble))
+        )
+
+    def _can_join(self, trouble: Trouble, place: IncidentCause) -> bool:
+        blame = self._blame_on(trouble)
+        if blame is None or blame.cause in self._lapsed:
+            return self._admits(place, trouble)
+        if blame.cause == place:
+            return False
+        # A link that is known evidence about one node must not backdate a new fault of its other end.
+        if blame.is_announced and blame.cause.scope == place.scope == "node" and blame.cause.target != place.target:
+            return place.target in trouble.rated.isolated and blame.cause.target not in trouble.rated.isolated
+        is_recent = self._situation.now - trouble.began <= SIMULTANEOUS_S
+        is_left_over = blame.cause.scope != "pair" and self._has_stopped_recovering(blame)
+        standing = self._standing(place)
+        is_later = standing is not None and (bool(blame.recovered) or standing.since <= trouble.began)
+        return (is_recent or is_left_over or is_later) and self._admits(place, trouble)
+
+    def _admits(self, place: IncidentCause, trouble: Trouble) -> bool:
+        """Return false if monitored nodes would put the blame for the trouble in the wrong place.
+
+        An isolated node's links say nothing about its witnesses. And however many monitored nodes fail, a site or the
+        fleet explains a trouble of the cluster only if it has failed for the cluster too.
+        """
+        scopes, isolated = self._scopes, trouble.rated.isolated
+        if isolated and place.scope in ("node", "site"):
+            return any(scopes.contains(place, node) for node in isolated)
+        if not (size := scopes.cluster_share(place)):
+            return True
+        has_cluster_failed = self._failing_in_cluster[place] >= MIN_SCOPE_SHARE * size
+        return not has_cluster_failed if isolated else has_cluster_failed or not scopes.concerns_cluster(trouble)
+
+    # --- new blames --------------------------------------------------------------------------------------------------
+
+    def _is_proven(self, place: IncidentCause, troubles: list[Trouble]) -> bool:
+        evidence = [each for each in troubles if place in each.counted and each not in self._lingering]
+        if place.kind != "link" or place.scope == "pair":
+            return len(evidence) > 1
+        links = [each for each in evidence if self._is_confirmed(each, place)]
+        pairs_by_path = Counter(parse_link(each.subject)[1] for each in links)
+        if max(pairs_by_path.values(), default=0) < 2 or (not place.path and len(pairs_by_path) < 2):
+            return False
+        working = self._scopes.size(place) - self._unseen(place) - self._failing[place]
+        if place.scope == "node":
+            # A link that outlived the others has shown that the node could still be reached.
+            last = max(each.began for each in links) + _RECOVERS_WITHIN_S
+            own = self._situation.links_of(self._situation.fleet.pairs_of(place.target), place.path)
+            working += sum(each.began > last for each in set(own).difference(evidence))
+        if not has_failed(len(links), len(links) + working):
+            return False
+        if place.scope not in ("node", "site") or any(each.is_diagnosed_on(place.target) for each in links):
+            return True
+        are_dead = all(each.state in DEAD for each in links)
+        return all(self._works_elsewhere(place, path, are_dead=are_dead) for path in pairs_by_path)
+
+    def _is_confirmed(self, link: Trouble, place: IncidentCause) -> bool:
+        """Return whether the link is seen to fail now, and no end outside the place can have died unnoticed."""
+        situation, (pair, path) = self._situation, parse_link(link.subject)
+        if not link.measured or link.state not in (Condition.DOWN, Condition.DIRECT_BUT_DEAD):
+            return link.measured
+        for node, peer in (pair, pair[::-1]):
+            state, seen = situation.fleet.nodes.get(node), situation.fleet.link(node, peer, path)
+            # If the node is known to be silent, its silence does not explain this link.
+            if state is None or ("liveness", node) in situation.troubles or self._scopes.contains(place, node):
+                continue
+            has_seen_it = seen is not None and seen.link.state is LinkState.DOWN
+            if not (has_seen_it or (state.report_at is not None and state.report_at > link.began)):
+                situation.valid_until = situation.now
+                return False
+        return True
+
+    def _works_elsewhere(self, place: IncidentCause, path: str, *, are_dead: bool) -> bool:
+        """Return whether `path` works for a pair outside the place. For a site, only another site's line counts."""
+        fleet = self._situation.fleet
+        for (pair, own), verdict in self._situation.failover.links.verdicts.items():
+            if own == path and verdict.state in ANSWERING and (are_dead or classify_verdict(verdict) == "good"):
+                if place.scope == "node" and place.target not in pair:
+                    return True
+                sites = tuple(map(fleet.site_of, pair))
+                if place.scope == "site" and place.target not in sites and self._scopes.is_evidence(pair):
+                    return True
+        return False
+
+    # --- standing blames ---------------------------------------------------------------------------------------------
+
+    def _standing(self, place: IncidentCause) -> Blame | None:
+        """Return the blame on a place. Until operators see it, it must prove itself again, unless it is recovering."""
+        blame = self._situation.blames.get(place)
+        is_standing = blame is not None and (blame.is_announced or bool(blame.recovered))
+        return blame if is_standing and place not in self._lapsed else None
+
+    def _is_sustained(self, blame: Blame, troubles: list[Trouble]) -> bool:
+        situation, place = self._situation, blame.cause
+        if place.kind != "link":
+            return True
+        restored = (each for each in blame.roots if each.verdict is None)
+        links = {each.key: each for each in (*blame.recovered, *restored, *troubles) if place in each.counted}
+        if not place.path and len({parse_link(key[1])[1] for key in links}) < 2:
+            return False
+        if place.scope == "pair" or any(each.is_diagnosed_on(place.target) for each in troubles):
+            return True
+        if has_failed(len(links), self._scopes.size(place)):
+            return True
+        verdicts = filter(None, map(situation.failover.links.verdicts.get, self._scopes.links(place)))
+        good = (each for each in verdicts if each.key not in links and classify_verdict(each) == "good")
+        working = sum(not situation.is_before(each.since + _WORKING_S) for each in good)
+        return not working or has_failed(len(links), len(links) + working)
+
+    def _has_stopped_recovering(self, blame: Blame) -> bool:
+        """Return whether some links of a place have recovered, and the others have had time to follow."""
+        has_recovered = blame.cause.kind == "link" and any(each.ending is None for each in blame.recovered)
+        return has_recovered and not self._situation.is_before(blame.recovered_at + _RECOVERS_WITHIN_S)
+
+    def _has_ended_for_cluster(self, blame: Blame) -> bool:
+        """Return whether a fault of the cluster has left only links of monitored nodes behind."""
+        concerns_cluster = self._scopes.concerns_cluster
+        return any(map(concerns_cluster, blame.recovered)) and not any(map(concerns_cluster, blame.roots))
+
+    # --- partitions --------------------------------------------------------------------------------------------------
+
+    def _is_narrow(self, link: Trouble) -> bool:
+        return link.key not in self._found or self._found[link.key].scope == "pair"
+
+    def _find_partitions(self, links: list[Trouble]) -> None:
+        """Blame the network between groups of nodes. A new partition must explain more than a standing one."""
+        situation = self._situation
+        for place in sorted(each for each in situation.blames if each.scope == "apart"):
+            joining = (each for each in links if self._blame_on(each) is None or self._is_under(each, place))
+            self._found |= {each.key: place for each in joining if place.separates(each.key)}
+        groups = defaultdict(list)
+        for link in links:
+            groups[self._found.get(link.key) or link.key].append(link)
+        dead = {each.key: group for group in groups.values() if any(map(self._is_new, group)) for each in group}
+        if not 1 < len(dead) <= _MAX_PARTITION_LINKS:
+            return
+        confirmed = [key for key in dead if situation.troubles[key].measured]
+        taken: set[Key] = set()
+        for place, keys in partitions.find_partitions(situation.fleet, confirmed, self._is_connected):
+            if taken.isdisjoint(keys) and len(keys) > max(len(dead[key]) for key in keys):
+                self._found |= dict.fromkeys(keys, place)
+                taken.update(keys)
+
+    def _is_new(self, link: Trouble) -> bool:
+        blame = self._blame_on(link)
+        return blame is None or blame.cause in self._lapsed or self._situation.now - link.began <= _PARTITION_WINDOW_S
+
+    def _is_connected(self, pair: Pair, path: str) -> bool:
+        """Return whether the pair's ends can reach each other over `path`, or over any path if `path` is ""."""
+        unusable = sum(each.state in UNUSABLE for each in self._situation.links_of([pair], path))
+        return unusable < (1 if path else len(self._situation.fleet.paths_of(pair)))
+
+    # --- counts ------------------------------------------------------------------------------------------------------
+
+    @cached_property
+    def _failing(self) -> Counter[IncidentCause]:
+        return _count(self._situation.troubles.values())
+
+    @cached_property
+    def _failing_in_cluster(self) -> Counter[IncidentCause]:
+        return _count(filter(self._scopes.concerns_cluster, self._situation.troubles.values()))
+
+    def _unseen(self, place: IncidentCause) -> int:
+        return self._unseen_links[place] if place.kind == "link" and place.scope != "pair" else 0
+
+    @cached_property
+    def _unseen_links(self) -> Counter[IncidentCause]:
+        keys = (("link", f"{a}--{b}/{path}") for (a, b), path in self._situation.failover.links.unseen)
+        return Counter(each for key in keys if key not in self._situation.troubles for each in self._scopes.of(key)[1])
 
 
-def only_path(links: Iterable[Trouble]) -> str:
-    """Return the path that all `links` are on, or ""."""
-    paths = {parse_link(each.key[1])[1] for each in links}
-    return paths.pop() if len(paths) == 1 else ""
+def _size_rank(place: IncidentCause) -> int:
+    return _NARROWEST_FIRST.index(place.scope)
 
 
-def _pairs(links: Iterable[Trouble]) -> list[Pair]:
-    return sorted({parse_link(each.key[1])[0] for each in links})
+def _count(troubles: Iterable[Trouble]) -> Counter[IncidentCause]:
+    return Counter(place for each in troubles for place in each.counted)

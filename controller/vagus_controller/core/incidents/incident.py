@@ -242,35 +242,6 @@ class Incident:
             return trouble.key[0] in ("machine", "kubelet")
         return self.cause in trouble.scopes or own_cause(trouble.key) == self.cause
 
-    def no_longer_explains(self, trouble: Trouble) -> bool:
-        """Return whether this incident is about a node outage that is over, and so cannot be the cause of `trouble`."""
-        return self.cause.kind == "liveness" and not (
-            self.is_cause(trouble) or any(map(self.is_cause, self.active_troubles()))
-        )
-
-    def orphans(self) -> list[Trouble]:
-        """Return the problems that continue although their cause has ended."""
-        active = self.active_troubles()
-        if not any(map(self.is_cause, active)):
-            return active
-        if self.cause.kind != "liveness":
-            return []
-        silent = {trouble.key[1] for trouble in active if trouble.key[0] == "liveness"}
-        return [
-            trouble
-            for trouble in active
-            if trouble.nodes and silent.isdisjoint((*trouble.nodes, *machine_causes.lost_nodes(trouble)))
-        ]
-
-    def recovered_at(self) -> float:
-        """Return when the root cause ended. For a root cause with several problems, return the latest end time."""
-        ends = (
-            trouble.ended_at
-            for trouble in self.troubles.values()
-            if trouble.ended_at is not None and self.is_cause(trouble)
-        )
-        return max(ends, default=self.since)
-
     @property
     def is_harmless(self) -> bool:
         return self.cause.kind == "load" and all(kind in ("load", "machine") for kind, _ in self.troubles)
@@ -468,15 +439,6 @@ class Incident:
         record.recurring = record.recurring or (past.is_open and previous.recurring)
         if previous.state != "resolved":
             self.inherit_acknowledgement(past)
-
-    def narrow(self, cause: IncidentCause) -> None:
-        """Replace the incident's cause with one that covers fewer nodes or links, such as a pair instead of a site.
-
-        The saved worst state and title describe the old cause, so they are cleared.
-        """
-        self.record.cause = cause
-        self.record.peak, self.record.peak_title, self.record.most = (0, 0, 0), "", 0
-        self.changed = True
 
     def adopt_steps(self, other: Incident) -> None:
         """Take over the queued timeline entries of `other`, which is merged into this incident before it got an ID."""

@@ -2,7 +2,8 @@
 
 The detectors judge each node, each link and the etcd quorum. Each judgement is a verdict. A bad verdict starts a
 `Trouble` (`scopes.py`), which is the record of one ongoing problem. Every active problem belongs to exactly one
-incident. `correlation.py` chooses the incident. The problem's severity and impact come from `core/assessment`.
+incident. `causes.py` finds its cause, and `correlation.py` the incident. The problem's severity and impact come from
+`core/assessment`.
 
 A cause is often detected later than its consequences. For example, a silent node counts as down after 10 s, but its
 links count as dead 9 s earlier. A new incident therefore stays hidden at first. The incident is "announced" (gets an ID
@@ -52,6 +53,7 @@ from vagus_controller.core.failover.policy import FailoverPolicy
 from vagus_controller.core.fleet.fleet import Fleet, Pair
 from vagus_controller.core.fleet.mesh import SMALL_FLEET_NODES
 from vagus_controller.core.incidents import acknowledgement, endings, incident_text, restarts, timeline_text
+from vagus_controller.core.incidents.causes import CHURN_S, LINGERS_S, SETTLE_S
 from vagus_controller.core.incidents.correlation import Correlation
 from vagus_controller.core.incidents.dormancy import Dormancy, has_open_cause
 from vagus_controller.core.incidents.incident import Incident, IncidentState
@@ -74,11 +76,8 @@ from vagus_controller.models.records import (
 )
 from vagus_protocol.json_text import from_json
 from vagus_protocol.machine.checks import THRESHOLDS
-from vagus_protocol.machine.checks.kubernetes_services import UNREADY_SERVICE
 from vagus_protocol.machine.checks.memory import OUT_OF_MEMORY
 
-# Seconds before a new incident is announced. A higher value groups more consequences; a lower one alerts sooner.
-SETTLE_S: Final = 5.0
 # A new incident stays hidden until its nodes have reported again, because their reports may reveal the real cause. This
 # is the longest wait in seconds. A node on a metered connection may report only every 5 minutes.
 MAX_SETTLE_S: Final = 30.0
@@ -86,19 +85,6 @@ MAX_SETTLE_S: Final = 30.0
 # Detecting a dead node takes about 10 s.
 _VERDICT_WAIT_S: Final = 15.0
 HOLD_S: Final = 30.0
-# etcd's leader changes are counted over five minutes. A controller that has just restarted cannot know yet whether they
-# continue, so it keeps that problem open for at least this many seconds.
-_CHURN_S: Final = 300.0
-# When a cause ends, its consequences get this many seconds to end too, because tunnels recover one by one. A
-# consequence that lasts longer gets its own incident. Packet loss and load are measured over a minute, so they get the
-# longer `_LINGERS_S`.
-_OUTLASTS_S: Final = 30.0
-_LINGERS_S: Final = 120.0
-# Seconds that the pods of a returning node get to become ready, before their Service has an incident of its own.
-_PODS_START_S: Final = 420.0
-# A new problem can be added to an incident whose cause has already ended. The problem may be only a short flap of a
-# recovering path. It is moved to an incident of its own only after it has lasted this many seconds.
-_FLAP_GRACE_S: Final = 15.0
 _REVIEW_S: Final = 2.0
 # After a restart or a long loss of contact, the first reports give an incomplete picture for this many seconds.
 _RECONNECT_S: Final = 20.0
@@ -169,6 +155,7 @@ class Incidents:
         self._no_contact = True
         self._blind_at = -math.inf
         self._topology = 0
+        self._ticked_at = -math.inf
         self._review_at = -math.inf
         self._changed: dict[int, Incident] = {}
 
@@ -195,18 +182,16 @@ class Incidents:
     def on_restart(self, restart: RestartView, *, will_retry: bool) -> None:
         self._restarts.append((restart, will_retry))
 
-    def on_profiles_changed(self, nodes: set[str], now: float) -> None:
+    def on_profiles_changed(self, nodes: set[str]) -> None:
         """Describe the open incidents again, and count the problems of `nodes` for their present sites.
 
         An incident about a whole site keeps its members, because losing them would look like a recovery.
         """
-        scopes = self._correlation.scopes
         for incident in self._correlation.live.values():
             incident.reword()
             for trouble in incident.active_troubles() if incident.cause.scope in ("node", "pair") else ():
-                if trouble.counted and not nodes.isdisjoint(nodes_of(trouble.key) or [trouble.subject]):
-                    scopes.remove(trouble)
-                    scopes.add(trouble, now, explained=True)
+                if not nodes.isdisjoint(nodes_of(trouble.key)):
+                    self._correlation.scopes.locate(trouble)
 
     def tick(self, now: float, at: float) -> list[IncidentReport]:
         """Process the detectors' latest results, and return the incidents that are new or changed.
@@ -220,6 +205,8 @@ class Incidents:
             self._pending.setdefault(key, self._deferred.pop(key))
         observer = self._pending.pop(("controller", self._fleet.config.name), None)
         if observer is not None:
+            if self._no_contact != (observer.state != "connected"):
+                self._correlation.invalidate()
             self._no_contact = observer.state != "connected"
             if observer.state == "blind" and now - observer.since >= MAX_SETTLE_S:
                 self._blind_at = now
@@ -227,20 +214,16 @@ class Incidents:
         quorum = self._pending.get(("quorum", self._fleet.config.fleet))
         if self._no_contact and quorum is not None and quorum.state in ("lost", "healthy"):
             self._apply_verdict(self._pending.pop((quorum.kind, quorum.subject)), new_troubles, now, at)
-        while self._pending and not self._no_contact and len(new_troubles) < _MAX_NEW_PER_TICK:
-            self._apply_verdict(self._pending.pop(next(iter(self._pending))), new_troubles, now, at)
-        if not self._no_contact:
-            self._correlation.scopes.expire(now)
-            if self._topology != self._fleet.topology:
-                self._topology = self._fleet.topology
-                self._end_removed_links(now, at)
-                if now - self._restored_at < _LINGERS_S:
-                    self._correlation.locate_restored(self._restored_at, now)
-        self._apply_assessment(now, at)
+        for key in () if self._no_contact else sorted(self._pending, key=self._correlation.order):
+            if len(new_troubles) >= _MAX_NEW_PER_TICK:
+                break
+            self._apply_verdict(self._pending.pop(key), new_troubles, now, at)
+        if not self._no_contact and self._topology != self._fleet.topology:
+            self._on_topology_changed(now, at)
+        self._apply_assessment(now)
         # Skip problems of links that have since been removed from the configuration.
-        self._correlation.assign(
-            [trouble for trouble in new_troubles if not is_removed(self._fleet, trouble.key)], now, at
-        )
+        new_troubles = [trouble for trouble in new_troubles if not is_removed(self._fleet, trouble.key)]
+        self._correlation.update(new_troubles, now, at, has_contact=not self._no_contact)
         if not (self._no_contact or self._pending):
             self._review(now, at)
         self._close_merged(now, at)
@@ -254,6 +237,7 @@ class Incidents:
         self._rescues.count(now)
         self._changed |= {incident.record.id: incident for incident in self._rescues.pop_recounted(now)}
         self._past.prune(now)
+        self._ticked_at = now
         changed, self._changed = self._changed, {}
         return [self._report(incident, now) for incident in changed.values()]
 
@@ -264,7 +248,7 @@ class Incidents:
         if report.ending and report.recovered and incident.cause[:2] == ("liveness", "site"):
             nodes = [subject for kind, subject in incident.troubles if kind == "liveness"]
             back = [node for node in nodes if not self._correlation.active_trouble(("liveness", node))]
-            if back and self._correlation.scopes.has_problems(incident.cause):
+            if back and any(incident.cause in each.counted for each in self._correlation.active_troubles()):
                 report = msgspec.structs.replace(report, ending=incident_text.are_back(back))
         peripheral = self.is_large_fleet and is_peripheral(report, self._fleet)
         unrecovered = tuple(":".join(key) for key, each in incident.troubles.items() if each.ended_at and each.ending)
@@ -281,32 +265,32 @@ class Incidents:
             for each in others
         )
 
-    def _apply_assessment(self, now: float, at: float) -> None:
+    def _apply_assessment(self, now: float) -> None:
         assessment = self._assessor.current
         flow_changed, self._traffic_flows = self._traffic_flows != assessment.traffic_flows, assessment.traffic_flows
-        seen_again = []
         for incident in self._correlation.live.values():
             for trouble in incident.active_troubles():
                 problem, was_outage = assessment.problems.get(trouble.key), trouble.rated.is_outage
-                was_unseen = trouble.key[0] == "link" and classify_verdict(trouble.rated.verdict) == "unsure"
                 is_settling = trouble.key[0] == "link" and now - self._blind_at < _RECONNECT_S
                 if problem is not None and (is_settling or not _is_about(problem.verdict, trouble)):
                     problem = None
                 if problem is not None and trouble.measured and was_outage and not problem.is_outage:
                     self._recurrences.on_eased(incident, trouble, trouble.rated_at, now)
-                if trouble.rate(problem, now) or (flow_changed and incident.pairs):
+                if trouble.rate(problem, now):
                     incident.changed = True
+                    self._correlation.invalidate()
+                incident.changed = incident.changed or (flow_changed and bool(incident.pairs))
                 # Lost traffic reopens an incident that an operator has resolved.
                 incident.joined = incident.joined or (trouble.is_cut_off and trouble.rated.is_outage and not was_outage)
                 if problem is None and self._no_contact and trouble.state == "churning":
-                    self._unconfirmed[trouble.key] = now + _CHURN_S
-                seen_again += [trouble] * (was_unseen and trouble.measured)
-        for trouble in seen_again:
-            self._correlation.on_seen_again(trouble, at)
+                    self._unconfirmed[trouble.key] = now + CHURN_S
 
     def _new_trouble(self, verdict: Verdict, now: float) -> Trouble:
         trouble = Trouble(verdict, now)
         trouble.limits = self._limits(trouble)
+        node = self._fleet.nodes.get(verdict.subject) if verdict.kind == "liveness" else None
+        if node is not None and node.report_at is not None:
+            trouble.started_at = min(trouble.started_at, node.report_at)
         trouble.rate(self._assessor.current.problems.get(trouble.key), now)
         return trouble
 
@@ -329,6 +313,9 @@ class Incidents:
         incident = self._correlation.incident_for(key)
         trouble = incident.troubles[key] if incident is not None else None
         self._deferred.pop(key, None)
+        if verdict.kind == "link" and verdict.since > self._ticked_at:
+            # A link that has begun to work, or is no longer seen, changes the evidence against a place.
+            self._correlation.invalidate()
         if (verdict.kind, verdict.state) == ("machine", OUT_OF_MEMORY):
             self._explain_links_again(verdict.subject)
         if health == "unsure":
@@ -343,7 +330,7 @@ class Incidents:
         elif incident is None or trouble is None:
             new_troubles.append(self._new_trouble(verdict, now))
         elif trouble.ended_at is not None and (
-            now - trouble.ended_at > _SAME_TROUBLE_S or self._correlation.has_new_cause(trouble)
+            now - trouble.ended_at > _SAME_TROUBLE_S or not incident.is_cause(trouble)
         ):
             self._correlation.detach(key)
             new_troubles.append(self._new_trouble(verdict, now))
@@ -355,6 +342,7 @@ class Incidents:
             same = trouble.ended_at is None and (trouble.state, trouble.severity) == (verdict.state, verdict.severity)
             if trouble.verdict is None or trouble.facts.outline != verdict.facts.outline:
                 incident.changed = True
+                self._correlation.invalidate()
                 if not {trouble.state, *trouble.problems}.issuperset(verdict.facts.problems):
                     incident.joined = True
                     incident.end_acknowledgement(at)
@@ -370,9 +358,11 @@ class Incidents:
                 # Every loss of quorum reopens the incident, even if an operator resolved an earlier loss.
                 incident.joined = incident.joined or (key[0], verdict.state) == ("quorum", "lost")
                 incident.add_verdict_step(trouble, at)
-                self._correlation.on_changed(trouble, now, at)
-            elif has_new_oom:
-                self._correlation.on_cause_found(trouble, now, at)
+                trouble.ended_at = None
+                if verdict.kind == "quorum":
+                    trouble.previous_detected_at, trouble.detected_at = trouble.detected_at, now
+            if has_new_oom or not same:
+                self._correlation.invalidate()
 
     def _explain_links_again(self, node: str) -> None:
         """Mark the incidents about the node's links as changed, so that their explanation is generated again.
@@ -390,55 +380,35 @@ class Incidents:
             if key[0] == "machine":
                 self._gone_at[key] = ending.since if isinstance(ending, Verdict) else now
             self._recurrences.on_eased(incident, trouble, trouble.rated_at, now)
-            self._correlation.on_ended(trouble, at)
+            self._correlation.invalidate()
             heading, line = timeline_text.recovery(trouble, ending)
             incident.add_step("verdict", heading, trouble.subject, line, Severity.OK, at)
 
-    def _end_removed_links(self, now: float, at: float) -> None:
-        """End the problems of links that have been removed from the configuration."""
-        for key in self._correlation.link_keys():
-            if is_removed(self._fleet, key):
-                self._end_trouble(key, Ending.UNCONFIGURED, now, at)
+    def _on_topology_changed(self, now: float, at: float) -> None:
+        """End the problems of removed links. Find the sites of restored problems, as the nodes' messages arrive."""
+        self._topology = self._fleet.topology
+        self._correlation.invalidate()
+        for incident in self._correlation.live.values():
+            for trouble in incident.troubles.values():
+                if is_removed(self._fleet, trouble.key):
+                    self._end_trouble(trouble.key, Ending.UNCONFIGURED, now, at)
+                elif trouble.detected_at <= self._restored_at and now - self._restored_at < LINGERS_S:
+                    self._correlation.scopes.locate(trouble)
 
     # --- announcing and closing incidents ----------------------------------------------------------------------------
 
     def _review(self, now: float, at: float) -> None:
-        """Find the problems that continue after their cause has ended, and move them to other incidents.
-
-        An announced incident is checked every `_REVIEW_S` seconds. An incident that is about to be announced is checked
-        on every tick.
-        """
-        due = now >= self._review_at
-        if due:
-            self._review_at = now + _REVIEW_S
-        recommended = set(self._failover.recommended() if due else ())
-        for incident in list(self._correlation.live.values()):
-            if id(incident) not in self._correlation.live or (incident.record.id and not due):
-                continue
-            if incident.record.id:
-                incident.review(now)
-                if acknowledgement.is_outgrown(incident, now):
-                    incident.end_acknowledgement(at)
-                incident.changed = incident.changed or incident.awaiting != recommended & incident.pairs
-                self._end_removed_nodes(incident, now, at)
-            elif now - incident.opened < SETTLE_S:
-                continue
-            orphans = [
-                trouble
-                for trouble in incident.orphans()
-                if trouble.verdict is not None or now - self._restored_at >= _LINGERS_S
-            ]
-            if orphans and incident.record.id:
-                since = incident.recovered_at()
-                orphans = [
-                    trouble
-                    for trouble in orphans
-                    if now - since >= _grace_s(trouble) and now - trouble.detected_at >= _FLAP_GRACE_S
-                ]
-            if orphans:
-                self._correlation.release(incident, orphans, now, at)
-                if not incident.active_troubles():
-                    incident.quiet_since = incident.recovered_at()
+        """Check the title, acknowledgement and approvals of each announced incident, every `_REVIEW_S` seconds."""
+        if now < self._review_at:
+            return
+        self._review_at = now + _REVIEW_S
+        recommended = set(self._failover.recommended())
+        for incident in (each for each in self._correlation.live.values() if each.record.id):
+            incident.review(now)
+            if acknowledgement.is_outgrown(incident, now):
+                incident.end_acknowledgement(at)
+            incident.changed = incident.changed or incident.awaiting != recommended & incident.pairs
+            self._end_removed_nodes(incident, now, at)
 
     def _end_removed_nodes(self, incident: Incident, now: float, at: float) -> None:
         """End each problem that was restored from disk if its node has left the fleet.
@@ -844,6 +814,11 @@ class Incidents:
         incident = self._correlation.incident_for(key) if self._correlation.active_trouble(key) else None
         return incident.record.id if incident is not None and incident.is_open else None
 
+    def cause_of(self, key: Key) -> IncidentCause | None:
+        """Return the cause of the ongoing problem `key`, even if its incident is too new to be shown."""
+        incident = self._correlation.incident_for(key) if self._correlation.active_trouble(key) else None
+        return None if incident is None else incident.cause
+
     def started_at(self, verdict: Verdict) -> float:
         """Return when the verdict's problem began. Unlike `verdict.since`, this survives a restart."""
         trouble = self._correlation.active_trouble(verdict.key)
@@ -909,7 +884,7 @@ class Incidents:
                 if trouble.ended_at is None:
                     self._restored.append(trouble.rated.verdict)
                     if trouble.state == "churning":
-                        self._unconfirmed[trouble.key] = now + _CHURN_S
+                        self._unconfirmed[trouble.key] = now + CHURN_S
             if entry.dormant or (
                 entry.kept.id
                 and incident.ended is not None
@@ -959,17 +934,6 @@ def _is_about(verdict: Verdict, trouble: Trouble) -> bool:
 
 def _oom_killed(facts: Facts) -> tuple[str, ...]:
     return facts.oom_killed if isinstance(facts, QuorumFacts) else ()
-
-
-def _grace_s(trouble: Trouble) -> float:
-    if trouble.state == UNREADY_SERVICE:
-        return _PODS_START_S
-    if trouble.state == "churning":
-        return _CHURN_S + _OUTLASTS_S
-    if isinstance(trouble.facts, QuorumFacts):
-        # The etcd members need time for an election after their links are back.
-        return max(_OUTLASTS_S, trouble.facts.election_limit_s)
-    return _LINGERS_S if trouble.lingers else _OUTLASTS_S
 
 
 def _was_only_unknown(incident: Incident) -> bool:

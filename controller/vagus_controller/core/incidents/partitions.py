@@ -1,6 +1,6 @@
 """Detects network partitions, in which the fleet has split into groups that cannot reach each other.
 
-In a partition, every node keeps some working links. No node or site has lost nearly all of its links, so `scopes.py`
+In a partition, every node keeps some working links. No node or site has lost nearly all of its links, so `blame.py`
 finds no common cause. This module looks at the working links instead: nodes that still reach each other form a group.
 If two or more pairs have dead links between such groups, the cause is the network between the groups, and not a node.
 """

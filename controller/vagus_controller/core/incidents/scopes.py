@@ -1,34 +1,21 @@
-"""Finds problems that have a common cause, by looking at where in the fleet the problems are.
+"""Troubles, their causes, and the scopes that they lie in.
 
-When Tailscale dies on one node, all overlay links of that node die together. This module recognises such patterns. It
-uses two terms:
-
-  - A `Trouble` is an ongoing problem of one node, one link or the etcd quorum.
-  - A "scope" is a set of links or nodes that can fail together, such as all nodes of a site.
-
-A scope has failed when nearly all of its links or nodes have a problem. The problems must have begun within
-`SIMULTANEOUS_S` seconds of each other. The failed scope is then their common cause. If several scopes have failed, the
-scope with the most problems is chosen. In a tie, the smallest scope is chosen.
+- A `Trouble` is an ongoing problem of one node, one link or the etcd quorum.
+- A "scope" is a set of links or nodes that can fail together, such as all nodes of a site.
 
 A link's problem belongs to its pair, to its relay, and to the places that `assessment/places.py` defines. Each of these
-places has one scope for the link's path, and one for all paths.
-
-A node that stops reporting belongs to the scope of its home. A load spike belongs to two scopes: the node's site, and
-the whole fleet.
-
-Two kinds of problem count neither for nor against a common cause: old problems, and problems that already have an
-explanation, such as the dead links of a dead node. Nor do the links that nobody measures. A node or site is blamed only
-on the evidence of at least two pairs. Dead links that share no scope may still form a partition (`partitions.py`).
+places has one scope for the link's path, and one for all paths. A node that stops reporting belongs to the scope of its
+home. A load spike belongs to two scopes: the node's site, and the whole fleet.
 """
 
 from __future__ import annotations
 
 import math
-from collections import Counter, deque
-from collections.abc import Callable, Iterable, Iterator
+from collections import Counter
+from collections.abc import Iterator
 from typing import Final, Literal, NamedTuple
 
-from vagus_controller.core.assessment.places import MIN_SCOPE_SHARE, SiteLayout, has_failed
+from vagus_controller.core.assessment.places import SiteLayout
 from vagus_controller.core.assessment.problem import (
     NODE_CONDITIONS,
     FleetProblem,
@@ -48,10 +35,9 @@ from vagus_controller.core.fleet.fleet import Fleet, Pair
 from vagus_controller.core.incidents.report import Ending
 from vagus_controller.models.records import CauseView
 
-# Problems that begin within this many seconds count as simultaneous. The time is long because a tunnel failure reaches
+# Troubles that begin within this many seconds count as simultaneous. The time is long because a tunnel failure reaches
 # the peers one by one. Each peer loses the tunnel when its session key expires, which takes 3 minutes for WireGuard.
 SIMULTANEOUS_S: Final = 300.0
-_SCOPES: Final = ("pair", "node", "site", "fleet", "sites")
 
 CauseKind = Literal["controller", "liveness", "link", "load", "quorum", "stuck", "machine"]
 CauseScope = Literal["pair", "node", "site", "fleet", "sites", "apart"]
@@ -148,6 +134,11 @@ class Trouble:
         self.because: Because = ""
         self.scopes: tuple[IncidentCause, ...] = ()
         self.counted: tuple[IncidentCause, ...] = ()
+
+    @property
+    def began(self) -> float:
+        """When the problem was detected, or last came back."""
+        return max(self.detected_at, self.active_since)
 
     @property
     def variant(self) -> str:
@@ -263,87 +254,18 @@ def own_cause(key: Key) -> IncidentCause:
 
 
 class Scopes:
-    """Counts the problems in each scope (such as all links of a site), to find the scopes that failed as a whole.
+    """Knows which links or nodes each scope has."""
 
-    `is_blamed(scope)` returns whether operators can already see an incident about that scope. `unseen()` returns the
-    links whose state nobody can see.
-    """
-
-    def __init__(
-        self,
-        fleet: Fleet,
-        is_blamed: Callable[[IncidentCause], bool] = lambda _: False,
-        unseen: Callable[[], Iterable[tuple[Pair, str]]] = tuple,
-    ) -> None:
-        self._unseen_links = unseen
-        self._is_blamed = is_blamed
+    def __init__(self, fleet: Fleet) -> None:
         self._fleet = fleet
         self._topology = -1
-        self._sizes: Counter[IncidentCause] = Counter()
         self._layout = SiteLayout()
-        self._counts: Counter[IncidentCause] = Counter()
-        self._fresh: dict[IncidentCause, dict[Key, Trouble]] = {}
-        # The number of problems in each scope that are both fresh and counted.
-        self._evidence: Counter[IncidentCause] = Counter()
-        self._active: dict[Key, Trouble] = {}
-        # A cache for `_measured_size`.
-        self._unseen: Counter[IncidentCause] | None = None
-        # The same as `_sizes` and `_counts`, for the cluster's links and nodes alone.
+        self._sizes: Counter[IncidentCause] = Counter()
+        # The same as `_sizes`, without the monitored nodes.
         self._cluster_sizes: Counter[IncidentCause] = Counter()
-        self._cluster_counts: Counter[IncidentCause] | None = None
-        self._ages: deque[tuple[float, Trouble]] = deque()
 
-    def add(self, trouble: Trouble, now: float, *, explained: bool = False) -> None:
-        self._refresh_sizes()
-        trouble.scopes, trouble.counted = self._scopes(trouble.key, trouble.relays)
-        self._active[trouble.key], self._unseen = trouble, None
-        self._counts.update(trouble.counted)
-        self._cluster_counts = None
-        if explained:
-            return
-        for scope in trouble.scopes:
-            self._fresh.setdefault(scope, {})[trouble.key] = trouble
-        self._evidence.update(trouble.counted)
-        self._ages.append((now, trouble))
-
-    def remove(self, trouble: Trouble) -> None:
-        self.mark_explained(trouble)
-        self._active.pop(trouble.key, None)
-        self._cluster_counts = None
-        for scope in trouble.counted:
-            self._counts[scope] -= 1
-            if not self._counts[scope]:
-                del self._counts[scope]
-        trouble.counted = ()
-
-    def mark_explained(self, trouble: Trouble) -> None:
-        """Stop counting the problem as evidence of a wider outage.
-
-        Call this when the problem has become old, or when another problem explains it.
-        """
-        for scope in trouble.scopes:
-            fresh = self._fresh.get(scope)
-            if fresh is not None and fresh.get(trouble.key) is trouble:
-                del fresh[trouble.key]
-                self._evidence[scope] -= scope in trouble.counted
-                if not fresh:
-                    del self._fresh[scope], self._evidence[scope]
-
-    def expire(self, now: float) -> None:
-        self._unseen = None
-        while self._ages and now - self._ages[0][0] > SIMULTANEOUS_S:
-            at, trouble = self._ages.popleft()
-            # `_ages` may hold an outdated entry for a problem that was detected again later. Such a problem is not old,
-            # so skip it.
-            if trouble.detected_at <= at:
-                self.mark_explained(trouble)
-
-    def has_failed(self, scope: IncidentCause) -> bool:
-        """Return whether nearly all links or nodes in the scope have a problem. A single problem is never enough."""
-        return has_failed(self._counts[scope], self._measured_size(scope))
-
-    def has_problems(self, scope: IncidentCause) -> bool:
-        return scope in self._counts
+    def locate(self, trouble: Trouble) -> None:
+        trouble.scopes, trouble.counted = self.of(trouble.key, trouble.relays)
 
     def concerns_cluster(self, trouble: Trouble) -> bool:
         return not any(monitoring.is_peripheral(self._fleet, node) for node in nodes_of(trouble.key))
@@ -352,126 +274,22 @@ class Scopes:
         """Return whether the scope is the node itself, or its site."""
         return scope[1:3] in (("node", node), ("site", self._fleet.homes.of(node)))
 
-    def admits(self, scope: IncidentCause, trouble: Trouble) -> bool:
-        """Return false if monitored nodes would put the blame for the problem in the wrong place.
+    def cluster_share(self, scope: IncidentCause) -> int:
+        """Return how many members of the scope belong to the cluster, or 0 if it has no others."""
+        self._refresh_sizes()
+        return 0 if self._cluster_sizes[scope] == self._sizes[scope] else self._cluster_sizes[scope]
 
-        An isolated node's links say nothing about its witnesses. And however many monitored nodes fail, a site or the
-        fleet explains a problem of the cluster only if it has failed for the cluster too.
-        """
-        if trouble.rated.isolated and scope.scope in ("node", "site"):
-            return any(self.contains(scope, node) for node in trouble.rated.isolated)
-        size = self._cluster_sizes[scope]
-        if size in (0, self._sizes[scope]):
-            return True
-        if trouble.rated.isolated:
-            return not self._has_failed_for_cluster(scope)
-        return not self.concerns_cluster(trouble) or self._has_failed_for_cluster(scope)
+    def is_evidence(self, pair: Pair) -> bool:
+        """Return whether the pair counts for or against a site or the fleet."""
+        return self._layout.is_evidence(*map(self._fleet.site_of, pair))
 
-    def _has_failed_for_cluster(self, scope: IncidentCause) -> bool:
-        if self._cluster_counts is None:
-            own = filter(self.concerns_cluster, self._active.values())
-            self._cluster_counts = Counter(each for other in own for each in other.counted)
-        return self._cluster_counts[scope] >= MIN_SCOPE_SHARE * self._cluster_sizes[scope]
-
-    def is_covered_by(self, scope: IncidentCause, own: int) -> bool:
-        """Return whether one incident still has enough problems in `scope` (such as a site) to blame the whole scope.
-
-        `own` is the number of problems that the incident has in the scope. They must affect nearly all of the scope's
-        links or nodes, not counting those whose problems have other causes.
-        """
-        return own >= MIN_SCOPE_SHARE * (self._measured_size(scope) - (self._counts[scope] - own))
-
-    def fresh(self, scope: IncidentCause) -> list[Key]:
-        """Return the problems in `scope` (such as a site) that began recently and have no other explanation."""
-        return list(self._fresh.get(scope, ()))
-
-    def cause(self, trouble: Trouble) -> IncidentCause | None:
-        """Return the failed scope (such as a site) that is the common cause of this problem and others, or None."""
-        candidates = [
-            (len(fresh), -_SCOPES.index(scope.scope), scope.path != "", scope)
-            for scope in trouble.scopes
-            if len(fresh := self._fresh.get(scope, ())) > 1 and trouble.key in fresh and self.has_failed(scope)
-            if self.admits(scope, trouble)
-        ]
-        candidates.sort()
-        while candidates and not self._has_evidence(candidates[-1][3]):
-            candidates.pop()
-        if not candidates:
-            return None
-        best = candidates[-1]
-        same = [candidate for candidate in candidates if candidate[:3] == best[:3]]
-        if best[3].scope == "site" and (len(same) > 1 or self._is_everywhere(best[3])):
-            # Nothing singles the site out: the site at the other end explains the problem equally well, or no link
-            # works anywhere. Choose the whole fleet as the cause.
-            wider = [candidate for candidate in candidates if candidate[0] == best[0] and candidate[3].scope == "fleet"]
-            return max(wider, default=best)[3]
-        return best[3]
-
-    def _is_everywhere(self, scope: IncidentCause) -> bool:
-        """Return whether the scope's kind of problem affects all that is measured in the fleet."""
-        fleet = scope._replace(scope="fleet", target="")
-        return self._counts[fleet] >= self._measured_size(fleet)
-
-    def completed_by(self, explained: Iterable[Trouble]) -> Iterator[IncidentCause]:
-        """Yield each site or wider scope that counts as down now that the `explained` links have failed too.
-
-        `explained` holds failed links whose cause is already known, such as a silent node. While they worked, they kept
-        the scope from counting as down. A scope is yielded only if it is now blamed for at least one failed link.
-        """
-        scopes = {scope for link in explained for scope in link.counted if scope.scope not in ("pair", "node")}
-        for scope in filter(self.has_failed, sorted(scopes & self._fresh.keys())):
-            if any(self.cause(link) == scope for link in self._fresh.get(scope, {}).values()):
-                yield scope
-
-    def _has_evidence(self, scope: IncidentCause) -> bool:
-        """Return whether the scope has failed even without the links that another fault explains."""
-        if scope.kind != "link" or scope.scope == "pair":
-            return True
-        if not self.is_covered_by(scope, self._evidence[scope]):
-            return False
-        if scope.scope not in ("node", "site"):
-            return True
-        own = [
-            each
-            for each in self._fresh[scope].values()
-            if scope in each.counted and not self._has_other_cause(each, scope)
-        ]
-        pairs_by_path = Counter(parse_link(each.key[1])[1] for each in own)
-        return max(pairs_by_path.values(), default=0) > 1 and self.is_covered_by(scope, len(own))
-
-    def _has_other_cause(self, link: Trouble, scope: IncidentCause) -> bool:
-        """Return whether the link's path is down everywhere, or its other end has failed earlier or more widely."""
-        if link.is_diagnosed_on(scope.target):
-            return False
-        if not self.admits(scope, link):
-            return True
-        pair, path = parse_link(link.key[1])
-        fleet = IncidentCause("link", "fleet", "", path)
-        is_everywhere = self._counts[fleet] >= self._measured_size(fleet) > self._counts[scope._replace(path=path)]
-        if is_everywhere and (not scope.path or self._is_blamed(fleet)):
-            return True
-        site_of = self._fleet.site_of
-        peer = pair[(pair[0] if scope.scope == "node" else site_of(pair[0])) == scope.target]
-        places = [IncidentCause("link", "node", peer, path)]
-        if site_of(pair[0]) != site_of(pair[1]):
-            places.append(IncidentCause("link", "site", site_of(peer), path))
-        own = self._evidence[scope._replace(path=path)]
-        return any(
-            (self._evidence[place] > own or self._is_blamed(place) or self._is_blamed(place._replace(path="")))
-            and self.has_failed(place)
-            for place in places
-        )
-
-    # --- topology ----------------------------------------------------------------------------------------------------
-
-    def _scopes(
-        self, key: Key, relays: tuple[str, ...] = ()
-    ) -> tuple[tuple[IncidentCause, ...], tuple[IncidentCause, ...]]:
+    def of(self, key: Key, relays: tuple[str, ...] = ()) -> tuple[tuple[IncidentCause, ...], tuple[IncidentCause, ...]]:
         """Return the scopes (such as a node, a site or the fleet) of a problem, as two tuples.
 
         The first tuple holds all scopes that contain the problem. The second holds only the scopes for which the
         problem is evidence that the whole scope has failed.
         """
+        self._refresh_sizes()
         kind, subject = key
         nodes = self._fleet.nodes
         if kind == "link":
@@ -512,16 +330,6 @@ class Scopes:
                 self._layout.is_evidence(*sites) and scope[1:3] in self._layout.wide_places(*sites)
             ):
                 yield from ((pair, path) for path in self._fleet.paths_of(pair) if scope.path in ("", path))
-
-    def _measured_size(self, scope: IncidentCause) -> int:
-        """Return the scope's size without the unseen links, which would otherwise count as working."""
-        size = self.size(scope)
-        if scope.kind != "link" or scope.scope == "pair":
-            return size
-        if self._unseen is None:
-            keys = (("link", f"{a}--{b}/{path}") for (a, b), path in self._unseen_links())
-            self._unseen = Counter(each for key in keys if key not in self._active for each in self._scopes(key)[1])
-        return size - self._unseen[scope]
 
     def _refresh_sizes(self) -> None:
         """Count the links or nodes in each site-wide and fleet-wide scope, once per topology change."""

@@ -11,10 +11,10 @@ from browser import scenes
 from browser.reference_fleet import REFERENCE, THREE, SimulatedFleet
 from browser.scenes import run_scene
 from unit.controller.core.survival.survival_harness import SurvivalHarness
-from vagus_controller.core.assessment.places import Grouping
 from vagus_controller.history.availability import SLOT_S, Availability, AvailabilitySample
 from vagus_controller.models.records import Severity
 from vagus_controller.views.faults import find_faults
+from vagus_controller.views.pair_groups import Grouping
 
 AT = 1_800_000_000.0
 

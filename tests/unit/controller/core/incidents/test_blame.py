@@ -8,9 +8,10 @@ import pytest
 
 from unit.controller.core.engine_harness import KEY, MemoryOutbox
 from vagus_controller.config import Channel, NotifyConfig
-from vagus_controller.core.assessment.places import Grouping
 from vagus_controller.core.engine import Engine
+from vagus_controller.core.incidents import correlation
 from vagus_controller.views.faults import find_faults
+from vagus_controller.views.pair_groups import Grouping
 from vagus_lab.offline import messages as build
 from vagus_lab.offline.notifications import NOON
 from vagus_lab.soak.schedule import TimedFault, nodes_with
@@ -74,8 +75,8 @@ class ScheduledFleet:
 def test_neither_a_relay_nor_a_node_that_has_just_recovered_is_blamed_for_the_faults_of_others() -> None:
     faults = "overlay-cut:pi-c:0:10 backup-cut:pi-b:20:150 power-cut:pi-a:30:240 overlay-cut:pi-a,pi-b,pi-c,vps:38:150"
     fleet = ScheduledFleet("pi-a pi-b pi-c vps", faults).run_until(140)
-    assert fleet.on_page() == {"pi-b", "pi-c--vps"}
-    title = "the overlay is down across the fleet, and the backup is down for pi-a ↔ pi-b, pi-b ↔ pi-c, pi-b ↔ vps"
+    assert fleet.on_page() == fleet.in_incidents() == {"fleet"}
+    title = "the overlay is down for pi-b ↔ pi-c, pi-b ↔ vps, pi-c ↔ vps, and 3 pairs are cut off"
     assert any(title in sent.title for sent in fleet.outbox.notifications)
     assert fleet.run_until(240).notified() == {"fleet"}
 
@@ -115,6 +116,26 @@ def test_node_is_not_blamed_for_a_path_that_is_down_everywhere() -> None:
     fleet = ScheduledFleet("a b c d", "backup-cut:a,b,c,d:0:200 overlay-cut:b:10:20")
     assert fleet.run_until(24).on_page() == {"b", "fleet"}
     assert fleet.run_until(110).notified() == fleet.in_incidents() == {"fleet"}
+
+
+def test_node_whose_path_stays_down_after_a_fleet_wide_outage_gets_the_blame() -> None:
+    fleet = ScheduledFleet("a b c d", "backup-cut:a,b,c,d:0:100 backup-cut:b:50:400")
+    assert fleet.run_until(90).notified() == fleet.on_page() == {"fleet"}
+    assert fleet.run_until(110).on_page() == {"a--b", "b--c", "b--d"}
+    assert fleet.run_until(250).in_incidents() == fleet.on_page() == {"b"}
+    assert any(sent.what == "began" and sent.cause.target == "b" for sent in fleet.outbox.notifications)
+
+
+def test_node_is_not_blamed_while_the_peers_that_it_lost_are_unheard() -> None:
+    fleet = ScheduledFleet("a b c vps", "power-cut:a,b,c:0:100")
+    for now in range(0, 30, 2):
+        assert "vps" not in fleet.run_until(now).on_page() | fleet.in_incidents()
+
+
+def test_causes_are_not_derived_again_while_no_fault_changes(monkeypatch: pytest.MonkeyPatch) -> None:
+    fleet = ScheduledFleet("a b c d", "backup-cut:b:0:900 power-cut:a:0:900").run_until(60)
+    monkeypatch.setattr(correlation, "find_causes", lambda _: pytest.fail("no fault has changed"))
+    assert fleet.run_until(200).in_incidents() == {"b"}
 
 
 def test_page_blames_neither_of_two_sites_that_have_lost_each_other() -> None:

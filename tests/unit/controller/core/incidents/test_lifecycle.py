@@ -180,8 +180,8 @@ def test_link_that_fails_much_later_opens_a_separate_incident() -> None:
     assert harness.open_codes == ["link a--b/overlay down", "link a--c/overlay down"]
     harness.dead.add((("b", "c"), "overlay"))
     harness.run(30)
-    assert harness.open_codes == ["link a--b/overlay down", "link c/overlay down"]
-    assert {view.id for view in harness.published} == {1, 2}, "the incident about a--c widens to node c"
+    assert harness.open_codes == ["link */overlay down", "link a--b/overlay down"], "the overlay works nowhere"
+    assert {view.id for view in harness.published} == {1, 2}, "the incident about a--c widens to the fleet"
 
 
 def test_nodes_that_die_during_an_overlay_outage_get_incidents_of_their_own() -> None:
@@ -517,7 +517,7 @@ def test_operator_can_acknowledge_annotate_and_resolve_an_incident() -> None:
         "ines",
         "the router is replaced tomorrow",
     )
-    assert [step.text for step in resolved.timeline[-2:]] == [
+    assert [step.text for step in resolved.timeline if step.kind == "person"] == [
         "acknowledged by ines",
         "resolved by ines: the router is replaced tomorrow",
     ]

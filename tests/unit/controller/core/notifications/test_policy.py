@@ -301,9 +301,9 @@ SCENARIOS: dict[str, list[tuple[int, str, list[str]]]] = {
     ],
     "a pair without any path while the overlay is dead, twice": [
         (60, "overlay", ["began: link */overlay down"]),
-        (60, "overlay austin-1--berlin-1/backup", ["began: link austin-1--berlin-1 down + 1 stuck"]),
+        (60, "overlay austin-1--berlin-1/backup", ["began: link austin-1--berlin-1/backup down + 1 stuck"]),
         (60, "overlay", []),
-        (60, "overlay austin-1--berlin-1/backup", ["back: link austin-1--berlin-1 down + 1 stuck"]),
+        (60, "overlay austin-1--berlin-1/backup", ["back: link austin-1--berlin-1/backup down + 1 stuck"]),
     ],
     "both networks, one after the other, twice": [
         (60, "overlay", ["began: link */overlay down"]),

@@ -94,6 +94,8 @@ def test_quick_reboots_that_first_show_as_dead_links_are_one_incident():
     pairs = [pair for pair in home.incident_harness.pairs if NODE in pair]
     for _ in range(6):
         for state, severity in (("down", Severity.WARNING), ("up", Severity.OK)):
+            home.incident_harness.down = {NODE} if state == "down" else set()
+            home.incident_harness._send_reports()
             for pair, path in product(pairs, ("overlay", "backup")):
                 home.set_verdict("link", f"{'--'.join(pair)}/{path}", state, severity)
             home.run(10)
