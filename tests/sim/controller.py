@@ -16,6 +16,7 @@ from vagus_controller.core.commands import Commands
 from vagus_controller.core.detect.verdict import Verdict
 from vagus_controller.core.engine import TICK_S, Engine
 from vagus_controller.core.fleet.fleet import Notice
+from vagus_controller.core.incidents.report import IncidentReport
 from vagus_controller.core.notifications.notification import Notification
 from vagus_controller.models.records import DrillRequest, IncidentView, LedgerEntry, PlanRequest, Refused, Severity
 from vagus_protocol import topics
@@ -97,6 +98,9 @@ class SimController:
         self._internet_checked_at = -inf
         # Seconds between ticks. Longer steps than the real ones save CPU time.
         self.tick_s = TICK_S
+        self.reverses_verdicts = False
+        # Gets each notification at the moment when it is written.
+        self.on_written: Callable[[Notification], None] = lambda _: None
         # The last incident ID that was allocated, and its value at the last save.
         self._incident_id = self._incident_id_at_save = 0
         self.runs = 0
@@ -137,6 +141,8 @@ class SimController:
         now = self.process.now
         self._schedule = DrillSchedule(self._config.drill.schedule) if self._config.drill.schedule else None
         self.engine = Engine(self._config, settings.FLEET_KEY, session, self._make_outbox(), now, version="sim")
+        if self.reverses_verdicts:
+            _reverse_verdicts(self.engine)
         self.unsent = []
         self._incident_id = self._incident_id_at_save = self.disk.incident_id
         if self.disk.incidents:
@@ -364,6 +370,8 @@ class SimController:
 
     def notify(self, notifications: Sequence[Notification]) -> None:
         """Deliver notifications after a network delay. If the controller crashes first, its next run sends them."""
+        for each in notifications:
+            self.on_written(each)
         if not self._is_online:
             # A real channel's queue keeps only the newest notification of each incident.
             incidents = {each.incident for each in notifications}
@@ -472,3 +480,18 @@ class SimOutbox:
         self._controller.save()
 
     def changed(self) -> None: ...
+
+
+def _reverse_verdicts(engine: Engine) -> None:
+    """Make the assessment and the incidents get the verdicts of each tick in reverse order."""
+    tracker, assessor = engine.incidents.tracker, engine._assessor
+    tick, update = tracker.tick, assessor.update
+
+    def reversed_tick(now: float, at: float) -> list[IncidentReport]:
+        tracker._pending = dict(reversed(tracker._pending.items()))
+        return tick(now, at)
+
+    def reversed_update(verdicts: Iterable[Verdict], now: float) -> None:
+        update(reversed({each.key: each for each in verdicts}.values()), now)
+
+    vars(tracker)["tick"], vars(assessor)["update"] = reversed_tick, reversed_update

@@ -12,7 +12,7 @@ import sys
 from collections import Counter
 from collections.abc import Sequence
 from functools import partial
-from itertools import combinations, permutations
+from itertools import combinations, permutations, zip_longest
 from typing import Any, Final, NamedTuple
 
 from msgspec.structs import replace
@@ -33,6 +33,7 @@ from vagus_agent.overlay.checks import TailscaleConnection
 from vagus_controller import config
 from vagus_controller.core.notifications.notification import Notification
 from vagus_controller.models.records import IncidentView, Severity
+from vagus_controller.views.faults import find_faults
 from vagus_lab.soak import schedule
 from vagus_lab.soak.judge import FailedCheck, RunRecord, SentNotification, TrueState, judge
 from vagus_lab.soak.schedule import LINE_DOWN, NO_AGENT, OFFLINE, POWERED_OFF, TimedFault, nodes_with
@@ -63,6 +64,7 @@ class StormFleet(Faults):
         is_fast: bool = False,
         show_trace: bool = False,
         keep_awake: bool = False,
+        is_reversed: bool = False,
         rng: random.Random | None = None,
     ) -> None:
         super().__init__()
@@ -100,6 +102,10 @@ class StormFleet(Faults):
         self.controller.checks_internet = bool(layout.host) and seed % 4 != 3
         if is_fast:
             self.controller.tick_s = _FAST_TICK_S
+        self.controller.reverses_verdicts = is_reversed
+        self.controller.on_written = self._compare_with_page
+        # Each notification that named another place than the page did at that moment.
+        self.disagreements: list[FailedCheck] = []
         self._active: list[TimedFault] = []
         self._states: list[TrueState] = []
         self._sent: list[SentNotification] = []
@@ -239,6 +245,20 @@ class StormFleet(Faults):
     def _record_incident(self, _: SimController, view: IncidentView) -> None:
         self._began[view.id] = self._from_wall(view.began_at or view.at)
 
+    def _compare_with_page(self, sent: Notification) -> None:
+        engine, cause = self.controller.engine, sent.cause
+        if engine is None or cause is None or cause.kind not in ("link", "liveness") or sent.what == "over":
+            return
+        for line in find_faults(engine, self.controller.process.now):
+            if line.incident != sent.incident or line.kind != cause.kind or line.scope == "pair":
+                continue
+            # A node may stand for its site, as when the site's other nodes are back or silent in another way.
+            sites = {engine.fleet.homes.of(node) for node in line.nodes} if cause.scope == "site" else set()
+            if not (cause.target in sites or (line.scope == cause.scope and cause.target in (line.targets or ("",)))):
+                written = SentNotification(self._now, sent.incident, False, sent.title, sent.text)
+                reason = f"the page says '{line.title}'"
+                self.disagreements.append(FailedCheck("page-disagrees", reason, self._states[-1], written))
+
     def _record_notification(self, _: SimController, sent: Notification, *, is_delivered: bool = True) -> None:
         """Record a notification with the time at which it was written, even if it had to wait for the line."""
         at, critical = self._from_wall(sent.at) if sent.at else self._now, sent.severity is Severity.CRITICAL
@@ -256,6 +276,19 @@ class Storm(NamedTuple):
 
     def play(self, *, show_trace: bool = False) -> RunRecord:
         return StormFleet(self.seed, self.layout, is_fast=self.is_fast, show_trace=show_trace).play(self.faults)
+
+    def check(self, *, show_trace: bool = False, both_orders: bool = False) -> tuple[RunRecord, list[FailedCheck]]:
+        """Play and judge the storm. With `both_orders`, play it again with each tick's verdicts in reverse order."""
+        fleet = StormFleet(self.seed, self.layout, is_fast=self.is_fast, show_trace=show_trace)
+        record = fleet.play(self.faults)
+        failures = [*judge(record), *fleet.disagreements]
+        if both_orders:
+            other = StormFleet(self.seed, self.layout, is_fast=self.is_fast, is_reversed=True).play(self.faults)
+            for first, second in zip_longest(record.notifications, other.notifications):
+                if first != second:
+                    state = record.between(0.0, (first or second).at)[-1]
+                    return record, [*failures, FailedCheck("order-matters", f"reversed: {second}", state, first)]
+        return record, failures
 
     def explain(self, failure: FailedCheck) -> str:
         options = f"--seed {self.seed} --layout {self.layout}{' --fast' * self.is_fast}"
@@ -278,7 +311,8 @@ def shrink(storm: Storm, failure: FailedCheck) -> tuple[Storm, FailedCheck]:
     later = [fault for fault in storm.faults if fault.start > failure.state.at]
     for removed in (later, *([fault] for fault in storm.faults if fault not in later)):
         fewer = storm._replace(faults=[fault for fault in storm.faults if fault not in removed])
-        if same := [other for other in judge(fewer.play()) if other.check == failure.check]:
+        _, failures = fewer.check(both_orders=failure.check == "order-matters")
+        if same := [other for other in failures if other.check == failure.check]:
             storm, failure = fewer, same[0]
     return storm, failure
 
@@ -294,6 +328,7 @@ def main() -> int:
     )
     parser.add_argument("--faults", default="", help="run these faults instead: 'KIND:NODES:START:SECONDS …'")
     parser.add_argument("--fast", action="store_true", help=f"let the controller tick every {_FAST_TICK_S:g} s")
+    parser.add_argument("--both-orders", action="store_true", help="check that the order of verdicts changes nothing")
     parser.add_argument("--shrink", action="store_true", help="remove the faults that a failure does not need")
     parser.add_argument("--show-trace", action="store_true", help="print every event")
     options = parser.parse_args()
@@ -304,12 +339,11 @@ def main() -> int:
             storm = prepare(seed, options.layout, options.faults, is_fast=options.fast)
         except ValueError as error:
             parser.error(str(error))
-        record = storm.play(show_trace=options.show_trace)
+        record, failures = storm.check(show_trace=options.show_trace, both_orders=options.both_orders)
         injected += len(storm.faults)
         sent += sum(each.is_delivered for each in record.notifications)
         if options.schedules == 1:
             print(f"layout {storm.layout}\n{record.timeline()}")
-        failures = judge(record)
         failed_storms += bool(failures)
         for failure in failures:
             failed[failure.check] += 1

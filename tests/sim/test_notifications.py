@@ -14,7 +14,7 @@ import pytest
 from seed_share import sixth
 from sim import storms
 from sim.layouts import ANY, FOUR_NODES
-from vagus_lab.soak.judge import CHECKS, OUTAGE_S, RunRecord, SentNotification, judge
+from vagus_lab.soak.judge import CHECKS, OUTAGE_S, FailedCheck, RunRecord, SentNotification, judge
 
 SEEDS = range(12)
 UNSEEN_REPAIR = "Tailscale recovers between two nodes that do not report"
@@ -206,8 +206,12 @@ def prepare(seed: int, faults: str, layout: str = FOUR_NODES) -> storms.Storm:
 
 
 @cache
-def play(seed: int, faults: str, layout: str = FOUR_NODES) -> RunRecord:
-    return prepare(seed, faults, layout).play()
+def check(seed: int, faults: str, layout: str = FOUR_NODES) -> tuple[RunRecord, list[FailedCheck]]:
+    return prepare(seed, faults, layout).check()
+
+
+def play(*case: Any) -> RunRecord:
+    return check(*case)[0]
 
 
 def repeated_updates(record: RunRecord) -> list[SentNotification]:
@@ -218,7 +222,7 @@ def repeated_updates(record: RunRecord) -> list[SentNotification]:
 
 
 def assert_truthful(*case: Any) -> None:
-    if failures := judge(play(*case)):
+    if failures := check(*case)[1]:
         pytest.fail("\n".join(map(prepare(*case).explain, failures)), pytrace=False)
     assert repeated_updates(play(*case)) == []
 
@@ -231,6 +235,12 @@ def test_notifications_are_true_under_random_faults(seed: int) -> None:
 @pytest.mark.parametrize("seed", sixth(range(24)))
 def test_notifications_are_true_in_random_layouts(seed: int) -> None:
     assert_truthful(seed, "", ANY)
+
+
+@pytest.mark.parametrize("seed", [77003, 42045])
+def test_order_of_verdicts_changes_no_message(seed: int) -> None:
+    storm = prepare(seed, "", ANY)
+    assert list(map(storm.explain, storm.check(both_orders=True)[1])) == []
 
 
 @pytest.mark.parametrize("case", CASES)
@@ -290,7 +300,8 @@ def test_link_that_failed_before_its_agent_stopped_is_notified_once_it_can_be_pr
 def test_return_of_a_node_is_notified_when_its_outage_continues_in_another_incident(case: str, node: str) -> None:
     alert, *later = play(*CASES[case]).notifications
     assert f"critical: {node} is unreachable" in alert.title
-    assert sum(bool(re.match(rf"Recovered: {node}(,|$)", sent.lines("Recovered"))) for sent in later) == 1
+    returns = (f"{sent.title}\n{sent.lines('Recovered')}" for sent in later)
+    assert sum(bool(re.search(rf"Recovered: {node}(,|$)|: {node} is back\n", text)) for text in returns) == 1
 
 
 def test_etcd_member_that_is_shut_down_gets_its_critical_alert_in_time() -> None:
