@@ -7,6 +7,7 @@ controller's own line fails. From outside, that looks exactly like a power cut.
 from __future__ import annotations
 
 from itertools import combinations
+from typing import Final
 
 from vagus_controller.core.detect.liveness.contact import missing_since
 from vagus_controller.core.detect.liveness.evidence import has_tried_pings
@@ -14,6 +15,9 @@ from vagus_controller.core.detect.quorum.facts import Voter, VoterStatus
 from vagus_controller.core.fleet.fleet import Fleet
 from vagus_controller.core.fleet.node import NodeState
 from vagus_protocol.messages import LinkState
+
+# A member counts as gone for this many seconds after the last report that shows it, which is about one boot.
+_RETURN_S: Final = 60.0
 
 
 def with_hidden_majority(fleet: Fleet, voters: list[Voter], now: float) -> list[Voter]:
@@ -36,7 +40,7 @@ def _are_separate(fleet: Fleet, a: NodeState, b: NodeState, now: float) -> bool:
     links = [seen.link for seen in last.links_to(other.name) if seen.at >= (fleet.session_at or 0.0)]
     is_unanswered = bool(links) and all(link.state is LinkState.DOWN and link.pinged_s is None for link in links)
     # That report expires, unless a neighbour of the other member would have noticed its return.
-    is_valid = fleet.sight(last, now).has_evidence or _has_reporting_neighbour(fleet, other, now)
+    is_valid = now - (last.report_at or 0.0) <= _RETURN_S or _has_reporting_neighbour(fleet, other, now)
     if (
         is_unanswered
         and is_valid
