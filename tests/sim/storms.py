@@ -10,7 +10,7 @@ import argparse
 import random
 import sys
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from functools import partial
 from itertools import combinations, permutations, zip_longest
 from typing import Any, Final, NamedTuple
@@ -20,6 +20,7 @@ from msgspec.structs import replace
 from sim import layouts, settings
 from sim.agent import NullObserver, SimAgent
 from sim.broker import SimBroker
+from sim.closed_incidents import ClosedIncidents
 from sim.controller import SimController
 from sim.etcd import SimEtcd
 from sim.faults import Faults
@@ -106,6 +107,8 @@ class StormFleet(Faults):
         self.controller.on_written = self._compare_with_page
         # Each notification that named another place than the page did at that moment.
         self.disagreements: list[FailedCheck] = []
+        self.incidents = ClosedIncidents()
+        self.rewrites: list[FailedCheck] = []
         self._active: list[TimedFault] = []
         self._states: list[TrueState] = []
         self._sent: list[SentNotification] = []
@@ -122,6 +125,10 @@ class StormFleet(Faults):
             self.scheduler.at(self.warm_up_s + fault.start, self._inject, fault)
             self.scheduler.at(self.warm_up_s + fault.end, self._repair, fault)
         self.scheduler.run(self.warm_up_s + max((fault.end for fault in faults), default=0) + _AFTERMATH_S)
+        if self.controller.engine is not None:
+            # The API answers from the running controller, which must agree with the history.
+            for report in self.controller.engine.incidents.tracker.reports(self.controller.process.now):
+                self._record_rewrites(self.incidents.on_incident(report.view()))
         sent = sorted(self._sent, key=lambda each: each.at)
         return RunRecord(self.layout.sites, self._states, sent, self.etcd.members, self.layout.host)
 
@@ -244,6 +251,10 @@ class StormFleet(Faults):
 
     def _record_incident(self, _: SimController, view: IncidentView) -> None:
         self._began[view.id] = self._from_wall(view.began_at or view.at)
+        self._record_rewrites(self.incidents.on_incident(view))
+
+    def _record_rewrites(self, reasons: Iterable[str]) -> None:
+        self.rewrites += [FailedCheck("rewritten-incident", reason, self._states[-1], None) for reason in reasons]
 
     def _compare_with_page(self, sent: Notification) -> None:
         engine, cause = self.controller.engine, sent.cause
@@ -263,6 +274,7 @@ class StormFleet(Faults):
         """Record a notification with the time at which it was written, even if it had to wait for the line."""
         at, critical = self._from_wall(sent.at) if sent.at else self._now, sent.severity is Severity.CRITICAL
         began = self._began.get(sent.incident)
+        self._record_rewrites(self.incidents.on_notification(sent))
         self._sent.append(SentNotification(at, sent.incident, critical, sent.title, sent.text, began, is_delivered))
 
 
@@ -281,7 +293,7 @@ class Storm(NamedTuple):
         """Play and judge the storm. With `both_orders`, play it again with each tick's verdicts in reverse order."""
         fleet = StormFleet(self.seed, self.layout, is_fast=self.is_fast, show_trace=show_trace)
         record = fleet.play(self.faults)
-        failures = [*judge(record), *fleet.disagreements]
+        failures = [*judge(record), *fleet.disagreements, *fleet.rewrites]
         if both_orders:
             other = StormFleet(self.seed, self.layout, is_fast=self.is_fast, is_reversed=True).play(self.faults)
             for first, second in zip_longest(record.notifications, other.notifications):

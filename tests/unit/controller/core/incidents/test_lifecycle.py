@@ -507,11 +507,12 @@ def test_operator_can_acknowledge_annotate_and_resolve_an_incident() -> None:
     harness.cut("overlay", "tokyo-1")
     harness.run(20)
     incidents, number = harness.incidents, harness.only_incident().id
-    assert incidents.acknowledge(number, "ines", harness.now, 5.0).acknowledged_by == "ines"
+    at = harness.only_incident().timeline[-1].at + 5.0
+    assert incidents.acknowledge(number, "ines", harness.now, at).acknowledged_by == "ines"
     assert incidents.note(number, "the provider knows", "ines", harness.now, 6.0).notes[0].text == "the provider knows"
     [changed] = harness.tick()
-    assert changed.acknowledged_at == 5.0
-    resolved = incidents.resolve(number, "the router is replaced tomorrow", "ines", harness.now, 7.0)
+    assert changed.acknowledged_at == at
+    resolved = incidents.resolve(number, "the router is replaced tomorrow", "ines", harness.now, at + 2)
     assert (resolved.state, resolved.resolved_by, resolved.resolution) == (
         "resolved",
         "ines",

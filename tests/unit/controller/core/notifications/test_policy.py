@@ -139,7 +139,8 @@ def test_recovery_notification_states_the_whole_length_and_that_of_the_latest_ou
         recovery = harness.run(200)[-1]
         assert recovery.what == "over"
     assert recovery.title == "[harbour] resolved after 6 min on and off: tokyo-1 is back"
-    assert "Last occurrence: 50 s" in recovery.text
+    # The outage counts from the node's last report.
+    assert "Last occurrence: 52 s" in recovery.text
 
 
 def test_incident_is_notified_again_when_it_gets_worse_but_not_when_it_improves() -> None:
