@@ -146,6 +146,8 @@ def title(
         clauses = _with_quorum(text, cause, quorum)
     elif quorum is not None:
         clauses[0] += _refused_writes(quorum.facts)
+    elif not whole and not active_causes and cause.kind == "liveness" and _are_left_from(causes, active):
+        clauses[0] += ", and vagus is waiting for its links"
     elif not whole and not active_causes:
         worst = max(active, key=lambda trouble: SEVERITY_ORDER.index(trouble.severity))
         more = f" (and {count(len(active) - 1, 'more problem')})" if len(active) > 1 else ""
@@ -161,6 +163,12 @@ def title(
     if cut_off and cause.kind != "liveness":
         clauses.append(f"{join_limited(node_labels(cut_off))} {_be(cut_off)} not reporting")
     return ", and ".join(filter(None, (", ".join(clauses[:-1]), clauses[-1])))
+
+
+def _are_left_from(outage: list[Trouble], active: list[Trouble]) -> bool:
+    """Return whether only links are left that failed before the outage ended, and so may already work again."""
+    ended_at = max((each.ended_at or 0.0 for each in outage), default=0.0)
+    return all(each.key[0] in ("link", "stuck") and each.began < ended_at for each in active)
 
 
 def _stuck_pairs(number: int, *, cut_off: bool) -> str:
