@@ -210,8 +210,11 @@ class _Places:
     def _standing(self, place: IncidentCause) -> Blame | None:
         """Return the blame on a place. Until operators see it, it must prove itself again, unless it is recovering."""
         blame = self._situation.blames.get(place)
-        is_standing = blame is not None and (blame.is_announced or bool(blame.recovered))
-        return blame if is_standing and place not in self._lapsed else None
+        if blame is None or place in self._lapsed:
+            return None
+        # Links that fail after all the others have recovered may have another cause.
+        is_recovering = bool(blame.recovered) and any(each.began <= blame.recovered_at for each in blame.roots)
+        return blame if blame.is_announced or is_recovering else None
 
     def _is_sustained(self, blame: Blame, troubles: list[Trouble]) -> bool:
         situation, place = self._situation, blame.cause

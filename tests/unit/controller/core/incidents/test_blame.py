@@ -132,6 +132,11 @@ def test_node_is_not_blamed_while_the_peers_that_it_lost_are_unheard() -> None:
         assert "vps" not in fleet.run_until(now).on_page() | fleet.in_incidents()
 
 
+def test_links_that_have_recovered_from_a_blip_start_no_blame() -> None:
+    fleet = ScheduledFleet("a b c d", "backup-cut:b:0:4 backup-pair:b,c:16:200")
+    assert fleet.run_until(110).notified() == {"b--c"}
+
+
 def test_causes_are_not_derived_again_while_no_fault_changes(monkeypatch: pytest.MonkeyPatch) -> None:
     fleet = ScheduledFleet("a b c d", "backup-cut:b:0:900 power-cut:a:0:900").run_until(60)
     monkeypatch.setattr(correlation, "find_causes", lambda _: pytest.fail("no fault has changed"))
