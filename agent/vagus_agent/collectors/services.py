@@ -19,7 +19,6 @@ from vagus_agent import config
 from vagus_agent.collectors import http
 from vagus_agent.collectors.service_request import CheckFailed, CheckRun, tls_context
 from vagus_agent.config import Address
-from vagus_protocol.checks import without_secrets
 from vagus_protocol.messages import CheckFailure, Service
 from vagus_runtime import names
 
@@ -137,6 +136,9 @@ class _FileTarget:
         self.port = url.port or (443 if self.tls else 80)
         self.netloc = url.netloc.rpartition("@")[2]
         self.path = f"{url.path or '/'}{'?' if url.query else ''}{url.query}"
+        # A node without checks saves the memory of this module.
+        from vagus_protocol.checks import without_secrets
+
         self.shown = without_secrets(check.http or check.tcp)[:_MAX_SHOWN_LENGTH]
 
     def __str__(self) -> str:

@@ -14,9 +14,9 @@ from msgspec.structs import replace
 
 from contract.api_harness import TOKEN, ApiServer
 from contract.idle_clients import idle_clients, is_closed
-from vagus_controller import config
 from vagus_controller.api import connections, serving
 from vagus_lab.polling import until
+from vagus_protocol import tailscale
 
 UNFINISHED = {
     "nothing": b"",
@@ -56,7 +56,7 @@ def test_responses_on_a_kept_connection_are_dated_and_do_not_wait_for_an_acknowl
 
 def test_tailnet_listener_serves_only_clients_in_the_tailnet(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """A part of the loopback network stands for the tailnet."""
-    for module in (config, serving):
+    for module in (tailscale, serving):
         monkeypatch.setattr(module, "TAILSCALE_RANGES", (ip_network("127.0.0.8/29"),))
     server = ApiServer(tmp_path / "vagus.db")
     url = f"http://127.0.0.9:{server.port}"
