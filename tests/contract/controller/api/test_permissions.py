@@ -53,6 +53,7 @@ PERMISSIONS = {
     "delete notifications/1": (MANAGERS, None),
     "put heartbeat": (MANAGERS, {}),
     "delete heartbeat": (MANAGERS, None),
+    **{f"get {path}": (PEOPLE | OPERATORS, None) for path in ("sessions", "tokens")},
     "post tokens": (PEOPLE, {"name": "more"}),
     "delete sessions/1": (PEOPLE, None),
     "delete tokens/1": (PEOPLE, None),
