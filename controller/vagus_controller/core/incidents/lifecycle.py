@@ -74,9 +74,9 @@ from vagus_controller.models.records import (
     RestartView,
     Severity,
 )
-from vagus_protocol.json_text import from_json
 from vagus_protocol.machine.checks import THRESHOLDS
 from vagus_protocol.machine.checks.memory import OUT_OF_MEMORY
+from vagus_protocol.tolerance import from_later_json
 
 # A new incident stays hidden until its nodes have reported again, because their reports may reveal the real cause. This
 # is the longest wait in seconds. A node on a metered connection may report only every 5 minutes.
@@ -862,7 +862,7 @@ class Incidents:
         Return "" on success. If the data is invalid, restore nothing and return the error message.
         """
         try:
-            entries = from_json(saved, list[SavedIncident])
+            entries = from_later_json(saved, list[SavedIncident])
         except msgspec.MsgspecError as error:
             return str(error)
         self._restored_at = now

@@ -24,7 +24,7 @@ from vagus_controller.core.notifications.policy import NotificationPolicy
 from vagus_controller.core.notifications.saved import NotificationState
 from vagus_controller.core.outbox import Outbox
 from vagus_controller.models.records import IncidentView
-from vagus_protocol.json_text import from_json
+from vagus_protocol.tolerance import from_later_json
 
 # Minor changes to incidents are saved and published at most once in this many seconds. This limits disk writes, because
 # each save of a large incident writes about 60 kB.
@@ -157,7 +157,7 @@ class IncidentManager:
         Return "" on success. If the state is corrupt, restore nothing and return the error.
         """
         try:
-            saved = from_json(migrations.incident_state(state), _SavedIncidentState)
+            saved = from_later_json(migrations.incident_state(state), _SavedIncidentState)
         except msgspec.MsgspecError as error:
             return str(error)
         self.tracker.occurrences.restore(saved.occurrences, now)
