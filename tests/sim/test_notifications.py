@@ -232,7 +232,7 @@ def test_notifications_are_true_under_random_faults(seed: int) -> None:
     assert_truthful(seed, "")
 
 
-@pytest.mark.parametrize("seed", sixth(range(24)))
+@pytest.mark.parametrize("seed", [*sixth(range(24)), 41083])
 def test_notifications_are_true_in_random_layouts(seed: int) -> None:
     assert_truthful(seed, "", ANY)
 
