@@ -7,8 +7,8 @@ from collections.abc import Iterator
 from msgspec.structs import asdict
 
 from vagus_controller.core.notifications.notification import Notification
-from vagus_controller.models.durations import seconds
 from vagus_controller.models.records import IncidentView
+from vagus_protocol.durations import seconds
 
 # The wall clock and the monotonic clock may differ by this many seconds over an incident.
 _DRIFT_S = 1.0

@@ -25,10 +25,10 @@ from vagus_controller.api.page import render_template
 from vagus_controller.checks.listing import CheckListing, PublicCheck
 from vagus_controller.config import PublicStatusConfig, StatusGroup
 from vagus_controller.history.uptime import DAY_S, Uptime, UptimeSummary
-from vagus_controller.models.durations import seconds
 from vagus_controller.models.names import name_key
 from vagus_controller.models.phrases import uptime_percent
 from vagus_controller.models.views import FleetView, NodeView, Operator, PairView
+from vagus_protocol.durations import seconds
 
 PAGE_TTL_S: Final = 5.0
 # The page names unseen time from this many seconds on. Restarts, and the wait for a node's next report, add up to less.

@@ -16,7 +16,7 @@ from litestar.exceptions import HTTPException
 from vagus_controller.accounts.model import username_error
 from vagus_controller.api.auth import ApiRequest
 from vagus_controller.api.encoding import encoding_error
-from vagus_controller.models.durations import seconds
+from vagus_protocol.durations import seconds
 from vagus_protocol.messages import NAME_PATTERN
 from vagus_protocol.topics import NAME_RULE
 from vagus_runtime.settings import format_value

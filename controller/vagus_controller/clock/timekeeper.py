@@ -12,7 +12,7 @@ import msgspec
 
 from vagus_controller.core.clock import MAX_AHEAD_S, MIN_VALID_TIME, Clock, ClockChange, ClockState
 from vagus_controller.history.store import HistoryStore
-from vagus_controller.models.durations import duration
+from vagus_protocol.durations import duration
 from vagus_protocol.json_text import from_json
 from vagus_runtime import system_files
 

@@ -14,7 +14,6 @@ from vagus_controller.ctl.grid import TableColumn
 from vagus_controller.ctl.prose import print_wrapped
 from vagus_controller.ctl.ratings import state_label
 from vagus_controller.ctl.styles import text
-from vagus_controller.models import durations
 from vagus_controller.models.phrases import count, join_limited, limit_lines, path_label, path_name, rescued_packets
 from vagus_controller.models.records import (
     LedgerEntry,
@@ -29,6 +28,7 @@ from vagus_controller.models.views import (
     VerdictView,
     WindowView,
 )
+from vagus_protocol import durations
 
 ABSENT: Final = "-"
 NO_PAIRS: Final = "There are no pairs yet. A pair needs two nodes that have each other as peers."

@@ -84,7 +84,7 @@ class FleetHooks(NamedTuple):
 
     names: Callable[[], Collection[str]]
     addresses: Callable[[], Collection[str]]
-    progress: Callable[[str, Collection[str]], JoinProgress]
+    progress: Callable[[str], JoinProgress]
     backup_use: Callable[[str], BackupUse] = lambda _: BackupUse()
 
 
@@ -454,7 +454,7 @@ class Joiner(TableStore):
 
     def progress(self, secret: str) -> JoinProgress:
         name = registry.find_by_secret(self._registry, secret, self._clock()).name
-        return self._hooks.progress(name, {node.name for node in self.joining().nodes})
+        return self._hooks.progress(name)
 
     # --- helpers -----------------------------------------------------------------------------------------------------
 

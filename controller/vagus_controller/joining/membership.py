@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection
+from collections.abc import Callable
 from time import monotonic
 
 from vagus_controller.core.engine import Engine
@@ -101,7 +101,7 @@ def fleet_hooks(engine: Callable[[], Engine], snapshot: Callable[[], EngineSnaps
     return FleetHooks(
         lambda: known_names(engine()),
         lambda: _used_addresses(engine()),
-        lambda node, joined_by_line: _join_progress(engine(), snapshot, node, joined_by_line),
+        lambda node: _join_progress(engine(), snapshot, node),
         lambda node: backup_use(engine().rosters, node),
     )
 
@@ -133,9 +133,7 @@ def _used_addresses(engine: Engine) -> set[str]:
     return addresses
 
 
-def _join_progress(
-    engine: Engine, take_snapshot: Callable[[], EngineSnapshot], node: str, joined_by_line: Collection[str]
-) -> JoinProgress:
+def _join_progress(engine: Engine, take_snapshot: Callable[[], EngineSnapshot], node: str) -> JoinProgress:
     state = engine.fleet.nodes.get(node)
     members = {member.name: member for member in engine.rosters.listed_for(node)}
     if state is None or state.report_at is None or node not in members:

@@ -27,7 +27,6 @@ from vagus_controller.joining.kinds import NodeKind
 from vagus_controller.joining.progress import JoinProgress
 from vagus_controller.joining.registry import RegistryEntry
 from vagus_controller.joining.shared_lines import Applicant, LinePlace, LineRefused, SharedLine, SharedLines
-from vagus_controller.models import durations
 from vagus_controller.models.phrases import count as plural
 from vagus_controller.models.records import Refused, Severity
 from vagus_controller.models.shared_lines import CreatedLineView, SharedLineView
@@ -35,6 +34,7 @@ from vagus_controller.storage.documents import DocumentFile
 from vagus_controller.storage.state_file import DamagedFile
 from vagus_controller.storage.tables import Mailbox, TableStore
 from vagus_controller.upgrade import releases
+from vagus_protocol import durations
 from vagus_protocol.messages import Name
 from vagus_protocol.signing import key_id
 from vagus_runtime.settings import ConfigError

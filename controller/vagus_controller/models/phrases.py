@@ -6,8 +6,8 @@ import re
 from collections.abc import Container, Iterable
 from typing import Final
 
-from vagus_controller.models.durations import seconds
 from vagus_controller.models.labels import node_labels
+from vagus_protocol.durations import seconds
 from vagus_protocol.messages import Relay
 from vagus_protocol.path_names import TAILSCALE
 from vagus_protocol.path_names import path_label as path_label

@@ -274,7 +274,7 @@ class CopyEnd(View, frozen=True, kw_only=True):
     """The packet copies that one node exchanges with the other node of a pair.
 
     `state` is "ready" if the node copies its packets while the path in use does not answer. Otherwise it gives the
-    reason: stopped, silent, old-agent, off, unavailable, not-allowed, no-standby, metered, peer-unsupported or unknown.
+    reason: stopped, silent, off, unavailable, not-allowed, no-standby, metered, peer-unsupported or unknown.
 
     `sent` and `sent_bytes` count the copies that the node has sent. `rescued` counts the packets that reached the node
     only as a copy, and lags by up to two reports. The counters restart at 0 with the agent, and are None if the node

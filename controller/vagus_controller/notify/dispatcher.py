@@ -28,12 +28,12 @@ from vagus_controller.config import Channel
 from vagus_controller.core.notifications.notification import Notification
 from vagus_controller.core.notifications.reminders import DEFAULT_REPEAT_S
 from vagus_controller.core.notifications.wait import DEFAULT_WAIT_S
-from vagus_controller.models.durations import seconds
 from vagus_controller.models.records import Severity
 from vagus_controller.models.views import ChannelView, NotificationTest
 from vagus_controller.notify import resolver
 from vagus_controller.notify.delivery_record import DeliveryRecord
 from vagus_controller.notify.sender import TIMEOUT_S, AppriseSender
+from vagus_protocol.durations import seconds
 
 log = logging.getLogger("vagus.notify")
 

@@ -23,7 +23,6 @@ from msgspec.structs import replace
 from vagus_controller.config import Channel, Config, HealthRule, HeartbeatConfig, Threshold, Window
 from vagus_controller.core.failover.windows import Windows
 from vagus_controller.core.failover.windows_text import covered
-from vagus_controller.models.durations import seconds
 from vagus_controller.models.hours import parse, with_zone
 from vagus_controller.models.names import name_key
 from vagus_controller.models.records import Refused
@@ -69,6 +68,7 @@ from vagus_controller.settings.toml_export import as_toml
 from vagus_controller.storage import formats, stamps
 from vagus_controller.storage.stamps import Stamps, TableCopy
 from vagus_controller.storage.state_file import DamagedFile, FileCondition, SaveError, StateFile
+from vagus_protocol.durations import seconds
 from vagus_protocol.messages import Mute, WindowOrder
 from vagus_runtime.settings import ConfigError
 

@@ -29,10 +29,10 @@ from vagus_controller.core.fleet import monitoring
 from vagus_controller.core.fleet.fleet import Fleet, Pair
 from vagus_controller.core.fleet.node import LinkSeen
 from vagus_controller.core.fleet.pair import parse_pair
-from vagus_controller.models.durations import seconds
 from vagus_controller.models.labels import node_label
 from vagus_controller.models.phrases import format_ms, path_name
 from vagus_controller.models.views import CheckView
+from vagus_protocol.durations import seconds
 
 _CHOSEN_BY: Final = {
     "default": "by default",

@@ -12,10 +12,10 @@ from vagus_controller.core.failover import guards_text
 from vagus_controller.core.failover.decision import Candidate, Decision, FailbackBlocker, Intent
 from vagus_controller.core.failover.guards import Guard, GuardName
 from vagus_controller.core.fleet.fleet import Pair
-from vagus_controller.models.durations import seconds
 from vagus_controller.models.labels import node_label, node_labels
 from vagus_controller.models.phrases import join_and, path_name, sentence
 from vagus_controller.models.views import SummaryView
+from vagus_protocol.durations import seconds
 from vagus_protocol.usability import Usability
 
 # For each check that can block a move: a phrase for tables, and when the move can go ahead.

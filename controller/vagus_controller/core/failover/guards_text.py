@@ -25,9 +25,9 @@ from vagus_controller.core.failover.pauses import Pause
 from vagus_controller.core.failover.windows_text import maintenance
 from vagus_controller.core.fleet import unprotected_text
 from vagus_controller.core.fleet.unprotected import UnprotectedAt
-from vagus_controller.models.durations import seconds
 from vagus_controller.models.labels import node_label, subject_label
 from vagus_controller.models.phrases import count, join_and, path_name
+from vagus_protocol.durations import seconds
 
 BLIND: Final = "the controller lost contact with the fleet"
 APPROVAL: Final = {

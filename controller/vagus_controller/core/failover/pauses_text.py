@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from vagus_controller.models.durations import seconds
 from vagus_controller.models.records import MIN_PAUSE_S
+from vagus_protocol.durations import seconds
 
 if TYPE_CHECKING:
     from vagus_controller.core.failover.pauses import Pause

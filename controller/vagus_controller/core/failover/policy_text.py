@@ -19,9 +19,9 @@ from vagus_controller.core.failover.decision import Candidate, Decision, NoQuoru
 from vagus_controller.core.failover.early_return import DropAt
 from vagus_controller.core.failover.guards import Guard
 from vagus_controller.core.fleet.unprotected import UnprotectedAt
-from vagus_controller.models.durations import seconds
 from vagus_controller.models.labels import node_label, node_labels
 from vagus_controller.models.phrases import path_label, path_name
+from vagus_protocol.durations import seconds
 from vagus_protocol.usability import Usability
 
 Move = tuple[str, tuple[str, ...]]

@@ -12,9 +12,9 @@ from vagus_controller.core.detect.machine.fault import MachineFault
 from vagus_controller.core.incidents.incident_text import location, time_of_day
 from vagus_controller.core.incidents.occurrences import OccurrenceSeries
 from vagus_controller.core.incidents.scopes import IncidentCause, Trouble
-from vagus_controller.models.durations import seconds
 from vagus_controller.models.labels import node_label, node_labels, place_label, site_label
 from vagus_controller.models.phrases import count, join_limited, sentence
+from vagus_protocol.durations import seconds
 from vagus_protocol.workloads import log_remedy
 
 _DAY_S: Final = 86_400.0

@@ -11,9 +11,9 @@ from vagus_controller.core.incidents.incident_text import describe_cause, link_p
 from vagus_controller.core.incidents.report import Ending, IncidentEvent, ResponseCounts
 from vagus_controller.core.incidents.scopes import Trouble, own_cause
 from vagus_controller.core.moves.plans import OPEN
-from vagus_controller.models.durations import seconds
 from vagus_controller.models.phrases import count, join_and, join_limited, pair_name, path_name, sentence
 from vagus_controller.models.records import IncidentStep, LedgerEntry
+from vagus_protocol.durations import seconds
 
 NOT_REPORTED: Final = "not reported again since the restart"
 _ENDINGS: Final = {

@@ -7,7 +7,7 @@ from typing import Final
 from vagus_controller.core.failover.pauses import Pause
 from vagus_controller.core.failover.pauses_text import scope_name
 from vagus_controller.core.leader.facts import RoleCause, RoleReason
-from vagus_controller.models.durations import seconds
+from vagus_protocol.durations import seconds
 
 PLAN_TOO_LARGE: Final = "it had too many pairs to hand over"
 

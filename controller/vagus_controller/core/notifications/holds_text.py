@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from vagus_controller.core.notifications.suppression import Suppression
-from vagus_controller.models.durations import seconds
+from vagus_protocol.durations import seconds
 
 QUIET_HOURS: Final = "quiet hours"
 NO_CHANNEL: Final = "No notification was sent, because there is no channel. Add one under Settings."

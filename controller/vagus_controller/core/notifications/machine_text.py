@@ -11,9 +11,9 @@ from vagus_controller.core.detect.machine.schedule_text import suggest_window
 from vagus_controller.core.detect.verdict import awaiting_restart
 from vagus_controller.core.incidents.report import IncidentChanges, IncidentReport
 from vagus_controller.core.notifications.repeats_text import ONLY_IF_WORSE, last_time
-from vagus_controller.models.durations import seconds
 from vagus_controller.models.phrases import count, join_limited, printable
 from vagus_controller.models.records import TroubleView
+from vagus_protocol.durations import seconds
 
 # A summary gives details and advice for this many faults, and only names the others.
 _MAX_DETAILED: Final = 4

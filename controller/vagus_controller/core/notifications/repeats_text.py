@@ -6,7 +6,7 @@ from typing import Final
 
 from vagus_controller.core.incidents.occurrences import PRESENT
 from vagus_controller.core.incidents.report import IncidentChanges, IncidentReport
-from vagus_controller.models.durations import seconds
+from vagus_protocol.durations import seconds
 
 ONLY_IF_WORSE: Final = "Repeats are reported only if they are worse or last much longer."
 MORE_FREQUENT: Final = ", now far more than usual"

@@ -37,7 +37,6 @@ from vagus_controller.core.incidents.scopes import own_cause
 from vagus_controller.core.notifications import machine_text, repeats_text
 from vagus_controller.core.notifications.impact_text import effects, etcd_facts, link_facts, subjects, unproven_ends
 from vagus_controller.core.notifications.sent import UNSTABLE
-from vagus_controller.models.durations import seconds
 from vagus_controller.models.labels import node_label, node_labels, site_label, split_sentences
 from vagus_controller.models.phrases import (
     count,
@@ -49,6 +48,7 @@ from vagus_controller.models.phrases import (
     sentence,
 )
 from vagus_controller.models.records import Severity, rank
+from vagus_protocol.durations import seconds
 from vagus_protocol.machine.oom import EPISODE_S
 from vagus_protocol.messages import RestartState
 from vagus_protocol.path_names import is_tailscale_overlay

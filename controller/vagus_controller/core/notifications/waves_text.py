@@ -14,9 +14,9 @@ from vagus_controller.core.incidents.incident_text import link_problem
 from vagus_controller.core.incidents.report import IncidentReport
 from vagus_controller.core.notifications import repeats_text, text
 from vagus_controller.core.notifications.waves import SharedFault, SharedMessage, WaveMember
-from vagus_controller.models.durations import seconds
 from vagus_controller.models.labels import node_label, node_labels
 from vagus_controller.models.phrases import count, join_limited, path_name, printable
+from vagus_protocol.durations import seconds
 
 _MAX_NAMES: Final = 4
 _LIST_COMMAND: Final = "On the controller, `sudo vagusctl incidents --all -v` lists them."

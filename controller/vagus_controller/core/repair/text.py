@@ -7,9 +7,9 @@ from typing import Final
 
 from vagus_controller.core.repair.attempts import AUTOMATIC, MAX_ATTEMPTS, WINDOW_S, Attempt
 from vagus_controller.core.repair.evidence import FAILED_UNIT, LOST_SETUP, NO_TRAFFIC, Hindrance, Objection
-from vagus_controller.models.durations import seconds
 from vagus_controller.models.labels import node_label, node_labels
 from vagus_controller.models.phrases import join_limited, sentence
+from vagus_protocol.durations import seconds
 from vagus_protocol.messages import RestartOutcome, RestartState
 
 BY_OPERATOR: Final = "ordered by an operator"

@@ -6,9 +6,9 @@ import math
 from typing import Final
 
 from vagus_controller.core.detect.certificates.facts import ExpiringCertificate, ExpiryStage
-from vagus_controller.models.durations import seconds
 from vagus_controller.models.labels import node_label
 from vagus_controller.models.phrases import count
+from vagus_protocol.durations import seconds
 
 VALID: Final = "no MQTT certificate expires soon"
 

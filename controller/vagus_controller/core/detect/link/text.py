@@ -22,10 +22,10 @@ from vagus_controller.core.detect.link.status import (
 )
 from vagus_controller.core.detect.link.tailnet_text import HIDDEN
 from vagus_controller.core.fleet.node import LinkSeen
-from vagus_controller.models.durations import seconds
 from vagus_controller.models.labels import node_label
 from vagus_controller.models.phrases import format_ms, join_and, join_limited, path_label, path_name
 from vagus_controller.models.records import Severity
+from vagus_protocol.durations import seconds
 from vagus_protocol.messages import Link, LinkState, Relay
 from vagus_protocol.usability import Usability
 

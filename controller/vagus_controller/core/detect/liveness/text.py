@@ -18,9 +18,9 @@ from vagus_controller.core.detect.liveness.facts import (
 )
 from vagus_controller.core.detect.verdict import ControllerFacts, Facts
 from vagus_controller.core.fleet.text import duplicates
-from vagus_controller.models.durations import seconds
 from vagus_controller.models.labels import node_label, node_labels, site_label
 from vagus_controller.models.phrases import join_limited, limit_lines, path_label
+from vagus_protocol.durations import seconds
 
 OWN_LINE: Final = "no other home reports, so vagus cannot rule out a fault of the controller's own internet connection"
 

@@ -6,9 +6,9 @@ from collections.abc import Iterable
 from typing import Final
 
 from vagus_controller.core.detect.load.facts import SpikeCause
-from vagus_controller.models.durations import duration
 from vagus_controller.models.labels import node_label
 from vagus_controller.models.phrases import count, join_and, limit_lines, path_label
+from vagus_protocol.durations import duration
 from vagus_protocol.messages import Link, Relay, System
 
 UNKNOWN: Final = {"stopped": "its agent was stopped", "no-figures": "its reports contain no system metrics"}

@@ -35,7 +35,6 @@ from vagus_controller.core.detect.quorum.facts import (
     VoterCondition,
     VoterStatus,
 )
-from vagus_controller.models.durations import seconds
 from vagus_controller.models.labels import node_label, node_labels, subject_label
 from vagus_controller.models.phrases import (
     count,
@@ -47,6 +46,7 @@ from vagus_controller.models.phrases import (
     path_name,
     sentence,
 )
+from vagus_protocol.durations import seconds
 
 _STATUS: Final = {
     VoterStatus.NEW_LEADER: "answers, and its leader has just changed",

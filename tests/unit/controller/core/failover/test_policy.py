@@ -18,8 +18,8 @@ from vagus_controller.core.failover.guards_text import describe
 from vagus_controller.core.failover.policy import Decision, Intent
 from vagus_controller.core.leader.facts import RoleCause, RoleReason
 from vagus_controller.core.leader.leadership import TAKEOVER_S, Leadership
-from vagus_controller.models.durations import seconds
 from vagus_lab.offline import messages as build
+from vagus_protocol.durations import seconds
 from vagus_protocol.messages import ControllerPresence, LinkState, Observed, ObservedState, Relay
 
 

@@ -13,11 +13,11 @@ import wording
 from vagus_controller.core.detect.liveness.detector import LivenessDetector
 from vagus_controller.core.detect.verdict import Hysteresis, Verdict, next_verdict
 from vagus_controller.core.fleet.local_health import LocalHealth
-from vagus_controller.models.durations import seconds
 from vagus_controller.models.phrases import limit_lines
 from vagus_controller.models.profiles import NodeProfile
 from vagus_controller.models.records import Severity
 from vagus_lab.offline.messages import FleetHarness, event, goodbye, last_will, link, links, member, presence, report
+from vagus_protocol.durations import seconds
 from vagus_protocol.messages import PathOffer
 
 NODES = ("a", "b", "c", "d", "e")

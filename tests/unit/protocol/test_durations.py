@@ -7,7 +7,7 @@ import re
 
 import pytest
 
-from vagus_controller.models.durations import duration, seconds
+from vagus_protocol.durations import duration, seconds
 
 UNITS = {"ms": 0.001, "s": 1, "min": 60, "h": 3600, "d": 86400}
 
