@@ -240,7 +240,7 @@ class SharedJoiner(TableStore):
         with self._open(secret, client):
             if node not in shared_lines.node_names(self._lines, self._joiner.node_list):
                 raise Refused("no node with this name has joined with a shared line")
-            return self._hooks.progress(node, self._joiner.names)
+            return self._hooks.progress(node)
 
     # --- helpers -----------------------------------------------------------------------------------------------------
 
