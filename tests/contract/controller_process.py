@@ -70,12 +70,12 @@ class ControllerProcess:
             self.process.terminate()
         self.process.wait(30)
 
-    def health(self) -> str:
+    def health(self, token: str = TOKEN) -> str:
         """Return the body of /healthz, or "" if the controller is not listening yet."""
         assert self.process.poll() is None, self.log
         if not is_listening(self.port):
             return ""
-        headers = {"Authorization": f"Bearer {TOKEN}"}
+        headers = {"Authorization": f"Bearer {token}"}
         response = httpx2.get(f"http://127.0.0.1:{self.port}/healthz", headers=headers, timeout=DEFAULT_TIMEOUT_S)
         assert response.status_code != 500, self.log
         return response.text

@@ -78,7 +78,9 @@ def test_the_controller_starts_with_all_its_state_damaged(tmp_path: Path, conten
             (tmp_path / name).write_bytes(content)
         controller.start()
         try:
-            until(lambda: "nodes.json: damaged" in controller.health(), lambda: controller.log, every_s=0.1)
+            until(controller.health, lambda: controller.log, every_s=0.1)
+            new_token = (tmp_path / "token").read_text().strip()
+            until(lambda: "nodes.json: damaged" in controller.health(new_token), lambda: controller.log, every_s=0.1)
         finally:
             controller.stop()
     assert controller.process.returncode == 0, controller.log
