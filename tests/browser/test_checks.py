@@ -142,7 +142,7 @@ def test_viewer_sees_every_check_but_no_secret_and_changes_none(
     home.advance(20)
     public = httpx2.get(f"{home.url}/status").text
     assert re.search("Photos.*0.00 % up.*Down", public)
-    assert not re.search("nas|pi-1|refused|Private|b&gt;own", public)
+    assert not re.search("nas|pi-|refused|Private|b&gt;own", public)
     assert api.patch("/checks/photos", json={"target": SECRET_URL}).json()["target"] == SECRET_URL
     assert "set in agent.toml on pi-2" in api.delete("/checks/<b>own").text
     home.advance(10)
@@ -153,7 +153,7 @@ def test_viewer_sees_every_check_but_no_secret_and_changes_none(
     expect(page.get_by_role("button", name=re.compile("Add check|Change"))).to_have_count(0)
     for path in ("/api/v1/checks", "/api/v1/ledger", "/api/v1/events", "/metrics", "/status"):
         assert "s3cret" not in context.request.get(home.url + path).text(), path
-    assert 'vagus_check_state{check="Private",node="pi-1",state="down"} 1' in api.get(f"{home.url}/metrics").text
+    assert 'vagus_check_state{check="Private",node="pi-2",state="down"} 1' in api.get(f"{home.url}/metrics").text
     for method, path in (
         ("POST", "checks"),
         ("POST", "check-trials"),

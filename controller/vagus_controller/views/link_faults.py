@@ -163,6 +163,9 @@ class LinkFaults:
         return by_place, others
 
     def _blamed_place(self, pair: Pair, path: str) -> Place | None:
+        # While a node waits for its agent, its links are in no incident.
+        if unreported := [node for node in pair if node not in self._engine.fleet.nodes]:
+            return "node", unreported[0]
         cause = self._engine.incidents.tracker.cause_of(("link", f"{pair[0]}--{pair[1]}/{path}"))
         if cause is None or cause.scope == "pair" or cause.scope == "apart":
             return None
