@@ -17,6 +17,7 @@ from vagus_controller.history import incident_parts
 from vagus_controller.history.store import MAX_LIMIT, HistoryStore
 from vagus_controller.models.records import IncidentStep, Severity
 from vagus_controller.models.views import HistoryQuery
+from vagus_protocol.schemas import prepared
 
 _WHO: Final = "restore"
 _REASON: Final = "The history of this incident ends with the backup. A fault that continues gets a new incident."
@@ -45,7 +46,7 @@ def _forget_open_problems(store: HistoryStore) -> None:
         state["notices"] |= {"told": [], "ended": [], "assumed": []}
         store.save_state("incidents", msgspec.json.encode(state))
     if (faults := store.load_state("faults")) is not None:
-        ignored = msgspec.json.decode(faults, type=dict).get("ignored", [])
+        ignored = msgspec.json.decode(faults, type=prepared(dict)).get("ignored", [])
         store.save_state("faults", msgspec.json.encode({"machines": [], "certificates": [], "ignored": ignored}))
 
 
