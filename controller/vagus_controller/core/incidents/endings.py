@@ -10,6 +10,7 @@ from vagus_controller.core.detect.machine.fault import ACCEPTED, EASED, IGNORED,
 from vagus_controller.core.detect.thresholds import Limits
 from vagus_controller.core.detect.verdict import AcceptedLoad, LinkFacts, Verdict
 from vagus_controller.core.incidents.report import Ending
+from vagus_controller.core.incidents.scopes import Trouble
 from vagus_protocol.machine.checks.memory import OUT_OF_MEMORY
 
 # The states of a last verdict that are no recovery. etcd's state is "none" once no agent watches a member.
@@ -35,6 +36,11 @@ def reason(state: str, verdict: Verdict) -> Ending | None:
         return Ending.ACCEPTED
     # An OOM kill is an event, so no report can show that it is gone.
     return _FAULT_ENDINGS.get(verdict.state, Ending.QUIET if state == OUT_OF_MEMORY else None)
+
+
+def is_disproved(trouble: Trouble, verdict: Verdict) -> bool:
+    """Return whether a link has become direct after its relay was taken as usual."""
+    return trouble.ending is Ending.ACCEPTED and (trouble.state, verdict.state) == (Condition.RELAYED, Condition.UP)
 
 
 def is_relaxed(kind: str, before: Limits, after: Limits) -> bool:

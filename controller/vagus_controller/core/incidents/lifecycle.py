@@ -323,7 +323,11 @@ class Incidents:
         if health == "good" and key in self._unconfirmed:
             self._deferred[key] = verdict
             return
-        if health == "good":
+        if health == "good" and incident and incident.is_open and trouble and endings.is_disproved(trouble, verdict):
+            trouble.ending = None
+            heading, line = timeline_text.recovery(trouble, verdict)
+            incident.add_step("verdict", heading, trouble.subject, line, Severity.OK, at)
+        elif health == "good":
             has_new_limits = trouble is not None and endings.is_relaxed(key[0], trouble.limits, self._limits(trouble))
             ending = (trouble and endings.reason(trouble.state, verdict)) or verdict
             self._end_trouble(key, Ending.THRESHOLD_CHANGED if has_new_limits else ending, now, at)
