@@ -756,7 +756,7 @@ class Incident:
             subject=trouble.subject,
             state=trouble.state,
             severity=trouble.severity,
-            reason=trouble.verdict.reason if trouble.verdict is not None else timeline.NOT_REPORTED,
+            reason=timeline.NOT_REPORTED if trouble.reason is None else trouble.reason,
             since_s=max(now - trouble.started_at, 0.0),
             over=trouble.ended_at is not None,
             recovered=trouble.ending is None,

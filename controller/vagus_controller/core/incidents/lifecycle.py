@@ -353,7 +353,7 @@ class Incidents:
             if verdict.kind == "machine" and (incident.changed or now - trouble.described_at >= _REDESCRIBE_S):
                 incident.changed, trouble.described_at = True, now
             has_new_oom = not set(_oom_killed(trouble.facts)).issuperset(_oom_killed(verdict.facts))
-            trouble.verdict, trouble.problems = verdict, verdict.facts.problems
+            trouble.update(verdict)
             if not same:
                 if trouble.ended_at is None and trouble.grade != grade(verdict.kind, verdict.state):
                     self._recurrences.on_eased(incident, trouble, now, now)

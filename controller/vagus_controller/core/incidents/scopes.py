@@ -33,7 +33,7 @@ from vagus_controller.core.detect.verdict import Facts, LinkFacts, QuorumFacts, 
 from vagus_controller.core.fleet import monitoring
 from vagus_controller.core.fleet.fleet import Fleet, Pair
 from vagus_controller.core.incidents.report import Ending
-from vagus_controller.models.records import CauseView
+from vagus_controller.models.records import CauseView, rank
 
 # Troubles that begin within this many seconds count as simultaneous. The time is long because a tunnel failure reaches
 # the peers one by one. Each peer loses the tunnel when its session key expires, which takes 3 minutes for WireGuard.
@@ -110,6 +110,8 @@ class Trouble:
     def __init__(self, verdict: Verdict, now: float) -> None:
         self.key: Key = verdict.key
         self.verdict: Verdict | None = verdict
+        # The latest verdict of the highest severity. It describes the problem once that has ended.
+        self.worst = verdict
         self.state = verdict.state
         self.severity = verdict.severity
         self.problems = verdict.facts.problems
@@ -144,6 +146,17 @@ class Trouble:
     def variant(self) -> str:
         """The variant of a machine's fault, by which a rule can ignore it."""
         return (self.fault.variant if self.fault is not None else "") or self.saved_variant
+
+    @property
+    def reason(self) -> str | None:
+        """What the detector says, or None if it has said nothing since the controller's restart."""
+        if self.verdict is None:
+            return None
+        return (self.ended_at is not None and self.worst.reason) or self.verdict.reason
+
+    def update(self, verdict: Verdict) -> None:
+        self.verdict, self.problems = verdict, verdict.facts.problems
+        self.worst = max(verdict, self.worst, key=lambda each: rank(each.severity))
 
     def rate(self, problem: FleetProblem | None, now: float) -> bool:
         """Take over the current assessment, or keep the last one if there is none. Return whether anything changed."""
