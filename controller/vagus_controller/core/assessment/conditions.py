@@ -102,7 +102,7 @@ class Conditions:
             if key in self._unobserved_at and now - self._unobserved_at[key] < _REDISCOVERY_S:
                 return self._verdict(kind, subject, "unknown", Severity.UNKNOWN, Facts(), now, text.UNKNOWN)
         state = REMOVED if self._has_vanished(kind, subject) else "well"
-        return self._verdict(kind, subject, state, Severity.OK, Facts(), now, text.ended(previous))
+        return self._verdict(kind, subject, state, Severity.OK, Facts(), now, text.ended(previous.state))
 
     def _has_vanished(self, kind: str, node: str) -> bool:
         """Return whether a condition has ended only because its Node was deleted, or its feature was turned off."""

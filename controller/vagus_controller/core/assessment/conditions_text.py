@@ -7,7 +7,7 @@ from typing import Final
 from vagus_controller.core.assessment import advice_text
 from vagus_controller.core.detect.kubernetes import text as kubernetes
 from vagus_controller.core.detect.kubernetes.facts import Difference
-from vagus_controller.core.detect.verdict import Facts, Verdict
+from vagus_controller.core.detect.verdict import Facts
 from vagus_controller.core.failover.decision import Decision
 from vagus_controller.core.fleet import access_text, unprotected_text
 from vagus_controller.core.fleet.access import AccessProblem
@@ -23,8 +23,8 @@ _ENDINGS: Final = {
 }
 
 
-def ended(previous: Verdict) -> str:
-    return _ENDINGS.get(previous.state, "the problem is gone")
+def ended(state: str) -> str:
+    return _ENDINGS.get(state, "the problem is gone")
 
 
 def stuck(waiting: Decision) -> Facts:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
+from vagus_controller.core.assessment import conditions_text
 from vagus_controller.core.assessment.problem import parse_link
 from vagus_controller.core.detect.link.status import Condition
 from vagus_controller.core.detect.verdict import Verdict
@@ -89,7 +90,7 @@ def recovery(trouble: Trouble, ending: Verdict | Ending) -> tuple[str, str]:
     if isinstance(ending, Ending):
         return _ENDINGS[ending], _ENDINGS[ending]
     if kind == "stuck":
-        return ending.reason, ending.reason
+        return conditions_text.ended(trouble.state), conditions_text.ended(trouble.state)
     heading = f"{path_name(parse_link(ending.subject)[1])} has recovered" if kind == "link" else "recovered"
     return heading, recovered(own_cause((kind, ending.subject)))
 
