@@ -77,7 +77,7 @@ def problem(trouble: Trouble) -> tuple[str, str]:
     else:
         heading = _HEADINGS.get(trouble.state, trouble.state.replace("-", " "))
     if kind == "quorum" and reason:
-        return heading, reason
+        return f"etcd: {heading}", reason
     return heading, f"{name}. {sentence(reason, (subject, *trouble.nodes))}" if reason and reason != name else name
 
 
