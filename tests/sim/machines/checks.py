@@ -231,6 +231,10 @@ class _Judge:
             has_returned_since = any(NOON + at > (notification.at or inf) for at in history.beginnings)
             if not history.was_over and (history.is_due or not has_returned_since):
                 yield "false-recovery", fault
+            if notification.what == "update" and notification.times > 0 and not named:
+                # This says that the fault keeps coming back, and that only worse or longer repeats will be reported.
+                history.is_recurring, history.unmentioned_s = True, 0
+                continue
             history.is_notified, history.known_at, history.acknowledged_at = False, inf, inf
             history.incident, history.is_recurring = None, False
         for fault in named:
