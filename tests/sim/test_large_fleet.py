@@ -76,7 +76,7 @@ def test_small_fleet_keeps_every_pair_and_a_large_one_thins_out_quietly(tmp_path
     for name in found.keys() - cluster:
         assert 4 <= len(found[name]) <= 8
         assert sum(site_of(peer) != site_of(name) for peer in found[name]) >= 2
-    progress = fleet_hooks(lambda: fleet.engine, lambda: EngineSnapshot(fleet.engine, fleet.now)).progress(NODE, ())
+    progress = fleet_hooks(lambda: fleet.engine, lambda: EngineSnapshot(fleet.engine, fleet.now)).progress(NODE)
     assert progress.proven == progress.peers == progress.others == len(found[NODE])
     assert len(fleet.view().pairs) == sum(map(len, found.values())) // 2
     assert (fleet.view().severity, fleet.delivered) == (Severity.OK, [])

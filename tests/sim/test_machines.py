@@ -20,7 +20,7 @@ from unit.controller.core.detect.machine.samples import SAMPLES
 from vagus_agent.collectors.units import UnitProbe
 from vagus_controller.core.detect.machine import detector, fault
 from vagus_controller.core.detect.machine.tracker import FaultTracker
-from vagus_controller.core.incidents import lifecycle, machine_causes, occurrences
+from vagus_controller.core.incidents import causes, machine_causes, occurrences
 from vagus_controller.core.incidents.incident import Incident
 from vagus_controller.core.notifications.manager import IncidentManager
 from vagus_controller.core.notifications.policy import NotificationPolicy
@@ -84,8 +84,8 @@ def reports_only_the_oldest_fault(patch: pytest.MonkeyPatch) -> None:
 
 
 def never_releases_a_consequence(patch: pytest.MonkeyPatch) -> None:
-    patch.setattr(lifecycle, "_OUTLASTS_S", inf)
-    patch.setattr(lifecycle, "_LINGERS_S", inf)
+    patch.setattr(causes, "_OUTLASTS_S", inf)
+    patch.setattr(causes, "LINGERS_S", inf)
 
 
 def forgets_unsent_notifications(patch: pytest.MonkeyPatch) -> None:
