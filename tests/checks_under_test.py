@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from pathlib import Path
 
+from settings_under_test import make_settings_store
 from vagus_controller.checks.editor import CheckEditor
 from vagus_controller.checks.listing import CheckListing
 from vagus_controller.checks.store import CheckStore
@@ -19,4 +20,5 @@ class CheckParts:
         self.store.send_orders()
         self.uptime = Uptime()
         self.listing = CheckListing(engine, self.store, self.uptime, now, clock)
-        self.editor = CheckEditor(engine, self.store, self.uptime, now)
+        self.settings = make_settings_store(folder)
+        self.editor = CheckEditor(engine, self.store, self.settings, self.uptime, now)

@@ -424,7 +424,7 @@ class Controller:
             access.on_clock_jump(gap_s)
         self._health.access = self._former_operators.access = access
         http = self.config.http
-        check_editor = CheckEditor(self._engine, self._checks, self.state.check_uptime, monotonic)
+        check_editor = CheckEditor(self._engine, self._checks, self._settings, self.state.check_uptime, monotonic)
         app = create_app(
             self.operator,
             self._store,

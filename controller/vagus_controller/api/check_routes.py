@@ -86,6 +86,7 @@ def check_routes(listing: CheckListing | None, editor: CheckEditor | None) -> tu
         return StoredCheck(
             target=data.target,
             node=find_node(data.node),
+            pinned=bool(data.node),
             accept_self_signed=data.accept_self_signed,
             status=data.status,
             public=public,
@@ -109,9 +110,12 @@ def check_routes(listing: CheckListing | None, editor: CheckEditor | None) -> tu
     ) -> ServiceCheckView:
         name = find(name)
         fields = {field: value for field, value in asdict(data).items() if value is not UNSET}
-        # A check may stay on a node that has been removed.
-        if data.node is not UNSET and data.node != enabled().checks[name].node:
-            fields["node"] = find_node(data.node)
+        before = enabled().checks[name]
+        if data.node is not UNSET:
+            fields["pinned"] = bool(data.node)
+            # A check may stay on a node that has been removed, and keeps a node that vagus has chosen for its target.
+            is_same = not (data.node or before.pinned) and data.target in (UNSET, before.target)
+            fields["node"] = before.node if is_same or data.node == before.node else find_node(data.node)
         return view_of(await enabled().change(name, fields.pop("name", name), fields, who=request.state.who))
 
     @delete("/checks/{name:str}", summary="Remove a check and its uptime history")

@@ -13,6 +13,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from vagus_controller.checks.listing import safe_address
+from vagus_controller.checks.rules import copy_rules, remove_rules
 from vagus_controller.checks.store import REMOVED, CheckStore
 from vagus_controller.checks.suggestion import CheckRunner, is_loopback, suggest_node
 from vagus_controller.core.checks.status import CheckState
@@ -23,6 +24,7 @@ from vagus_controller.models.labels import node_label
 from vagus_controller.models.names import fold
 from vagus_controller.models.records import Refused
 from vagus_controller.models.service_checks import CheckTrialView, StoredCheck
+from vagus_controller.settings.store import SettingsStore
 from vagus_protocol.checks import MAX_CHECKS, MAX_CHECKS_PER_NODE, CheckTarget, parse_target, validate
 
 _INTERNATIONAL_HOST: Final = re.compile(r"^(\w+://|)([^/:?#]*[^\0-\x7f][^/:?#]*)")
@@ -40,7 +42,10 @@ class CheckEditor:
     A check without a `node` gets the suggested one.
     """
 
-    def __init__(self, engine: Engine, store: CheckStore, uptime: Uptime, now: Callable[[], float]) -> None:
+    def __init__(
+        self, engine: Engine, store: CheckStore, settings: SettingsStore, uptime: Uptime, now: Callable[[], float]
+    ) -> None:
+        self._settings = settings
         self._engine = engine
         self._store = store
         self._uptime = uptime
@@ -82,8 +87,7 @@ class CheckEditor:
                 raise Refused(f"the fleet has {MAX_CHECKS} checks, which is the limit: remove one first")
             self._require_free_name(name, check.node)
             self._require_usable(check.node)
-            await self._store.commit(lambda: {name: check})
-        self._uptime.forget(name)
+            await self._store.commit(lambda: {name: replace(check, id=self._store.new_id(name))})
         public = ", on the public status page" if check.public else ""
         text = f'check "{name}" added: {safe_address(check.target)} from {node_label(check.node)}{public}'
         self._audit(who, check.node, text)
@@ -99,17 +103,22 @@ class CheckEditor:
                 self._require_free_name(name, check.node, old_name)
             if check.node != before.node:
                 self._require_usable(check.node)
+            if name != old_name:
+                check = replace(check, id=self._store.ids[old_name])
+                await copy_rules(self._settings, old_name, name, who=who)
             await self._store.commit(lambda: {old_name: REMOVED} | {name: check})
-        self._uptime.rename(old_name, name)
+            if name != old_name:
+                await remove_rules(self._settings, old_name, who=who)
         if changes := _describe_changes(before, check, name if name != old_name else ""):
             self._audit(who, check.node, f'check "{old_name}" changed: {changes}')
         return name
 
     async def remove(self, name: str, *, who: str) -> None:
         async with self._lock:
-            node = self._store.get(name).node
+            node, check_id = self._store.get(name).node, self._store.ids.get(name, "")
             await self._store.commit(lambda: {name: REMOVED})
-        self._uptime.forget(name)
+            self._uptime.forget(check_id)
+            await remove_rules(self._settings, name, who=who)
         self._audit(who, node, f'check "{name}" removed')
 
     async def move_all(self, old: str, new: str) -> None:
@@ -204,6 +213,7 @@ def _describe_changes(before: StoredCheck, after: StoredCheck, new_name: str) ->
     texts = {
         "target": f"new target {safe_address(after.target)}",
         "node": f"runs from {node_label(after.node)}",
+        "pinned": "stays on its node" if after.pinned else "any suitable node may run it",
         "accept_self_signed": f"{'accepts' if after.accept_self_signed else 'rejects'} a self-signed certificate",
         "status": f"expects status {after.status}" if after.status else "expects any status below 400",
         "public": f"{'put on' if after.public else 'taken off'} the public status page",

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from typing import Final, NamedTuple
 from urllib.parse import urlsplit
 
@@ -74,19 +74,20 @@ class CheckListing:
             self._sampled_at, self._has_checks = now, bool(views)
             for view in views:
                 if view.state != "unseen" and elapsed_s <= _MAX_GAP_S:
-                    self._uptime.record(_uptime_key(view), at - elapsed_s, at, is_up=view.state == "up")
+                    self._uptime.record(view.id, at - elapsed_s, at, is_up=view.state == "up")
 
     def current(self) -> list[ServiceCheckView]:
         """Return the checks by name, without their uptime and their whole target."""
-        views = map(self._view, self._engine.checks.statuses(self._now()))
+        ids = self._store.ids
+        views = (self._view(status, ids) for status in self._engine.checks.statuses(self._now()))
         return sorted(views, key=lambda view: (view.name.casefold(), view.node))
 
     def with_history(self, period: UptimeRange, *, shows_targets: bool) -> list[ServiceCheckView]:
         (step_s, count), at, views = _RANGES[period], self._clock(), []
         for view in self.current():
-            slots = self._uptime.slots(_uptime_key(view), step_s, count, at)
+            slots = self._uptime.slots(view.id, step_s, count, at)
             target = self._store.get(view.name).target if shows_targets and not view.in_file else ""
-            total = self._uptime.summary([_uptime_key(view)], step_s, count, at)
+            total = self._uptime.summary([view.id], step_s, count, at)
             share, seen_s = (total.share, round(total.seen_s, 1)) if total else (None, 0.0)
             views.append(replace(view, target=target, step_s=step_s, slots=slots, uptime=share, observed_s=seen_s))
         return views
@@ -98,16 +99,18 @@ class CheckListing:
     def public(self, days: int) -> list[PublicCheck]:
         at = self._clock()
         return [
-            PublicCheck(view.name, view.state, self._uptime.summary([view.name], DAY_S, days, at))
+            PublicCheck(view.name, view.state, self._uptime.summary([view.id], DAY_S, days, at))
             for view in self.current()
             if view.public
         ]
 
-    def _view(self, status: CheckStatus) -> ServiceCheckView:
+    def _view(self, status: CheckStatus, ids: Mapping[str, str]) -> ServiceCheckView:
         stored = REMOVED if status.order is None else self._store.get(status.name)
         view = ServiceCheckView(
+            id=f"{status.node}/{status.name}" if status.order is None else ids[status.name],
             name=status.name,
             node=status.node,
+            pinned=status.order is None or stored.pinned,
             address=safe_address(status.target),
             in_file=status.order is None,
             accept_self_signed=stored.accept_self_signed,
@@ -124,8 +127,3 @@ class CheckListing:
         if cause := describe_cause(status):
             reason += f"; {cause}"
         return replace(view, state="down", severity=Severity.WARNING, reason=reason)
-
-
-def _uptime_key(view: ServiceCheckView) -> str:
-    """A stored check keeps its history when it moves to another node. Its name cannot contain a slash."""
-    return f"{view.node}/{view.name}" if view.in_file else view.name

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import secrets
 from collections import defaultdict
 from collections.abc import Callable, Collection, Mapping
 from pathlib import Path
@@ -9,6 +10,7 @@ from typing import Final
 
 import msgspec
 
+from vagus_controller.core.checks.status import CheckOptions
 from vagus_controller.joining.replicated_table import ReplicatedTable
 from vagus_controller.models.service_checks import StoredCheck
 from vagus_controller.storage.documents import DocumentFile
@@ -17,6 +19,8 @@ from vagus_protocol.messages import CheckOrder
 FILE_NAME: Final = "checks.json"
 VERSION: Final = 1
 REMOVED: Final = StoredCheck()
+# Takes the orders by node, and the options by name.
+OrderChecks = Callable[[Mapping[str, list[CheckOrder]], Mapping[str, CheckOptions]], None]
 
 
 class CheckDocument(msgspec.Struct, frozen=True, kw_only=True):
@@ -33,9 +37,7 @@ class CheckStore(ReplicatedTable[StoredCheck]):
     ENTRY = "check"
     WHILE_UNREADABLE = "the checks cannot be changed, and the nodes keep those that they have"
 
-    def __init__(
-        self, directory: Path, order: Callable[[Mapping[str, list[CheckOrder]]], None], clock: Callable[[], float]
-    ) -> None:
+    def __init__(self, directory: Path, order: OrderChecks, clock: Callable[[], float]) -> None:
         super().__init__(directory, lambda _entries: self.send_orders(), clock)
         self._order = order
 
@@ -43,6 +45,18 @@ class CheckStore(ReplicatedTable[StoredCheck]):
     def checks(self) -> dict[str, StoredCheck]:
         """The checks by name, without the removed ones."""
         return {name: check for name, check in self.entries.items() if check.target}
+
+    @property
+    def ids(self) -> dict[str, str]:
+        """The ID of each check by its name."""
+        checks = self.checks
+        # A controller that knows no IDs can give a new check the first name of a renamed one.
+        taken = {check.id for check in checks.values()}
+        return {name: check.id or name + "~00000000" * (name in taken) for name, check in checks.items()}
+
+    def new_id(self, name: str) -> str:
+        """Return the `id` of a new check. Every name that a check has ever had stays in `entries`."""
+        return f"{name}~{secrets.token_hex(4)}" if name in self.entries else ""
 
     def describe_orphans(self, removed: Collection[str]) -> list[str]:
         """Return a warning for each of the `removed` nodes that still has checks."""
@@ -52,7 +66,8 @@ class CheckStore(ReplicatedTable[StoredCheck]):
     def send_orders(self) -> None:
         """Order the checks, unless the file is unreadable: an empty list would stop them on every node."""
         if self.is_loaded:
-            orders = defaultdict(list)
+            orders, options, ids = defaultdict(list), {}, self.ids
             for name, check in sorted(self.checks.items()):
                 orders[check.node].append(check.order(name))
-            self._order(dict(orders))
+                options[name] = CheckOptions(ids[name], check.pinned, check.critical, check.muted_until)
+            self._order(dict(orders), options)

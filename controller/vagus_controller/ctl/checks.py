@@ -26,7 +26,9 @@ _SERVER_ERROR: Final = 500
 _TRIED: Final = ("target", "node", "accept_self_signed", "status")
 
 Name = Annotated[str, typer.Argument(metavar="NAME", help="The check's name.")]
-Node = Annotated[str | None, typer.Option("--node", metavar="NODE", help="The node that runs the check.")]
+Node = Annotated[
+    str | None, typer.Option("--node", metavar="NODE", help="The only node that runs the check. '' lets vagus choose.")
+]
 Status = Annotated[
     int | None,
     typer.Option("--status", metavar="CODE", help="The HTTP status to expect, such as 401. 0 means any below 400."),
@@ -69,7 +71,7 @@ def checks_add(
     """
     client, body = api_client(context), _body(name, target, node, status, self_signed, public)
     if not force:
-        body["node"] = _try(client, body)
+        _try(client, body)
     check = decode(client.request("POST", "/checks", body), ServiceCheckView)
     print_wrapped(new_console(), f"{check.name} added; it runs on {check.node}")
 
@@ -96,7 +98,7 @@ def checks_change(
     if not force and not body.keys().isdisjoint(_TRIED):
         for check in decode(client.request("GET", "/checks"), tuple[ServiceCheckView, ...]):
             if fold(check.name) == fold(name) and not check.in_file:
-                body["node"] = _try(client, {field: getattr(check, field) for field in _TRIED} | body)
+                _try(client, {field: getattr(check, field) for field in _TRIED} | body)
     check = decode(client.request("PATCH", _path(name), body), ServiceCheckView)
     print_wrapped(new_console(), f"{check.name} changed")
 
@@ -127,14 +129,14 @@ def _body(
     return body if status is None else body | {"status": status or None}
 
 
-def _try(client: ApiClient, body: dict[str, Any]) -> str:
-    """Run the check once, and return the node that ran it. Raise `CtlError` if the check fails."""
+def _try(client: ApiClient, body: dict[str, Any]) -> None:
+    """Run the check once. Raise `CtlError` if the check fails."""
     ask = {field: value for field, value in body.items() if field != "public"}
     client.set_timeout(_TRIAL_TIMEOUT_S)
     trial = decode(client.request("POST", "/check-trials", ask), CheckTrialView)
     if trial.ok:
         print_wrapped(new_console(), f"up: it answered {trial.node} in {tables.duration(trial.response_s)}")
-        return trial.node
+        return
     remedy = "Try another --node"
     if trial.failure == CheckFailure.UNTRUSTED_CERTIFICATE:
         remedy = "Accept the certificate with --self-signed"

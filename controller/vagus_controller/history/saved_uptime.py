@@ -63,7 +63,7 @@ class SavedUptime:
             is_start = self._outages is None
             self._outages, self._changed_at = tuple(map(set, outages)), now
             self._due = now + _MIN_INTERVAL_S if is_start else max(now, self._saved_at + _MIN_INTERVAL_S)
-        if self._checks.has_new_keys:
+        if self._checks.has_lost_keys:
             self.save_all(now)
         elif now >= self._due:
             self._save_recent(now)
@@ -71,7 +71,7 @@ class SavedUptime:
     def save_all(self, now: float) -> None:
         nodes = self._availability.nodes
         self._store.save_state("availability", self._availability.dump())
-        if self._checks.recent or self._checks.has_new_keys:
+        if self._checks.recent or self._checks.has_lost_keys:
             self._store.save_state("check-uptime", self._checks.dump())
         # The totals of hundreds of nodes are large, so save them only once a day.
         if len({day for steps in nodes.recent.values() for day in steps.get(DAY_S, ())}) > 1:

@@ -40,8 +40,8 @@ class Uptime:
         self.recent: UptimeTotals = {}
         # The keys that were down when they were last seen.
         self.down: set[str] = set()
-        # Whether a key was renamed or removed since the last `dump`. `recent` cannot express that.
-        self.has_new_keys = False
+        # Whether a key was removed since the last `dump`. `recent` cannot express that.
+        self.has_lost_keys = False
 
     def record(self, key: str, start: float, end: float, *, is_up: bool) -> None:
         """Count the time between two Unix times."""
@@ -86,19 +86,14 @@ class Uptime:
             unseen_s = max(unseen_s, at - (first + step_s) - (seen_s - sum(slots[first])))
         return UptimeSummary(all_up_s / all_seen_s, longest_s, unseen_s) if all_seen_s else None
 
-    def rename(self, old: str, new: str) -> None:
-        totals = self._totals.get(old, {})
-        self.forget(old)
-        self._totals[new], self.has_new_keys = totals, True
-
     def forget(self, key: str) -> None:
-        self.has_new_keys |= self._totals.pop(key, None) is not None
+        self.has_lost_keys |= self._totals.pop(key, None) is not None
         self.recent.pop(key, None)
         self.down.discard(key)
 
     def dump(self) -> bytes:
         """Return the totals, without those of keys that have not been seen within the longest period."""
-        self.recent, self.has_new_keys = {}, False
+        self.recent, self.has_lost_keys = {}, False
         oldest = self._latest_at - _KEPT[DAY_S] * DAY_S
         self._totals = {key: each for key, each in self._totals.items() if max(each.get(DAY_S, ()), default=0) > oldest}
         return msgspec.json.encode(rounded(self._totals))

@@ -20,6 +20,13 @@ class StoredCheck(Struct, frozen=True, kw_only=True, omit_defaults=True):
     accept_self_signed: bool = False
     status: int | None = None
     public: bool = False
+    # The check's ID, or "" if that is its name.
+    id: str = ""
+    # Whether the owner has chosen the node. No other node takes over then.
+    pinned: bool = False
+    critical: bool = False
+    # The Unix time until which the check sends no notifications.
+    muted_until: float = 0.0
     # When the check last changed, in Unix milliseconds. Between controllers, the later change wins.
     changed_ms: int = 0
 
@@ -39,9 +46,12 @@ class UptimeSlot(View, frozen=True, kw_only=True):
 class ServiceCheckView(View, frozen=True, kw_only=True):
     """A check and its latest result. `uptime` is the share of `observed_s` in which it was up."""
 
+    # The ID outlasts a rename. For a check from agent.toml, it is "NODE/NAME".
+    id: str = ""
     name: str
-    # The node that runs the check.
+    # The node that runs the check now, and whether the owner has chosen it.
     node: str
+    pinned: bool = False
     # The target without its path and query, which may contain a token.
     address: str = ""
     # The whole target. It is "" for viewers, and for a check from agent.toml.

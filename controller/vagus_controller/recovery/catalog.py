@@ -16,6 +16,7 @@ from vagus_controller.accounts.access import AccessManager
 from vagus_controller.accounts.table import AccountsTable
 from vagus_controller.checks.store import CheckStore
 from vagus_controller.config import Config
+from vagus_controller.core.checks.status import CheckOptions
 from vagus_controller.core.engine import Engine
 from vagus_controller.history.event_log import EventLog
 from vagus_controller.joining import kept_nodes, registry_file
@@ -57,8 +58,8 @@ class TableContext(NamedTuple):
     def apply_profiles(self, profiles: Profiles) -> None:
         self.engine().set_profiles(profiles)
 
-    def order_checks(self, orders: Mapping[str, list[CheckOrder]]) -> None:
-        self.engine().checks.set(orders)
+    def order_checks(self, orders: Mapping[str, list[CheckOrder]], options: Mapping[str, CheckOptions]) -> None:
+        self.engine().checks.set(orders, options)
 
 
 @dataclass(frozen=True)

@@ -6,6 +6,9 @@ from collections import defaultdict
 from collections.abc import Callable, Collection, Iterator, Mapping
 from typing import Final, NamedTuple
 
+from msgspec.structs import replace
+
+from vagus_protocol.machine.check_names import file_check_id
 from vagus_protocol.messages import CheckFailure, LinkState, Report, Service
 
 # An agent has run each check from its agent.toml within this many seconds of its start.
@@ -15,8 +18,8 @@ _FIRST_RESULTS_S: Final = 150.0
 class CheckContext(NamedTuple):
     """What the controller knows about one node's checks, apart from the node's report.
 
-    `orders` has the revisions of all ordered checks by node and name. It is None until the stored checks are read.
-    `hosts` maps the names of failing checks to the nodes that host their targets. `explained` names the failing checks
+    `orders` has the revisions of all ordered checks by node and ID. It is None until the stored checks are read.
+    `hosts` maps the IDs of failing checks to the nodes that host their targets. `explained` names the failing checks
     that another failure explains. `is_accepted` is the node's `Presence.accepts_checks`.
     """
 
@@ -24,15 +27,21 @@ class CheckContext(NamedTuple):
     hosts: Mapping[str, str] = {}
     explained: Collection[str] = ()
     is_accepted: bool | None = None
+    # The IDs of the ordered checks by name.
+    ids: Mapping[str, str] = {}
 
     def ordered(self, node: str) -> Mapping[str, str] | None:
         return None if self.orders is None else self.orders.get(node, {})
+
+    def id_of(self, result: Service) -> str:
+        return self.ids.get(result.name, result.name) if result.order else file_check_id(result.name)
 
 
 class FailingCheck(NamedTuple):
     """`source` is the node that runs the check, and `host` is the target's node, if known.
 
-    `order` and `target` are as in `Service`. `is_local` is true if the target is known to be on the fault's own node.
+    `name` is the check's ID. `order` and `target` are as in `Service`. `is_local` is true if the target is known to be
+    on the fault's own node.
     """
 
     name: str
@@ -72,9 +81,9 @@ class CheckResults:
         node, ordered = report.node, context.ordered(report.node)
         self.removed.discard(node)
         results = [
-            each
+            replace(each, name=context.id_of(each))
             for each in report.services
-            if not each.order or ordered is None or ordered.get(each.name) == each.order
+            if not each.order or ordered is None or ordered.get(context.id_of(each)) == each.order
         ]
         failing = [
             self._place(node, each, each.peer or context.hosts.get(each.name, ""), now)
@@ -101,7 +110,7 @@ class CheckResults:
                 yield from (check for owner, check in self._sources[source].failing if owner == node)
 
     def results(self, node: str) -> list[Service]:
-        """Return the node's latest results, without those of orders that have been changed or removed."""
+        """Return the node's latest results, named by ID, without those of changed or removed orders."""
         return self._sources[node].results if node in self._sources else []
 
     def may_fail(self, check: FailingCheck, now: float) -> bool:

@@ -6,6 +6,7 @@ from collections.abc import Collection, Iterable
 from fnmatch import fnmatchcase
 
 from vagus_protocol.health import is_harmless_unit
+from vagus_protocol.machine.check_names import named
 
 
 class NodeRules:
@@ -28,7 +29,7 @@ class NodeRules:
 
     def rule_for(self, subject: str, variants: Collection[str] = ()) -> str:
         """Return the name of a rule that ignores all faults of `subject`, or one of these `variants`, or else ""."""
-        return next((name for name in self.ignored if self._covers(name, subject, variants)), "")
+        return next((name for name in self.ignored if self._covers(name, named(subject), variants)), "")
 
     def _covers(self, name: str, subject: str, variants: Collection[str]) -> bool:
         variant, _, pattern = name.partition(":")

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from vagus_protocol import workloads
 from vagus_protocol.labels import node_label
+from vagus_protocol.machine.check_names import CHECK_PREFIX, named
 from vagus_protocol.machine.checks.kubernetes_services import SERVICE_PREFIX
-from vagus_protocol.machine.checks.service_checks import CHECK_PREFIX
 from vagus_protocol.phrases import printable
 
 
 def fill(template: str, node: str, subject: str) -> str:
-    name = f"the check {subject.removeprefix(CHECK_PREFIX)}" if subject.startswith(CHECK_PREFIX) else subject
+    name = f"the check {named(subject).removeprefix(CHECK_PREFIX)}" if subject.startswith(CHECK_PREFIX) else subject
     if subject.startswith(SERVICE_PREFIX):
         name = f"the Kubernetes Service {subject.removeprefix(SERVICE_PREFIX)}"
     return template.format(node=node_label(node), subject=printable(workloads.label(name)) or "(unknown)")

@@ -82,7 +82,7 @@ class CheckForm {
     const names = new Set(allNodes().map((each) => each.name));
     if (check) names.add(check.node);
     this.#node.append(new Option('Let vagus choose a node', ''), ...[...names].map((name) => new Option(labelOf(name), name)));
-    this.#node.value = check?.node ?? '';
+    this.#node.value = check?.pinned ? check.node : '';
     this.#name.value = check?.name ?? '';
     this.#target.value = check?.target ?? '';
     this.#public.checked = Boolean(check?.public);
@@ -145,7 +145,7 @@ class CheckForm {
     /** @type {Api.CheckTrialView} */
     let trial;
     try {
-      trial = await call('POST', '/check-trials', { ...this.#values(), name: this.#name.value });
+      trial = await call('POST', '/check-trials', { ...this.#values(), ...(this.#isSuggested && { node: '' }), name: this.#name.value });
     } finally {
       this.#result.replaceChildren();
     }

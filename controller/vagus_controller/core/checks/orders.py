@@ -13,11 +13,12 @@ from vagus_controller.core.assessment.problem import Assessment
 from vagus_controller.core.checks import text
 from vagus_controller.core.checks.causes import find_cause
 from vagus_controller.core.checks.hosts import find_host
-from vagus_controller.core.checks.status import CheckCause, CheckState, CheckStatus
+from vagus_controller.core.checks.status import CheckCause, CheckOptions, CheckState, CheckStatus
 from vagus_controller.core.fleet.fleet import Fleet
 from vagus_controller.core.moves.assignments import NodeChecks
 from vagus_controller.models.records import Refused
 from vagus_protocol import checks
+from vagus_protocol.machine.check_names import use_check_names
 from vagus_protocol.machine.check_results import CheckContext
 from vagus_protocol.messages import CheckOrder, CheckTrial, Report, Service
 
@@ -61,6 +62,10 @@ class FleetChecks:
         # Each node's orders by their revision, or None until the stored checks have been read.
         self._orders: dict[str, dict[str, CheckOrder]] | None = None
         self._by_name: dict[str, dict[str, str]] | None = None
+        self._ids: dict[str, str] = {}
+        # The names by ID. A removed check keeps its entry, because its incident is still to be closed.
+        self._names: dict[str, str] = {}
+        use_check_names(self._names)
         # The nodes that have or had orders. They need a `Desired` message even if they have no peers.
         self._involved: set[str] = set()
         self._trials: dict[str, _PendingTrial] = {}
@@ -70,10 +75,15 @@ class FleetChecks:
 
     # --- orders ------------------------------------------------------------------------------------------------------
 
-    def set(self, orders: Mapping[str, Sequence[CheckOrder]]) -> None:
+    def set(self, orders: Mapping[str, Sequence[CheckOrder]], options: Mapping[str, CheckOptions] = {}) -> None:
         """Replace all checks. Until the first call, the nodes keep the checks that they have."""
+        self._ids = {name: each.id for name, each in options.items()}
+        self._names.update({each.id: name for name, each in options.items()})
         self._orders = {node: {checks.revision(each): each for each in own} for node, own in orders.items() if own}
-        self._by_name = {node: {each.name: key for key, each in own.items()} for node, own in self._orders.items()}
+        self._by_name = {
+            node: {self._ids.get(each.name, each.name): key for key, each in own.items()}
+            for node, own in self._orders.items()
+        }
         self._involved.update(self._orders)
         for node in sorted(self._involved):
             self._send(node)
@@ -184,10 +194,12 @@ class FleetChecks:
         if failures:
             self._failures[node] = failures
         presence = self._fleet.nodes[node].presence
+        ids = {each.name: CheckContext(ids=self._ids).id_of(each) for each in report.services}
         return CheckContext(
             orders=self._by_name,
-            hosts={name: each.host for name, each in failures.items()},
-            explained=[name for name, each in failures.items() if each.cause],
+            ids=self._ids,
+            hosts={ids[name]: each.host for name, each in failures.items()},
+            explained=[ids[name] for name, each in failures.items() if each.cause],
             is_accepted=True if presence is None else presence.accepts_checks,
         )
 

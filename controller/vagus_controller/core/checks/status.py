@@ -29,6 +29,15 @@ class CheckCause(StrEnum):
     QUORUM_LOST = "quorum-lost"
 
 
+class CheckOptions(NamedTuple):
+    """What the controller knows about a check besides its order. `StoredCheck` explains the fields."""
+
+    id: str
+    pinned: bool = True
+    critical: bool = False
+    muted_until: float = 0.0
+
+
 class CheckStatus(NamedTuple):
     """`order` is None for a check from agent.toml. `result` is None unless the check is up or down."""
 

@@ -9,12 +9,12 @@ from typing import Any, Final, NamedTuple
 from vagus_protocol import health
 from vagus_protocol.labels import node_label
 from vagus_protocol.machine.check import AT_ONCE, Check, Timing
+from vagus_protocol.machine.check_names import CHECK_PREFIX, check_name
 from vagus_protocol.machine.check_results import FailingCheck
 from vagus_protocol.machine.observation import Observation
 from vagus_protocol.messages import CheckFailure
 from vagus_protocol.phrases import count, join_limited
 
-CHECK_PREFIX: Final = "check:"
 # No check can have this name.
 ALL_CHECKS: Final = f"{CHECK_PREFIX}(all)"
 FAILING_CHECK: Final = "failing-check"
@@ -105,7 +105,7 @@ def _is_certificate_check_gone(seen: Observation, subject: str) -> bool:
 def _unrun(seen: Observation) -> Iterator[tuple[str, UnrunChecks]]:
     if ordered := seen.around.checks.ordered(seen.node):
         running = {each.name for each in seen.witnesses.checks.results(seen.node) if each.order}
-        if names := tuple(name for name in ordered if name not in running):
+        if names := tuple(check_name(name) for name in ordered if name not in running):
             yield ALL_CHECKS, UnrunChecks(names, seen.around.checks.is_accepted)
 
 

@@ -16,9 +16,9 @@ from vagus_protocol.machine.check import (
     Timing,
     never,
 )
+from vagus_protocol.machine.check_names import CHECK_PREFIX
 from vagus_protocol.machine.checks import workloads
 from vagus_protocol.machine.checks.blind_spots import may_be_omitted
-from vagus_protocol.machine.checks.service_checks import CHECK_PREFIX
 from vagus_protocol.machine.observation import Observation
 from vagus_protocol.messages import Units
 from vagus_protocol.units import is_watched

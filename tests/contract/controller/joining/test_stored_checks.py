@@ -12,6 +12,7 @@ from contract.controller.joining.shared_line_harness import Controller
 from profiles_under_test import ProfileParts
 from settings_under_test import make_settings_store
 from vagus_controller.checks.store import FILE_NAME, REMOVED, CheckStore
+from vagus_controller.config import HealthRule
 from vagus_controller.models.records import Refused
 from vagus_controller.models.service_checks import StoredCheck
 from vagus_controller.recovery.catalog import CHECKS
@@ -21,7 +22,7 @@ NAS = StoredCheck(target="nas.example:80", node="pi-1")
 
 
 def open_store(folder: Path, orders: list[object]) -> CheckStore:
-    store = CheckStore(folder, orders.append, lambda: 1000.0)
+    store = CheckStore(folder, lambda by_node, _: orders.append(by_node), lambda: 1000.0)
     store.read()
     store.send_orders()
     return store
@@ -99,3 +100,23 @@ def test_full_node_is_refused_and_not_suggested(tmp_path: Path) -> None:
         asyncio.run(editor.add("NAS", NAS, who="ann"))
     asyncio.run(editor.add("NAS", StoredCheck(target=NAS.target), who="ann"))
     assert editor.checks["NAS"].node == "pi-2"
+
+
+def test_id_and_ignore_rule_follow_a_rename_and_no_new_check_inherits_them(tmp_path: Path) -> None:
+    checks = SimulatedFleet(ONE_HOME).open_checks(tmp_path)
+
+    def rules() -> list[str]:
+        return [rule.name for rule in checks.settings.config.health]
+
+    async def run() -> None:
+        await checks.editor.add("NAS", NAS, who="ann")
+        await checks.settings.set_health_rule(HealthRule(name="failing-check:check:NAS"), who="ann")
+        await checks.editor.change("NAS", "Storage", {}, who="ann")
+        assert (checks.store.ids, rules()) == ({"Storage": "NAS"}, ["failing-check:check:Storage"])
+        await checks.editor.add("NAS", NAS, who="ann")
+        await checks.editor.remove("Storage", who="ann")
+        await checks.editor.add("Storage", NAS, who="ann")
+
+    asyncio.run(run())
+    assert set(open_store(tmp_path, []).ids.values()).isdisjoint({"NAS", "Storage"})
+    assert rules() == []

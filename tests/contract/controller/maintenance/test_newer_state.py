@@ -68,7 +68,7 @@ class Host:
         return make_access(self.state, TOKEN)[0]
 
     def checks(self) -> CheckStore:
-        store = CheckStore(self.state, lambda _: None, time.time)
+        store = CheckStore(self.state, lambda *_: None, time.time)
         store.read()
         return store
 

@@ -22,17 +22,16 @@ def test_unseen_time_is_neither_up_nor_down() -> None:
     assert uptime.summary(["nas"], HALF_HOUR_S, 2, MIDNIGHT - 1) is None
 
 
-def test_history_is_bounded_and_survives_a_restart_and_a_new_name() -> None:
+def test_history_is_bounded_and_survives_a_restart() -> None:
     uptime, restored = Uptime(), Uptime()
     for day in range(200):
         for name in ("nas",) if day > 5 else ("nas", "old"):
             uptime.record(name, MIDNIGHT + day * DAY_S, MIDNIGHT + day * DAY_S + 10, is_up=True)
-    uptime.rename("nas", "NAS")
     saved = uptime.dump()
     assert len(saved) < 4000
     assert b"old" not in saved
     assert restored.restore(saved) == ""
-    assert [slot.up_s for slot in restored.slots("NAS", DAY_S, 90, MIDNIGHT + 199 * DAY_S)] == [10] * 90
+    assert [slot.up_s for slot in restored.slots("nas", DAY_S, 90, MIDNIGHT + 199 * DAY_S)] == [10] * 90
     assert restored.restore(b"[")
 
 
@@ -150,7 +149,7 @@ def test_crash_keeps_the_outages_of_nodes_and_pairs() -> None:
     assert restored.view("24h", fleet.at).total.overlay_down_s == pytest.approx(72, abs=7)
 
 
-def test_crash_keeps_a_checks_outage_and_its_new_name_with_few_writes() -> None:
+def test_crash_keeps_a_checks_outage_and_its_removal_with_few_writes() -> None:
     store, checks, writes = MemoryStore(), Uptime(), []
     saved = SavedUptime(store, Availability(), checks)
     for now in range(5, 3600, 5):
@@ -159,9 +158,9 @@ def test_crash_keeps_a_checks_outage_and_its_new_name_with_few_writes() -> None:
         writes.append(store.get("recent-uptime"))
     assert len(set(writes)) < 45
     assert restore(store)[1].slots("nas", DAY_S, 1, MIDNIGHT)[0].down_s == 120
-    checks.rename("nas", "NAS")
+    checks.forget("nas")
     saved.tick(3600)
-    assert [restore(store)[1].slots(name, DAY_S, 1, MIDNIGHT)[0].down_s for name in ("nas", "NAS")] == [0, 120]
+    assert restore(store)[1].slots("nas", DAY_S, 1, MIDNIGHT)[0].down_s == 0
 
 
 def test_recent_slots_do_not_replace_what_an_earlier_release_counted_after_a_rollback() -> None:

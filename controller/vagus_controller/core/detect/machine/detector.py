@@ -29,9 +29,10 @@ from vagus_controller.core.fleet.node import NodeState
 from vagus_controller.models.records import Severity, rank
 from vagus_protocol.json_text import from_json
 from vagus_protocol.machine.check import Check
+from vagus_protocol.machine.check_names import CHECK_PREFIX
 from vagus_protocol.machine.check_results import FailingCheck
 from vagus_protocol.machine.checks import CHECKS, hardware, network
-from vagus_protocol.machine.checks.service_checks import CHECK_PREFIX, FAILING_CHECK
+from vagus_protocol.machine.checks.service_checks import FAILING_CHECK
 from vagus_protocol.machine.checks.tailscale import BROKEN_TAILSCALE
 from vagus_protocol.machine.observation import ClaimRefusal, Observation, RepairNote, Surroundings
 from vagus_protocol.machine.oom import SERVICE

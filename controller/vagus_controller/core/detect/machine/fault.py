@@ -7,6 +7,7 @@ from typing import Any, Final
 from vagus_controller.core.detect.machine.variants import variant_of
 from vagus_controller.core.detect.verdict import RepairableFacts
 from vagus_protocol.machine.check import LASTING, Check
+from vagus_protocol.machine.check_names import named
 from vagus_protocol.machine.check_results import FailingCheck
 from vagus_protocol.machine.observation import RepairNote
 from vagus_protocol.metrics import SENSORS
@@ -87,6 +88,5 @@ def explains(cause: Check[Any], cause_subject: str, code: str, subject: str, fac
     if cause.stops_a_server and isinstance(facts, FailingCheck) and facts.is_local and abs(later_s) <= _SAME_TIME_S:
         return True
     is_related = cause.explains.get(code)
-    return (
-        is_related is not None and is_related(cause_subject, subject) and -LASTING.hold_s <= later_s <= _EFFECT_WITHIN_S
-    )
+    is_in_time = -LASTING.hold_s <= later_s <= _EFFECT_WITHIN_S
+    return is_related is not None and is_related(cause_subject, named(subject)) and is_in_time

@@ -13,9 +13,10 @@ from vagus_controller.models.labels import node_label
 from vagus_controller.models.phrases import join_limited, printable, sentence
 from vagus_protocol import workloads
 from vagus_protocol.machine.check import Check
+from vagus_protocol.machine.check_names import CHECK_PREFIX
 from vagus_protocol.machine.checks import BY_CODE
 from vagus_protocol.machine.checks.kubernetes_services import SERVICE_PREFIX
-from vagus_protocol.machine.checks.service_checks import ALL_CHECKS, CHECK_PREFIX
+from vagus_protocol.machine.checks.service_checks import ALL_CHECKS
 from vagus_protocol.machine.checks.unwatched_cluster import UNWATCHED_PROGRAMS
 from vagus_protocol.machine.observation import RepairNote
 from vagus_protocol.machine.text import fill

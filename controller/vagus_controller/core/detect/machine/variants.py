@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, Final
 
+from vagus_protocol.machine.check_names import named
 from vagus_protocol.machine.checks import BY_CODE
 from vagus_protocol.machine.checks.blind_spots import OmittedUnits
 from vagus_protocol.machine.checks.memory import Thrashing
@@ -100,7 +101,7 @@ def covering(own: str) -> list[str]:
 
 def rule_name(variant: str, subject: str) -> str:
     """Return the name of the rule that ignores just this fault, or "" if too little is known about the fault."""
-    return f"{variant}:{subject}" if variant and subject else ""
+    return f"{variant}:{named(subject)}" if variant and subject else ""
 
 
 def parse_rule(name: str) -> tuple[str, str]:
