@@ -85,12 +85,21 @@ def _start_limit_s(details: dict[str, Any], runtime: str) -> float | None:
     return float((check.get("StartPeriod") or 0) + ((check.get("Retries") or _HEALTH_RETRIES) + 1) * attempt_ns) / 1e9
 
 
+def _was_failing(state: dict[str, Any]) -> bool:
+    """Return whether the last health checks before the container's start failed. A stop alone can fail one."""
+    log = (state.get("Health") or {}).get("Log") or ()
+    codes = [each["ExitCode"] for each in log if _timestamp(each["Start"]) < _timestamp(state["StartedAt"])]
+    return len(codes) >= 2 and all(codes[-2:])
+
+
 def read_container(details: dict[str, Any], runtime: str) -> dict[str, Any]:
     """Return the fields of a `WorkloadReading`, except for the name and the ID."""
     state, policy = details["State"], details["HostConfig"].get("RestartPolicy") or {}
     is_permanent = policy.get("Name") in ("always", "unless-stopped")
     reading = {"state": container_state(details, runtime), "restarts": details["RestartCount"]}
     reading["is_permanent"] = is_permanent
+    if _was_failing(state):
+        reading["was_failing"] = True
     if reading["state"] in ("starting", "unhealthy"):
         reading["start_limit_s"] = _start_limit_s(details, runtime)
     elif reading["state"] in ("stopped", "dead") and is_permanent and state["Status"] != "paused":

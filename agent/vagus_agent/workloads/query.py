@@ -36,6 +36,8 @@ class WorkloadReading(Struct, frozen=True):
     is_guess: bool = False
     # The seconds that the container's health check can take to reach a result. None if it has no schedule.
     start_limit_s: float | None = 0.0
+    # Whether the container was failing its health check when it was last restarted.
+    was_failing: bool = False
     # A Swarm service has one reading for all of its containers on the node.
     is_swarm: bool = False
     other_ids: tuple[str, ...] = ()

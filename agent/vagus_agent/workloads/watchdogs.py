@@ -17,6 +17,9 @@ _START_LIMIT_S: Final = 900.0
 # many have continued for this many seconds, and no pause between them was longer than `_MAX_PAUSE_S`.
 _MIN_RESTARTS, _MIN_SPAN_S = 5, 7200.0
 _MAX_PAUSE_S: Final = 3300.0
+# This many restarts are enough if each one followed a failed health check, or if the container never became healthy
+# between them for `_MIN_UNREADY_S` seconds.
+_FAILED_RUNS, _MIN_UNREADY_S = 3, 300.0
 # The loop is over after this many times its longest recent pause.
 _STABLE_FACTOR: Final = 3
 
@@ -31,6 +34,8 @@ class ContainerHistory:
         self._unready_since: float | None = None
         self._first_restart_at = 0.0
         self._restarts: list[float] = []
+        # How many of the restarts followed a failed health check.
+        self._failed_runs = 0
 
     def observe(self, reading: WorkloadReading, supervisors: frozenset[str], now: float) -> None:
         """`supervisors` holds the PIDs of the container's supervisors. Each start brings a new one."""
@@ -47,7 +52,9 @@ class ContainerHistory:
         if reading.id != last.id or is_off or (reading.state is WorkloadState.STOPPED and not reading.is_permanent):
             self._restarts, self._supervisors, self._inherited_at = [], frozenset(), None
         elif self._supervisors and supervisors - self._supervisors:
-            self._first_restart_at = self._first_restart_at if self._restarts else now
+            if not self._restarts:
+                self._first_restart_at, self._failed_runs = now, 0
+            self._failed_runs += reading.was_failing or last.state is WorkloadState.UNHEALTHY
             self._restarts = [*self._restarts, now][-_MIN_RESTARTS:]
         self._supervisors = supervisors or self._supervisors
 
@@ -58,8 +65,8 @@ class ContainerHistory:
 
     @property
     def looping_since(self) -> float | None:
-        is_loop = len(self._restarts) >= _MIN_RESTARTS and self._restarts[-1] - self._first_restart_at >= _MIN_SPAN_S
-        return self._first_restart_at if is_loop else None
+        is_long = len(self._restarts) >= _MIN_RESTARTS and self._restarts[-1] - self._first_restart_at >= _MIN_SPAN_S
+        return self._first_restart_at if is_long or (self._restarts and self._failed_runs >= _FAILED_RUNS) else None
 
     def stuck_since(self, now: float) -> float | None:
         """Return since when the container has not been healthy, if that is longer than its start may take."""
@@ -67,7 +74,10 @@ class ContainerHistory:
         if since is None or last is None or last.start_limit_s is None:
             return None
         is_unready = last.state in (WorkloadState.STARTING, WorkloadState.UNHEALTHY)
-        return since if is_unready and now - since >= max(_START_LIMIT_S, last.start_limit_s) else None
+        limit_s = max(_START_LIMIT_S, last.start_limit_s)
+        if sum(at >= since for at in self._restarts) >= _FAILED_RUNS:
+            limit_s = 0.0 if self.looping_since is not None else max(_MIN_UNREADY_S, last.start_limit_s)
+        return since if is_unready and now - since >= limit_s else None
 
     def record_loop(self) -> None:
         """Note that this agent has found a loop itself, and so will also see its end."""

@@ -26,6 +26,14 @@ def checked(health: str, **check: int) -> dict:
     return container
 
 
+def restarted_after(health: str, *exit_codes: int) -> dict:
+    """Return a container with Docker's default timers, whose checks before its last start had these results."""
+    container = checked(health)
+    earlier = [{"Start": "2025-12-31T23:59:00.123456789Z", "ExitCode": code} for code in exit_codes]
+    container["State"]["Health"]["Log"] = [*earlier, {"Start": "2026-01-01T00:00:30Z", "ExitCode": health != "healthy"}]
+    return container
+
+
 def task(created: float, exit_code: int | None = None) -> dict:
     """Return a container of a Swarm service, which runs unless it has an exit code."""
     time = datetime.fromtimestamp(created, UTC).isoformat()

@@ -8,7 +8,7 @@ import shutil
 import pytest
 from msgspec.structs import replace
 
-from unit.agent.workloads.inspected import NEVER, checked, details, task, unit
+from unit.agent.workloads.inspected import NEVER, checked, details, restarted_after, task, unit
 from unit.agent.workloads.workload_machine import WorkloadMachine, workload_machine
 from unit.controller.core.health_harness import HEALTHY_UNITS, NOON, HealthHarness, on_a
 from vagus_agent.workloads import helper
@@ -231,11 +231,32 @@ def restarted(kiosk, container, every_min):
 
 def test_container_that_never_becomes_healthy_is_reported_although_a_watchdog_restarts_it(kiosk):
     assert (
-        kiosk.live(19, restarted(kiosk, checked("starting"), 1.5)) == "[test] warning: container vpn is unhealthy on a"
+        kiosk.live(9, restarted(kiosk, checked("starting"), 1.5)) == "[test] warning: container vpn is unhealthy on a"
     )
-    assert began_min(kiosk.texts) >= 15
+    assert began_min(kiosk.texts) >= 5
     kiosk.machine.set_containers(vpn=checked("healthy"))
     assert "has ended" in kiosk.live(4)
+
+
+def test_container_that_never_leaves_its_start_is_reported(kiosk):
+    kiosk.machine.set_containers(vpn=checked("starting"))
+    assert kiosk.live(14) == ""
+    assert kiosk.live(5) == "[test] warning: container vpn is unhealthy on a"
+
+
+@pytest.mark.parametrize(("health", "fault"), [("starting", "is unhealthy"), ("healthy", "keeps restarting")])
+def test_three_restarts_after_failed_health_checks_are_one_alert(kiosk, health, fault):
+    kiosk.machine.set_containers(vpn=checked("healthy"))
+    assert kiosk.live(2) == ""
+    watchdog = restarted(kiosk, restarted_after(health, 1, 1, 1), 1.5)
+    assert kiosk.live(9, watchdog) == f"[test] warning: container vpn {fault} on a"
+    assert kiosk.live(30, watchdog) == ""
+    kiosk.machine.set_containers(vpn=restarted_after("healthy", 1, 1, 1))
+    assert "has ended" in kiosk.live(10)
+
+
+def test_owner_may_restart_a_healthy_container_many_times(kiosk):
+    assert kiosk.live(20, restarted(kiosk, restarted_after("healthy", 0, 0, 1), 1.5)) == ""
 
 
 def test_slow_start_is_silent_if_the_health_check_allows_it(kiosk):
