@@ -62,7 +62,11 @@ def test_moving_many_pairs_shows_dry_run_before_confirmation(
     form.get_by_label("Scope").select_option("site")
     form.get_by_label("Name").select_option("osaka")
     form.get_by_label("To").select_option("backup")
+    form.get_by_role("button", name="Dry run").click()
+    expect(form).to_contain_text("nothing was moved")
     form.get_by_label("Reason").fill("a new router")
+    expect(form.get_by_role("button", name="Move 2 pairs")).to_have_count(0)
+    operator.calls.clear()
     form.get_by_role("button", name="Dry run").click()
     for expected in ("nothing was moved", "Canary", "a third pair is assigned to it already", "an end does not verify"):
         expect(form).to_contain_text(expected, ignore_case=True)
@@ -85,7 +89,7 @@ def test_page_shows_why_a_move_of_many_pairs_was_refused(
     site.open(page, "/failover")
     form = page.get_by_role("region", name="Move many pairs")
     form.get_by_role("button", name="Dry run").click()
-    expect(form.get_by_role("alert")).to_have_text(operator.refusal)
+    expect(form.get_by_role("alert")).to_have_text(operator.refusal, ignore_case=True)
     # the browser logs every 4xx response as an error
     assert all("Failed to load resource" in line for line in browser_errors)
     browser_errors.clear()

@@ -99,9 +99,10 @@ def test_operator_can_acknowledge_annotate_and_resolve_incident(page: Page, site
     expect(page.get_by_role("button", name="Acknowledge")).to_have_count(0)
 
     page.get_by_label("Write a note").fill("the provider fixes it at noon")
-    page.get_by_role("button", name="Add").click()
+    page.get_by_role("button", name="Add").evaluate("button => { button.click(); button.click(); }")
     expect(page.get_by_role("region", name="Notes")).to_contain_text("the provider fixes it at noon")
     expect(page.get_by_label("Write a note")).to_have_value("")
+    page.get_by_label("Write a note").fill("it was the modem")
 
     page.get_by_role("button", name="Resolve").click()
     dialog = page.get_by_role("dialog")
@@ -111,10 +112,13 @@ def test_operator_can_acknowledge_annotate_and_resolve_incident(page: Page, site
     dialog.get_by_role("button", name="Resolve").click()
     expect(page.locator("#standing")).to_contain_text("Resolved: Known work on the line.")
     expect(page.get_by_role("button", name="Resolve")).to_have_count(0)
+    page.get_by_role("button", name="Add").click()
+    expect(page.locator("#notes")).to_contain_text("it was the modem")
     assert site.operator.calls == [
         ("acknowledge", 12),
         ("note", 12, "the provider fixes it at noon"),
         ("resolve", 12, "known work on the line"),
+        ("note", 12, "it was the modem"),
     ]
 
 

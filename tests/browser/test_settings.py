@@ -6,6 +6,7 @@ import re
 from collections.abc import Iterator
 from pathlib import Path
 
+import httpx
 import pytest
 from msgspec import UNSET
 from msgspec.structs import replace
@@ -14,7 +15,7 @@ from playwright.sync_api import Browser, Page, expect
 import wording
 from accounts_under_test import VIEWER, VIEWER_PASSWORD
 from browser.axe import serious_violations
-from browser.site_harness import SiteHarness
+from browser.site_harness import TOKEN, SiteHarness
 from contract.webhook_receiver import SECRET, WebhookReceiver
 from settings_under_test import FILE_CONFIG
 from vagus_controller.config import FailoverConfig, Threshold, Window
@@ -147,6 +148,62 @@ def test_notification_channel_can_be_added_tested_edited_and_removed(
     row.get_by_role("button", name="Remove").click()
     page.get_by_role("dialog").get_by_role("button", name="Remove").click()
     expect(row).to_have_count(0)
+
+
+def as_colleague(site: SiteHarness, method: str, path: str, **body: object) -> None:
+    headers = {"Authorization": f"Bearer {TOKEN}"}
+    httpx.request(method, f"{site.url}/api/v1{path}", json=body, headers=headers, trust_env=False).raise_for_status()
+
+
+def test_channel_form_shows_what_is_saved_and_saves_only_changes(
+    page: Page, site: SiteHarness, webhook: WebhookReceiver, browser_errors: list[str]
+) -> None:
+    quiet = ["2031-12-24 18:00-24:00", "fri-mon,wed 23:30-24:00 Asia/Tokyo", "tue 12:00-13:00"]
+    stays = {"quiet_severities": ["critical", "warning"], "sites": ["elsewhere"]}
+    as_colleague(site, "POST", "/notifications", name="phone", url=webhook.url, quiet=quiet, **stays)
+    site.open(page, "/settings")
+    row, form = page.locator("#channels tbody").filter(has_text="phone"), page.locator("#channel-form")
+    row.get_by_role("button", name="Change").click()
+    expect(form.get_by_label("From")).to_have_value("23:30")
+    expect(form.get_by_label("Time zone")).to_have_value("Asia/Tokyo")
+    expect(form.locator(".days label:has(:checked)")).to_have_text(["Mon", "Wed", "Fri", "Sat", "Sun"])
+    expect(form).to_contain_text("Also quiet: 2031-12-24 18:00-24:00 UTC; tue 12:00-13:00 UTC")
+    as_colleague(site, "PUT", "/notifications/phone", severities=["critical"], recovery=False)
+    form.get_by_label("To", exact=True).fill("23:30")
+    form.get_by_role("button", name="Save and send a test").click()
+    expect(form.get_by_role("alert")).to_have_text(re.compile("^Quiet hours: .*same time"))
+    assert browser_errors.pop().endswith("409 (Conflict)")
+    form.get_by_label("To", exact=True).fill("07:15")
+    form.get_by_role("button", name="Save and send a test").click()
+    expect(row).to_contain_text("works")
+    (channel,) = site.settings.config.notify.channel
+    assert channel.quiet == ("mon,wed,fri,sat,sun 23:30-07:15 Asia/Tokyo", quiet[0], quiet[2])
+    assert (channel.severities, channel.recovery) == (("critical",), False)
+    assert (channel.quiet_severities, channel.sites) == (("critical", "warning"), ("elsewhere",))
+
+    webhook.mode = "fails"
+    site.operator.dispatcher.test("phone")
+    expect(row).to_contain_text("fails")
+    expect(row).to_contain_text("The service answered HTTP 500 (Internal server error).")
+
+
+def test_undo_and_thresholds_keep_what_a_colleague_has_changed_meanwhile(
+    page: Page, site: SiteHarness, browser_errors: list[str]
+) -> None:
+    site.open(page, "/settings")
+    form = page.locator("#threshold-form")
+    form.get_by_label("Round trip").fill("250")
+    as_colleague(site, "PUT", "/thresholds", disk_used=0.8)
+    form.get_by_role("button", name="Save thresholds").click()
+    expect(form.get_by_label("Disk in use")).to_have_value("80")
+    assert site.settings.config.thresholds == (Threshold(disk_used=0.8, link_rtt_s=0.25),)
+
+    page.get_by_role("button", name="Undo").click()
+    as_colleague(site, "POST", "/windows", at="sun 02:00-04:00", reason="firmware")
+    page.get_by_role("dialog").get_by_role("button", name="Restore").click()
+    expect(page.get_by_role("dialog").get_by_role("alert")).to_contain_text("has changed the settings meanwhile")
+    assert browser_errors.pop().endswith("409 (Conflict)")
+    assert site.settings.config.failover.windows == (FILE_WINDOW,)
 
 
 def test_thresholds_can_be_set_changed_and_exported(page: Page, site: SiteHarness) -> None:

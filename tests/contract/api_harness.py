@@ -165,6 +165,10 @@ class MemoryOperator:
         self._record_call("note", self.open_incidents[incident_id].id, text, who)
         return self.open_incidents[incident_id]
 
+    def note_archived(self, incident: IncidentView, text: str, *, who: str) -> IncidentView:
+        self._record_call("note_archived", incident.id, text, who)
+        return incident
+
     def resolve(self, incident_id: int, note: str, *, who: str) -> IncidentView:
         self._record_call("resolve", self.open_incidents[incident_id].id, note, who)
         return self._update_incident(incident_id, state="resolved", resolved_by=who, resolution=note)

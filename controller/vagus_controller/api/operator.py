@@ -148,6 +148,9 @@ class LiveOperator:
     def note(self, incident_id: int, text: str, *, who: str) -> IncidentView:
         return self._engine.incidents.note(incident_id, text, monotonic(), self._clock(), who=who)
 
+    def note_archived(self, incident: IncidentView, text: str, *, who: str) -> IncidentView:
+        return self._engine.incidents.note_archived(incident, text, monotonic(), self._clock(), who=who)
+
     def resolve(self, incident_id: int, note: str, *, who: str) -> IncidentView:
         return self._engine.incidents.resolve(incident_id, note, monotonic(), self._clock(), who=who)
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import difflib
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from typing import Annotated, Any, Final, Literal
 
 from litestar import delete, get, post
@@ -388,14 +389,18 @@ def api_routes(operator: Operator, history: HistoryReader, changes: ChangeFeed) 
         except KeyError:
             raise _incident_not_found(operator, incident_id) from None
 
-    @post(
-        "/incidents/{incident_id:int}/note", status_code=200, sync_to_thread=False, summary="Add a note to an incident"
-    )
-    def note(request: ApiRequest, incident_id: IncidentId, data: RequestBody[NoteAsk]) -> IncidentView:
-        try:
+    # Without this lock, two notes could be added to the same copy of an archived incident, and one would be lost.
+    archive_lock = asyncio.Lock()
+
+    @post("/incidents/{incident_id:int}/note", status_code=200, summary="Add a note to an incident")
+    async def note(request: ApiRequest, incident_id: IncidentId, data: RequestBody[NoteAsk]) -> IncidentView:
+        with suppress(KeyError):
             return operator.note(incident_id, data.text, who=get_actor(request))
-        except KeyError:
-            raise _incident_not_found(operator, incident_id) from None
+        async with archive_lock:
+            stored = await asyncio.to_thread(history.incident, incident_id)
+            if stored is None:
+                raise _incident_not_found(operator, incident_id)
+            return operator.note_archived(stored, data.text, who=get_actor(request))
 
     @post(
         "/incidents/{incident_id:int}/resolve",

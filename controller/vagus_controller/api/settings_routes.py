@@ -120,6 +120,8 @@ class TomlView(View, frozen=True, kw_only=True):
 class RestoreAsk(RequestModel, frozen=True, kw_only=True):
     # The version to restore. 0 discards all runtime changes, leaving only the settings file.
     version: Annotated[int, Meta(ge=0, le=2**53)]
+    # The newest version that the caller has seen. If there is a newer one, the request is refused.
+    newest: Annotated[int, Meta(ge=0, le=2**53)] | None = None
 
 
 def settings_routes(operator: Operator, settings: SettingsStore) -> tuple[HTTPRouteHandler, ...]:
@@ -187,7 +189,9 @@ def settings_routes(operator: Operator, settings: SettingsStore) -> tuple[HTTPRo
     @post("/settings/restore", status_code=200, summary="Restore an earlier version of the settings")
     async def restore(request: ApiRequest, data: RequestBody[RestoreAsk]) -> list[VersionView]:
         try:
-            await settings.restore(data.version, who=get_actor(request), authorize=lambda: require_manager(request))
+            await settings.restore(
+                data.version, who=get_actor(request), authorize=lambda: require_manager(request), newest=data.newest
+            )
         except KeyError:
             raise not_found("version", str(data.version), [str(entry.number) for entry in settings.versions]) from None
         return _version_views(settings)

@@ -3,13 +3,25 @@
 from __future__ import annotations
 
 import os
+import re
 import smtplib
 import socket
 import ssl
 from collections.abc import Iterable
+from typing import Final
 
 from vagus_controller.notify.redirects import RedirectRefused
 from vagus_controller.notify.resolver import RESOLVER
+
+# How Apprise's plugins report an HTTP error, such as "Failed to send JSON POST notification: Not found., error=404."
+_HTTP_ERROR: Final = re.compile(r"(?:.*?: (?P<why>.*?)|.*?)[.,:; ]*error=(?P<status>\d{3})\b.*", re.DOTALL)
+
+
+def service_failure(warning: str) -> str:
+    """Reword Apprise's warning about an HTTP error. Return any other warning as it is."""
+    if (match := _HTTP_ERROR.fullmatch(warning)) is None:
+        return warning
+    return f"the service answered HTTP {match['status']}" + (f" ({match['why']})" if match["why"] else "")
 
 
 def network_failure(

@@ -16,7 +16,7 @@ from vagus_controller.config import Channel
 from vagus_controller.core.notifications.notification import Notification
 from vagus_controller.models.records import Severity
 from vagus_controller.notify import apprise_tls, encryption, mail, redirects
-from vagus_controller.notify.failures import network_failure
+from vagus_controller.notify.failures import network_failure, service_failure
 from vagus_controller.notify.hosts import service_hosts
 from vagus_controller.notify.limits import fit_message
 from vagus_controller.notify.resolver import RESOLVER
@@ -126,7 +126,7 @@ class AppriseSender:
         self.retry_after_s = _captured.retry_after_s
         is_mail = hasattr(self._service, "smtp_host")
         failure = network_failure(_captured.error, self._timeout_s, hosts, is_mail=is_mail)
-        return failure or redact(_captured.warning, self.url)
+        return failure or service_failure(redact(_captured.warning, self.url))
 
     def _prepare_service(self, notification: Notification) -> None:
         plugin = type(self._service).__name__

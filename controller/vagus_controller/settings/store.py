@@ -197,15 +197,24 @@ class SettingsStore:
         """Return the facts of `version.what`, or None if a release before 0.8 has saved the version."""
         return self._versions.facts.get(version.number)
 
-    async def restore(self, number: int, *, who: str, authorize: Callable[[], object] = lambda: None) -> None:
+    async def restore(
+        self, number: int, *, who: str, authorize: Callable[[], object] = lambda: None, newest: int | None = None
+    ) -> None:
         """Restore an earlier version of the settings. Raises KeyError if that version is not stored.
 
         If this would change the notification channels or the heartbeat, `authorize` is called first. `authorize` must
-        raise an exception if the user `who` is not allowed to make such changes.
+        raise an exception if the user `who` is not allowed to make such changes. `newest` is the newest version that
+        the user has seen, so that no later change is undone unawares.
         """
         restored = self._versions.find(number)
 
         def change(current: Additions, _number: int) -> Additions:
+            if newest is not None and newest < self._versions.number:
+                last = self.versions[-1]
+                raise Refused(
+                    f"{last.who} has changed the settings meanwhile, so nothing was restored. "
+                    "Check the list of changes, and try again"
+                )
             if restored == current:
                 raise Refused(f"version {number} is already the current version")
             if (restored.channels, restored.heartbeat) != (current.channels, current.heartbeat):

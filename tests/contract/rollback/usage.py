@@ -107,7 +107,7 @@ def add_rules(api: ApiRecorder) -> None:
     window = api.send("POST", "/windows", at="2020-12-25 02:00-04:00", reason="removed, and then restored")
     version = api.get("/settings/versions")[0]["number"]
     api.send("DELETE", f"/windows/{window['id']}")
-    api.send("POST", "/settings/restore", version=version)
+    api.send("POST", "/settings/restore", version=version, newest=version + 1)
     for scope, target in (("node", "a"), ("site", "home")):
         api.send("POST", "/mutes", scope=scope, target=target, for_s=_DAY_S)
         api.send("DELETE", f"/mutes?{scope}={target}")

@@ -83,8 +83,9 @@ export const changeChannel = (name, changes) => call('PUT', `/notifications/${en
 export const removeChannel = (name) => call('DELETE', `/notifications/${encodeURIComponent(name)}`);
 export const testChannel = (channel) => call('POST', '/notifications/test', { channel });
 export const thresholds = () => call('GET', '/thresholds');
-// `threshold`: scope, target, and values; without any, those there are removed.
-export const setThreshold = (threshold) => call('PUT', '/thresholds', threshold);
+// `place`: scope, target. A limit that is left out stays, and null removes one.
+export const changeThresholds = (place, limits) => call('PATCH', '/thresholds', { ...place, limits });
+export const removeThresholds = (scope, target) => call('PUT', '/thresholds', { scope, target });
 // `rule`: scope, target, name, action.
 export const setHealthRule = (rule) => call('PUT', '/health-rules', rule);
 export const heartbeat = () => call('GET', '/heartbeat');
@@ -96,7 +97,8 @@ export const settingsWarnings = () => call('GET', '/settings/warnings');
 export const versions = () => call('GET', '/settings/versions');
 // As the settings file takes it.
 export const settingsToml = async () => (await call('GET', '/settings/toml')).toml;
-export const restore = (version) => call('POST', '/settings/restore', { version });
+// `newest`: the newest version that the user has seen.
+export const restore = (version, newest) => call('POST', '/settings/restore', { version, newest });
 
 // Why the controller gives no stream: "" when it should now; a page that is signed out goes to sign in.
 export async function refusal() {

@@ -5,23 +5,29 @@ import { serviceFields, SERVICES, serviceUrl } from './channelservices.js';
 import { ask } from './dialog.js';
 import { h, icon, replaceChildren, withCode } from './dom.js';
 import { ABSENT, closed, duration, sentence } from './format.js';
-import { complain, distinct, sameName, saved } from './forms.js';
+import { changedFields, complain, distinct, onSubmit, sameName, saved } from './forms.js';
 import { when } from './history.js';
-import { at, dayBoxes, daysOf } from './hours.js';
-import { drawSoon } from './store.js';
+import { at, dayBoxes, daysOf, weeklyFields } from './hours.js';
+import { drawSoon, store } from './store.js';
 import { Table } from './table.js';
 import { toast } from './toast.js';
-import { withZone } from './zones.js';
+import { showZone, withZone } from './zones.js';
 
 const place = (id) => document.getElementById(id);
 const form = place('channel-form');
 const days = form.querySelector('.days');
+const REFRESH_MS = 5000;
 const FIELDS = ['severities', 'kinds', 'sites'];
 const STATES = { __proto__: null, works: ['ok', 'ok', 'works'], fails: ['critical', 'critical', 'fails'], idle: ['unknown', 'unknown', 'nothing sent yet'] };
 
 let channels = [];
 // The one that is changed; null: a new one.
 let changed = null;
+// The form's values when it was opened.
+let shown = {};
+// The quiet period in the form. A channel from vagusctl or the API can have others, which the form keeps.
+let period;
+const otherPeriods = () => changed?.quiet_hours.filter((one) => one !== period) ?? [];
 
 export async function loadChannels() {
   channels = await api.channels();
@@ -54,8 +60,15 @@ const table = new Table(place('channels'), {
   below: (one) => (one.failure ? h('p.text-critical', {}, withCode(closed(sentence(one.failure)))) : null),
 });
 
+// Deliveries are not in the event stream. The page's banner reports a controller that does not answer.
+setInterval(() => !document.hidden && loadChannels().then(drawSoon, () => {}), REFRESH_MS);
+
 export function drawChannels(fleet) {
   table.show(channels);
+  drawSites(fleet);
+}
+
+function drawSites(fleet) {
   const sites = distinct([...fleet.nodes.map((node) => node.site), ...(changed?.sites ?? [])]);
   const boxes = form.querySelector('[data-field="sites"]');
   const known = [...boxes.querySelectorAll('input')].map((box) => box.value);
@@ -78,10 +91,10 @@ function check(field, values) {
 const hasFilters = (channel) => channel.severities.toSorted().join() !== 'critical,warning' || channel.kinds.length > 0 || channel.sites.length > 0 || !channel.automatic_wait || !channel.automatic_repeat || !channel.recovery;
 
 function open(channel) {
-  const { name, service, repeat, wait, recovery, hasQuiet, critical } = form.elements;
+  const { name, service, repeat, wait, recovery, critical } = form.elements;
   changed = channel;
   form.reset();
-  delete form.dataset.otherHours;
+  drawSites(store.fleet);
   form.hidden = false;
   complain(form, '');
   name.value = channel?.name ?? '';
@@ -98,11 +111,23 @@ function open(channel) {
   recovery.checked = channel?.recovery ?? true;
   place('channel-filters').open = channel !== null && hasFilters(channel);
   critical.checked = channel?.quiet_severities.includes('critical') ?? true;
-  hasQuiet.checked = (channel?.quiet_hours.length ?? 0) > 0;
-  for (const box of days.querySelectorAll('input')) box.checked = true;
+  showPeriod();
+  shown = channel ? settings() : {};
   drawForm();
   drawSoon();
   (channel ? service : name).focus();
+}
+
+function showPeriod() {
+  const { hasQuiet, from, to, zone } = form.elements;
+  period = changed?.quiet_hours.find(weeklyFields);
+  const fields = period && weeklyFields(period);
+  hasQuiet.checked = Boolean(fields);
+  for (const box of days.querySelectorAll('input')) box.checked = fields?.days.includes(box.value) ?? true;
+  if (!fields) return;
+  from.value = fields.from;
+  to.value = fields.to;
+  showZone(zone, fields.zone);
 }
 
 const chosenService = () => SERVICES.find(({ title }) => title === form.elements.service.value);
@@ -114,21 +139,17 @@ function drawService() {
 
 form.elements.service.addEventListener('change', drawService);
 
-// Hours that stand already are kept until others are chosen.
-const keepsQuiet = () => (changed?.quiet_hours.length ?? 0) > 0 && !form.dataset.otherHours;
-
 function drawForm() {
   const { hasQuiet, from, to } = form.elements;
   const part = form.querySelector('.quiet-hours');
   part.hidden = !hasQuiet.checked;
   from.disabled = to.disabled = !hasQuiet.checked;
-  part.querySelector('[data-here]').textContent = keepsQuiet() ? `Currently ${changed.quiet_hours.map(withZone).join(', ')}. Change a field to replace that.` : '';
+  const others = form.querySelector('[data-other-hours]');
+  others.hidden = !otherPeriods().length;
+  others.textContent = `${hasQuiet.checked ? 'Also quiet' : 'Still quiet'}: ${otherPeriods().map(withZone).join('; ')}. Use vagusctl to change that.`;
 }
 
-form.addEventListener('input', (event) => {
-  if (days.contains(event.target) || ['from', 'to', 'zone'].includes(event.target.name)) form.dataset.otherHours = 'yes';
-  drawForm();
-});
+form.addEventListener('input', drawForm);
 place('new-channel').addEventListener('click', () => open(null));
 form.querySelector('[data-cancel]').addEventListener('click', () => {
   form.hidden = true;
@@ -142,30 +163,17 @@ function settings() {
   const found = Object.fromEntries(FIELDS.map((field) => [field, checked(field)]));
   const service = chosenService();
   if (service) found.url = serviceUrl(service, place('service-fields'));
-  if (!hasQuiet.checked) found.quiet = [];
-  else if (!keepsQuiet()) found.quiet = [at(daysOf(days), from.value, to.value, zone.value)];
-  return { ...found, quiet_severities: critical.checked ? ['critical'] : [], repeat_s: chosenSeconds(repeat), wait_s: chosenSeconds(wait), recovery: recovery.checked };
+  const quiet = [...(hasQuiet.checked ? [at(daysOf(days), from.value, to.value, zone.value)] : []), ...otherPeriods()];
+  const stillSent = [...(critical.checked ? ['critical'] : []), ...(changed?.quiet_severities.filter((one) => one !== 'critical') ?? [])];
+  return { ...found, quiet, quiet_severities: stillSent, repeat_s: chosenSeconds(repeat), wait_s: chosenSeconds(wait), recovery: recovery.checked };
 }
 
-form.addEventListener('submit', async (event) => {
-  event.preventDefault();
-  const save = form.querySelector('[type="submit"]');
+onSubmit(form, async () => {
   const name = form.elements.name.value.trim();
-  complain(form, '');
-  if (form.elements.hasQuiet.checked && !keepsQuiet() && !daysOf(days)) {
-    complain(form, 'Choose a day for the quiet hours.');
-    return;
-  }
-  save.disabled = true;
-  try {
-    await (changed ? api.changeChannel(name, settings()) : api.addChannel({ name, ...settings() }));
-    form.hidden = true;
-    await test(name);
-  } catch (error) {
-    complain(form, sentence(error.message));
-  } finally {
-    save.disabled = false;
-  }
+  if (form.elements.hasQuiet.checked && !daysOf(days)) throw new Error('Choose a day for the quiet hours.');
+  await (changed ? api.changeChannel(name, changedFields(shown, settings())) : api.addChannel({ name, ...settings() }));
+  form.hidden = true;
+  test(name);
 });
 
 async function test(name) {

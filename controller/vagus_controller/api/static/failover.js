@@ -6,7 +6,7 @@ import { ask } from './dialog.js';
 import { h, icon, redraw, replaceChildren, withCode } from './dom.js';
 import { isLinkFault } from './faults.js';
 import { closed, known, plural, sentence, text, worst } from './format.js';
-import { asked, choices, complain, drawTargets, where } from './forms.js';
+import { asked, changedFields, choices, drawTargets, onSubmit, where } from './forms.js';
 import { aboutFleet, foldedLedger, merged } from './history.js';
 import { labelOf, pairLabel } from './labels.js';
 import { moveButtons, onMoveClick } from './moves.js';
@@ -177,24 +177,25 @@ function drawPaths(fleet) {
   choices(place('move').elements.path, [...paths.map((path) => [path, pathLabel(path)]), ['', 'each pair’s first path']], 1);
 }
 
-place('move').addEventListener('submit', async (event) => {
-  event.preventDefault();
-  const form = event.target;
-  const { path, reason, force } = form.elements;
-  const wanted = { ...asked(form), path: path.value, reason: reason.value.trim(), force: force.checked };
-  complain(form, '');
-  try {
-    const plan = await api.plan({ ...wanted, dry_run: true });
-    replaceChildren(place('rehearsal'), plan.stages.length ? rehearsal(plan, wanted) : h('p', {}, 'Nothing has to move, because none of these pairs is on a backup.'));
-    place('rehearsal').querySelector('[data-action="carry-out"]')?.addEventListener('click', () => carryOut(plan, wanted));
-    place('rehearsal').querySelector('[data-action="forget"]')?.addEventListener('click', forget);
-  } catch (error) {
-    forget();
-    complain(form, error.message);
-  }
-});
+function wantedMove() {
+  const { path, reason, force } = place('move').elements;
+  return { ...asked(place('move')), path: path.value, reason: reason.value.trim(), force: force.checked };
+}
 
 const forget = () => place('rehearsal').replaceChildren();
+
+// A dry run describes only the values that it was made with.
+place('move').addEventListener('input', forget);
+
+onSubmit(place('move'), async () => {
+  const wanted = wantedMove();
+  forget();
+  const plan = await api.plan({ ...wanted, dry_run: true });
+  if (Object.keys(changedFields(wanted, wantedMove())).length) return;
+  replaceChildren(place('rehearsal'), plan.stages.length ? rehearsal(plan, wanted) : h('p', {}, 'Nothing has to move, because none of these pairs is on a backup.'));
+  place('rehearsal').querySelector('[data-action="carry-out"]')?.addEventListener('click', () => carryOut(plan, wanted));
+  place('rehearsal').querySelector('[data-action="forget"]')?.addEventListener('click', forget);
+});
 
 function carryOut(plan, wanted) {
   const count = plan.stages.reduce((sum, stage) => sum + stage.steps.length, 0);

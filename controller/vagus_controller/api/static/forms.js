@@ -1,5 +1,6 @@
 // Forms that ask for the fleet, a site or a node.
 
+import { sentence } from './format.js';
 import { placeLabel } from './labels.js';
 
 // Case and spacing do not tell sites or nodes apart.
@@ -40,6 +41,41 @@ export function complain(form, words) {
   line.textContent = words;
   line.hidden = words === '';
 }
+
+/** @type {Record<string, string>} */
+const FIELD_NAMES = { at: 'days and hours', quiet: 'quiet hours', url: 'URL' };
+
+/** Replace the API's keys at the start of each error, such as `quiet[1]`, with words. @param {string} errors */
+const withFieldNames = (errors) => errors.replace(/(?<=^|; )([a-z][a-z_]*?)(?:_s)?(?:\[\d+\])?(?=: )/g, (_key, name) => FIELD_NAMES[name] ?? name.replaceAll('_', ' '));
+
+/**
+ * Run `save` when the form is submitted, and show its error in the form.
+ * A second submission is ignored until the first has ended, and so is a viewer's.
+ * @param {HTMLFormElement} form @param {() => Promise<unknown>} save
+ */
+export function onSubmit(form, save) {
+  let isSaving = false;
+  form.addEventListener('submit', async (event) => {
+    event.preventDefault();
+    if (isSaving || document.body.dataset.role === 'viewer') return;
+    isSaving = true;
+    complain(form, '');
+    try {
+      await save();
+    } catch (error) {
+      complain(form, sentence(withFieldNames(/** @type {Error} */ (error).message)));
+    } finally {
+      isSaving = false;
+    }
+  });
+}
+
+/**
+ * Return the fields that differ from `shown`, the form's values when it was filled.
+ * Saving only those keeps whatever a colleague has changed meanwhile, and whatever the form cannot show.
+ * @param {Record<string, unknown>} shown @param {Record<string, unknown>} fields
+ */
+export const changedFields = (shown, fields) => Object.fromEntries(Object.entries(fields).filter(([name, value]) => JSON.stringify(value) !== JSON.stringify(shown[name])));
 
 // To whoever shows what was set: it is another now.
 export const saved = () => document.dispatchEvent(new Event('saved'));

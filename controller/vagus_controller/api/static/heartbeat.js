@@ -4,7 +4,7 @@ import * as api from './api.js';
 import { ask } from './dialog.js';
 import { h, icon, replaceChildren } from './dom.js';
 import { closed, duration } from './format.js';
-import { complain, saved } from './forms.js';
+import { changedFields, onSubmit, saved } from './forms.js';
 import { when } from './history.js';
 import { toast } from './toast.js';
 
@@ -63,17 +63,12 @@ async function test() {
 
 testButton.addEventListener('click', test);
 
-form.addEventListener('submit', async (event) => {
-  event.preventDefault();
+onSubmit(form, async () => {
   const { url, interval } = form.elements;
-  complain(form, '');
-  try {
-    await api.setHeartbeat({ url: url.value.trim() || undefined, interval_s: Number(interval.value) });
-    url.value = '';
-    await test();
-  } catch (error) {
-    complain(form, error.message);
-  }
+  const before = shown?.state === 'off' ? {} : { interval_s: shown?.interval_s };
+  await api.setHeartbeat(changedFields(before, { url: url.value.trim() || undefined, interval_s: Number(interval.value) }));
+  url.value = '';
+  await test();
 });
 
 removeButton.addEventListener('click', () =>

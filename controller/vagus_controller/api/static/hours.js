@@ -21,3 +21,18 @@ export function daysOf(fieldset) {
 
 // `days`: as above, or a date. Midnight is the end of a day, where it is the end. `zone`: "" for UTC.
 export const at = (days, from, to, zone) => `${days} ${from}-${to === '00:00' ? '24:00' : to} ${zone}`.trim();
+
+/**
+ * Split a canonical schedule into the values of a form's fields. Return null if it names dates instead of weekdays.
+ * @param {string} schedule
+ */
+export function weeklyFields(schedule) {
+  const [named, hours, zone = ''] = schedule.split(' ');
+  if (/^\d/.test(named)) return null;
+  const days = (named === '*' ? 'mon-sun' : named).split(',').flatMap((range) => {
+    const [first, last = first] = range.split('-').map((day) => DAYS.indexOf(day));
+    return [...DAYS, ...DAYS].slice(first, last + (last < first ? DAYS.length : 0) + 1);
+  });
+  const [from, to] = hours.replace('24:00', '00:00').split('-');
+  return { days, from, to, zone };
+}

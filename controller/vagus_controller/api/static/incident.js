@@ -7,6 +7,7 @@ import { ask } from './dialog.js';
 import { h, icon, replaceChildren, withCode } from './dom.js';
 import { faultList } from './faultlist.js';
 import { atMost, clock, closed, known, plural, sentence, subjectWords } from './format.js';
+import { onSubmit } from './forms.js';
 import { onRuleClick } from './health.js';
 import { entryBody, entrySummary, when } from './history.js';
 import { causesOf, describeStart, isMachineFault, machineRows, severityOf, standing, startOf, subjectLink, troubleList } from './incidentlines.js';
@@ -73,7 +74,6 @@ function draw(fleet) {
   chart.draw(incident, fleet);
   replaceChildren(place('timeline'), ...timelineBody(fleet));
   replaceChildren(place('notes'), incident.notes.length ? h('ul.notes', {}, incident.notes.map((note) => h('li', {}, h('p', {}, note.text), h('p.muted.below', {}, `${note.who}, `, when(note.at))))) : h('p.empty', {}, 'No notes yet.'));
-  place('note-form').hidden = incident.state !== 'open';
 }
 
 function standingBody(fleet) {
@@ -268,16 +268,11 @@ document.addEventListener('click', (event) => commands[event.target.closest('but
 document.addEventListener('click', onMuteClick);
 document.addEventListener('click', onRuleClick);
 
-place('note-form').addEventListener('submit', async (event) => {
-  event.preventDefault();
+onSubmit(place('note-form'), async () => {
   const field = place('note');
-  try {
-    take(await api.note(id, field.value.trim()));
-    field.value = '';
-    say('note-trouble', '');
-  } catch (error) {
-    say('note-trouble', error.message);
-  }
+  const typed = field.value;
+  take(await api.note(id, typed.trim()));
+  if (field.value === typed) field.value = '';
 });
 
 place('number').after(copyButton(location.href, 'Copy the link'));

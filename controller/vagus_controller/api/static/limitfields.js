@@ -13,7 +13,7 @@ export const fieldText = (key, value) => (value === null ? '' : String(Number((v
  * The fields hold text, because a number field would silently drop the comma of "1,5".
  * @param {HTMLInputElement} field
  */
-export function valueOf(field) {
+function valueOf(field) {
   const { lowest, highest, factor, symbol, units } = limitOf(field.name);
   const [min, max] = [lowest * factor, highest * factor];
   const refuse = (/** @type {string} */ why) => {
@@ -28,4 +28,13 @@ export function valueOf(field) {
   if (/^[1-9]\d{0,2}[.,]\d{3}$/.test(digits) && (digits.includes(',') || grouped * scale <= max)) refuse(`${digits} is ambiguous; write ${grouped} or ${Number(decimal.toFixed(2))}`);
   if (decimal * scale < min || decimal * scale > max) refuse(`must be between ${min} and ${max}`);
   return (decimal * scale) / factor;
+}
+
+/**
+ * Return the limits that the user has edited, for the API. An emptied field gives null.
+ * @param {HTMLFormElement} form
+ */
+export function editedLimits(form) {
+  const edited = [...form.querySelectorAll('input')].filter((field) => field.value !== field.defaultValue);
+  return Object.fromEntries(edited.map((field) => [field.name, field.value.trim() ? valueOf(field) : null]));
 }

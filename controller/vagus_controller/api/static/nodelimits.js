@@ -1,10 +1,11 @@
 // The form for a node's own thresholds. Each field shows the value that applies while the field is empty.
 
-import { call } from './api.js';
+import { call, changeThresholds } from './api.js';
 import { h, replaceChildren } from './dom.js';
 import { sentence } from './format.js';
-import { complain } from './forms.js';
-import { fieldText, limitOf, valueOf } from './limitfields.js';
+import { complain, onSubmit } from './forms.js';
+import { labelOf } from './labels.js';
+import { editedLimits, fieldText, limitOf } from './limitfields.js';
 import { toast } from './toast.js';
 
 const SOURCES = { site: 'From the site', fleet: 'From the fleet', default: 'Default' };
@@ -17,10 +18,7 @@ export class NodeLimits {
   constructor(form, node) {
     this.#form = form;
     this.#node = node;
-    form.addEventListener('submit', (event) => {
-      event.preventDefault();
-      this.#save();
-    });
+    onSubmit(form, () => this.#save());
   }
 
   // A field that the user has edited keeps its text.
@@ -40,16 +38,15 @@ export class NodeLimits {
   }
 
   async #save() {
-    const edited = [...this.#form.querySelectorAll('input')].filter((field) => field.value !== field.defaultValue);
-    try {
-      const limits = Object.fromEntries(edited.map((field) => [field.name, field.value.trim() ? valueOf(field) : null]));
-      if (edited.length) await call('PATCH', '/thresholds', { scope: 'node', target: this.#node, limits });
-      await this.load();
-      this.#form.reset();
-      toast(`Thresholds of ${this.#node} saved.`);
-    } catch (error) {
-      complain(this.#form, sentence(/** @type {Error} */ (error).message));
+    const limits = editedLimits(this.#form);
+    if (!Object.keys(limits).length) {
+      toast('No threshold was changed.', 'info');
+      return;
     }
+    await changeThresholds({ scope: 'node', target: this.#node }, limits);
+    await this.load();
+    this.#form.reset();
+    toast(`Thresholds of ${labelOf(this.#node)} saved.`);
   }
 }
 

@@ -3,7 +3,7 @@
 import { call } from './api.js';
 import { ask } from './dialog.js';
 import { h, icon } from './dom.js';
-import { distinct } from './forms.js';
+import { changedFields, distinct } from './forms.js';
 import { labelOf } from './labels.js';
 import { store } from './store.js';
 import { toast } from './toast.js';
@@ -34,6 +34,8 @@ function askProfile(node) {
   const field = (/** @type {object} */ attributes) => /** @type {HTMLInputElement} */ (h('input', { maxlength: 64, autocomplete: 'off', ...attributes }));
   const label = field({ value: node.display_name, placeholder: node.name });
   const site = field({ value: node.site, list: 'known-sites', placeholder: 'as in the node’s own settings' });
+  const values = () => ({ label: label.value, site: site.value.trim() || null });
+  const shown = values();
   ask({
     title: 'Change label or site',
     consequence: [
@@ -45,7 +47,8 @@ function askProfile(node) {
     confirm: 'Save',
     async act() {
       // An unchanged site must keep following the node's own settings.
-      await call('PATCH', pathOf(node.name), { label: label.value, site: site.value === node.site ? undefined : site.value.trim() || null });
+      const changes = changedFields(shown, values());
+      if (Object.keys(changes).length) await call('PATCH', pathOf(node.name), changes);
       toast('Saved.');
     },
   });

@@ -7,7 +7,7 @@ import { ask } from './dialog.js';
 import { withAdvice } from './commands.js';
 import { h, icon, replaceChildren } from './dom.js';
 import { closed, sentence } from './format.js';
-import { asked, complain, drawTargets, saved, where } from './forms.js';
+import { asked, drawTargets, onSubmit, saved, where } from './forms.js';
 import { loadHeartbeat } from './heartbeat.js';
 import { when } from './history.js';
 import { at, dayBoxes, daysOf } from './hours.js';
@@ -145,23 +145,14 @@ place('calendar').addEventListener('click', (event) => {
   form.elements.reason.focus();
 });
 
-form.addEventListener('submit', async (event) => {
-  event.preventDefault();
+onSubmit(form, async () => {
   const { repeats, date, from, to, zone, reason } = form.elements;
   const chosen = repeats.value === 'once' ? date.value : daysOf(days);
-  complain(form, '');
-  if (!chosen) {
-    complain(form, 'Choose a day.');
-    return;
-  }
-  try {
-    const made = await api.addWindow({ at: at(chosen, from.value, to.value, zone.value), reason: reason.value.trim(), ...asked(form) });
-    reason.value = '';
-    toast(`Window added: ${hours(made)}.`);
-    saved();
-  } catch (error) {
-    complain(form, sentence(error.message));
-  }
+  if (!chosen) throw new Error('Choose a day.');
+  const made = await api.addWindow({ at: at(chosen, from.value, to.value, zone.value), reason: reason.value.trim(), ...asked(form) });
+  reason.value = '';
+  toast(`Window added: ${hours(made)}.`);
+  saved();
 });
 
 document.addEventListener('click', (event) => {
@@ -191,7 +182,7 @@ function askRestore(number) {
     consequence: ['This undoes:', h('ul.evidence', {}, undone.slice(0, 5).map((one) => h('li', {}, describeChange(one))), undone.length > 5 && h('li', {}, `${undone.length - 5} more`))],
     confirm: 'Restore',
     async act() {
-      await api.restore(number);
+      await api.restore(number, undone[0].number);
       toast('Restored.');
       saved();
     },

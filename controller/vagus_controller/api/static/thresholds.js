@@ -3,8 +3,8 @@
 import * as api from './api.js';
 import { h } from './dom.js';
 import { sentence } from './format.js';
-import { asked, complain, drawTargets, sameName, saved, where } from './forms.js';
-import { fieldText, valueOf } from './limitfields.js';
+import { asked, complain, drawTargets, onSubmit, sameName, saved, where } from './forms.js';
+import { editedLimits, fieldText } from './limitfields.js';
 import { LIMITS, withUnit } from './metrics.js';
 import { store } from './store.js';
 import { Table } from './table.js';
@@ -18,12 +18,10 @@ form.querySelector('.trouble').before(...inputs);
 const fields = [...form.querySelectorAll('input')];
 
 let thresholds = [];
-// Whether somebody has typed what is not saved yet.
-let typed = false;
 
 export async function loadThresholds() {
   thresholds = await api.thresholds();
-  if (!typed) fill();
+  fill(true);
 }
 
 const table = new Table(document.getElementById('thresholds'), {
@@ -48,50 +46,45 @@ export function drawThresholds(fleet) {
   drawTargets(form, fleet);
 }
 
-// Those that stand for what is chosen: who saves changes them.
-function fill() {
+// Show the saved thresholds of the chosen scope.
+function fill(keepsEdits = false) {
   if (store.fleet) drawTargets(form, store.fleet);
-  typed = false;
   const { scope, target } = asked(form);
   const found = thresholds.find((one) => one.scope === scope && sameName(one.target, target));
-  for (const field of fields) field.value = fieldText(field.name, found?.[field.name] ?? null);
+  for (const field of fields) {
+    if (keepsEdits && field.value !== field.defaultValue) continue;
+    field.value = field.defaultValue = fieldText(field.name, found?.[field.name] ?? null);
+  }
 }
 
-for (const name of ['scope', 'target']) form.elements[name].addEventListener('change', fill);
-for (const field of fields) {
-  field.addEventListener('input', () => {
-    typed = true;
-  });
-}
+for (const name of ['scope', 'target']) form.elements[name].addEventListener('change', () => fill());
 
-async function save(values, done) {
+onSubmit(form, async () => {
+  const limits = editedLimits(form);
+  if (!Object.keys(limits).length) return toast('No threshold was changed.', 'info');
+  await api.changeThresholds(asked(form), limits);
+  for (const field of fields) field.defaultValue = field.value;
+  toast(`Thresholds of ${where(asked(form))} saved.`);
+  return saved();
+});
+
+async function remove({ scope, target }) {
   complain(form, '');
   try {
-    await api.setThreshold(values);
-    typed = false;
-    toast(done);
+    await api.removeThresholds(scope, target);
+    toast('Thresholds removed.');
     saved();
   } catch (error) {
     complain(form, sentence(error.message));
   }
 }
 
-form.addEventListener('submit', (event) => {
-  event.preventDefault();
-  try {
-    const values = fields.filter((field) => field.value.trim() !== '').map((field) => [field.name, valueOf(field)]);
-    save({ ...asked(form), ...Object.fromEntries(values) }, `Thresholds of ${where(asked(form))} saved.`);
-  } catch (error) {
-    complain(form, error.message);
-  }
-});
-
 document.getElementById('thresholds').addEventListener('click', (event) => {
   const { threshold: action, of } = event.target.closest('button')?.dataset ?? {};
   const one = thresholds.find((each) => where(each) === of);
   if (!one) return;
   if (action === 'Remove') {
-    save({ scope: one.scope, target: one.target }, 'Thresholds removed.');
+    remove(one);
     return;
   }
   form.elements.scope.value = one.scope;

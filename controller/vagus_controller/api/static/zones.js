@@ -49,6 +49,16 @@ export function inUtc(minute, zone) {
 export const withZone = (at) => at.replace(/^\*/, 'daily') + (at.includes('/') ? '' : ' UTC');
 
 /**
+ * Select a saved time zone, even if the list of zones has not arrived yet.
+ * @param {HTMLSelectElement} list
+ * @param {string} zone
+ */
+export function showZone(list, zone) {
+  if (![...list.options].some(({ value }) => value === zone)) list.append(new Option(zone, zone));
+  list.value = list.dataset.saved = zone;
+}
+
+/**
  * Fill the select elements with the controller's time zones, and preselect the browser's zone.
  * @param {HTMLSelectElement[]} lists
  */
@@ -60,5 +70,6 @@ export async function offerZones(lists) {
   const mine = zones.includes(own) ? own : own.includes('/') && zones.find((zone) => browserName(zone) === own);
   for (const list of lists) {
     list.replaceChildren(new Option('UTC', ''), ...zones.map((zone) => new Option(zone.replaceAll('_', ' '), zone, zone === mine, zone === mine)));
+    if (list.dataset.saved !== undefined) showZone(list, list.dataset.saved);
   }
 }

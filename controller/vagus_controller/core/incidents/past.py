@@ -12,7 +12,7 @@ from vagus_controller.core.incidents import spikes
 from vagus_controller.core.incidents.incident import Incident
 from vagus_controller.core.incidents.occurrences import REMEMBER_S
 
-# For this many seconds, every ended incident accepts notes, and a harmless load spike with the same cause reopens one.
+# For this many seconds, a harmless load spike reopens an ended incident with the same cause.
 _RECENT_S: Final = 3600.0
 _MAX_ENDED: Final = 200
 

@@ -23,7 +23,7 @@ from vagus_controller.core.notifications.notification import Notification
 from vagus_controller.core.notifications.policy import NotificationPolicy
 from vagus_controller.core.notifications.saved import NotificationState
 from vagus_controller.core.outbox import Outbox
-from vagus_controller.models.records import IncidentView
+from vagus_controller.models.records import IncidentView, NoteView
 from vagus_protocol.tolerance import from_later_json
 
 # Minor changes to incidents are saved and published at most once in this many seconds. This limits disk writes, because
@@ -179,6 +179,11 @@ class IncidentManager:
     def note(self, incident_id: int, text: str, now: float, wall: float, *, who: str) -> IncidentView:
         view = self.tracker.note(incident_id, text, who, now, wall)
         return self._record_action("note", view, text, who, now)
+
+    def note_archived(self, view: IncidentView, text: str, now: float, wall: float, *, who: str) -> IncidentView:
+        """Add a note to an incident that ended so long ago that only the history has it."""
+        notes = (*view.notes, NoteView(at=wall, who=who, text=text))
+        return self._record_action("note", msgspec.structs.replace(view, notes=notes), text, who, now)
 
     def resolve(self, incident_id: int, note: str, now: float, wall: float, *, who: str) -> IncidentView:
         view = self.tracker.resolve(incident_id, note, who, now, wall)

@@ -85,6 +85,12 @@ def test_incident_can_be_acknowledged_annotated_and_resolved(api_server: ApiServ
     assert "is over" in assert_problem(client.post(f"{url}/acknowledge"), 409)
 
 
+def test_incident_from_the_history_takes_a_note(api_server: ApiServer, client: httpx2.Client) -> None:
+    api_server.store.record_incident(incident_samples.past_spike_incident())
+    assert client.post("/api/v1/incidents/7/note", json={"text": "a backup"}).json()["id"] == 7
+    assert api_server.operator.calls == [("note_archived", 7, "a backup", "ines")]
+
+
 def test_incident_endpoints_require_authentication(api_server: ApiServer) -> None:
     for path in ("", f"/{OPEN_ID}"):
         assert_problem(httpx2.get(f"{api_server.url}/api/v1/incidents{path}", timeout=DEFAULT_TIMEOUT_S), 401)

@@ -61,6 +61,17 @@ def test_closed_incident_changes_only_by_a_note() -> None:
     assert [note.text for note in noted.notes] == ["the router"]
 
 
+def test_incident_that_only_the_history_has_takes_a_note() -> None:
+    harness = MovingHarness()
+    harness.cut("overlay", "a--b")
+    harness.run(20)
+    archived = replace(harness.outbox.incident_views[1], id=77, state="over")
+    harness.engine.incidents.note_archived(archived, "the router", harness.now, NOON, who="eva")
+    stored = harness.outbox.incident_views[77]
+    assert [(note.who, note.text) for note in stored.notes] == [("eva", "the router")]
+    assert replace(stored, notes=()) == archived
+
+
 def test_resolved_incident_stays_as_it_is_while_its_fault_continues_and_ends() -> None:
     harness = MovingHarness()
     harness.cut("overlay", "a--b")
