@@ -38,7 +38,7 @@ from msgspec.structs import replace
 from vagus_controller.config import Config
 from vagus_controller.core import engine_text
 from vagus_controller.core.assessment.conditions import Conditions
-from vagus_controller.core.assessment.problem import Assessment
+from vagus_controller.core.assessment.problem import NODE_CONDITIONS, Assessment
 from vagus_controller.core.assessment.rating import Assessor
 from vagus_controller.core.checks.orders import FleetChecks
 from vagus_controller.core.checks.targets import hide_targets
@@ -191,7 +191,7 @@ class Engine:
         self._memory = NodeMemory(self.fleet)
         self.leadership = leadership.Leadership(config.name, session)
         self.pauses = Pauses()
-        self.outbox: Outbox = IncidentTap(outbox, self._on_verdicts, self._on_action)
+        self.outbox: Outbox = IncidentTap(outbox, self._on_action)
         self.version = version
         # The release that each node's card has lost at a boot.
         self.lost_upgrades: dict[str, str] = {}
@@ -260,7 +260,6 @@ class Engine:
             self.failover,
             self.members,
             outbox.new_incident_id,
-            self._assessor,
             self.quorum.missing,
             self._thresholds,
             self._is_planned,
@@ -841,7 +840,7 @@ class Engine:
         Two ticks in a row are never skipped, so no timer is more than `TICK_S` late.
         """
         is_unchanged, self._unchanged_since = self._unchanged_since == self.fleet.state_inputs, None
-        if not (is_unchanged and self._settled and self._assessor.is_calm) or self._grace.is_holding:
+        if not (is_unchanged and self._settled and self._assessor.is_calm) or self._grace.held:
             return False
         if self.plans.busy(now) or self.drills.unfinished_pairs or self._announcements_left or self.fleet.overdue(now):
             return False
@@ -940,8 +939,8 @@ class Engine:
             return
         self._assessor.update(verdicts, now)
         self.incidents.policy.on_assessment(self.assessment)
-        self.outbox.verdicts(self._grace.filter(verdicts, now))
-        self._all_well.keep(None, verdicts, math.inf, self._assessor.is_calm and not self._grace.is_holding)
+        self._report(self._grace.filter(verdicts, now))
+        self._all_well.keep(None, verdicts, math.inf, self._assessor.is_calm and not self._grace.held)
 
     def _peer_evidence(self) -> PeerEvidence:
         def is_down(node: str) -> bool:
@@ -1019,8 +1018,11 @@ class Engine:
         """The fleet's problems as of the last tick."""
         return self._assessor.current
 
-    def _on_verdicts(self, verdicts: Sequence[Verdict]) -> None:
-        self.incidents.tracker.on_verdicts(verdicts)
+    def _report(self, verdicts: Sequence[Verdict]) -> None:
+        # The history has the conditions as ledger entries and events already.
+        self.outbox.verdicts([each for each in verdicts if each.kind not in ("stuck", *NODE_CONDITIONS)])
+        changes = self._assessor.pop_changes(verdicts, self._grace.held)
+        self.incidents.tracker.on_problems(changes, traffic_flows=self.assessment.traffic_flows)
 
     def _on_action(self, entry: LedgerEntry) -> None:
         self.incidents.tracker.on_action(entry, self._last_call_at)
@@ -1036,7 +1038,7 @@ class Engine:
             self._assessor.update([self._disk_verdict], now)
         elif self.is_resting:
             return
-        self.outbox.verdicts([self._disk_verdict])
+        self._report([self._disk_verdict])
 
     def shift_time(self, by_s: float, since: float) -> list[int]:
         """Add `by_s` seconds to the incident and drill timestamps that are at or after `since`.

@@ -171,10 +171,10 @@ def _absence(
 ) -> FaultDraft:
     relayed = sum(lost_relays[verdict.subject] for verdict in verdicts)
     fault = _node_fault(engine, "liveness", verdicts, text.liveness(scope, targets, verdicts, relayed, site_size))
-    causes = {problem.key for problem in fault.problems}
-    implied = (each for each in engine.assessment.problems.values() if each.implied and each.cause in causes)
+    nodes = {problem.verdict.subject for problem in fault.problems}
+    masked = (each for each in engine.assessment.problems.values() if each.masked_by in nodes)
     # A node whose first report is still awaited has no problem yet, but its state is unknown.
-    problems = [*(fault.problems or map(FleetProblem.of, verdicts)), *implied]
+    problems = [*(fault.problems or map(FleetProblem.of, verdicts)), *masked]
     by_node = {}
     for verdict in verdicts:
         place = engine.fleet.homes.of(verdict.subject) if scope == "site" else verdict.subject

@@ -56,10 +56,10 @@ class LinkFaults:
         self._problems: dict[Pair, dict[str, FleetProblem]] = defaultdict(dict)
         for problem in engine.assessment.of_kind("link", "stuck"):
             pair, path = parse_link(problem.verdict.subject)
-            if not problem.implied:
+            if not problem.is_masked:
                 self._problems[pair][path] = problem
-            elif path and problem.cause is not None and problem.cause[1] not in pair:
-                self.lost_relays[problem.cause[1]] += 1
+            elif path and problem.masked_by not in ("", *pair):
+                self.lost_relays[problem.masked_by] += 1
                 self._explained.add(pair)
         for pair in dict.fromkeys((*engine.links.dead(), *engine.links.hindered())):
             self._classify(pair)

@@ -124,7 +124,6 @@ class IncidentHarness:
             self.failover,
             lambda: self.quorum.members(self.fleet),
             self.new_id,
-            self.assessor,
             self.quorum.missing,
         )
 
@@ -244,7 +243,9 @@ class IncidentHarness:
     def feed(self, *verdicts: Verdict) -> None:
         """Pass verdicts to the assessment and the incidents, as the engine does."""
         self.assessor.update(verdicts, self.now)
-        self.incidents.on_verdicts(verdicts)
+        self.incidents.on_problems(
+            self.assessor.pop_changes(verdicts), traffic_flows=self.assessor.current.traffic_flows
+        )
 
     def transform_verdict(self, verdict: Verdict) -> Verdict:
         """Return the detector's result unchanged. Subclasses can override this to alter it."""

@@ -49,7 +49,7 @@ class OutageClocks:
             if not problem.is_outage:
                 continue
             since, returns = problem.since, 0
-            if problem.traffic in LOSING and not problem.implied:
+            if problem.traffic in LOSING and not problem.is_masked:
                 since = min(since, self._lost_since[parse_link(key[1])[0]])
             elif key[0] == "liveness" and (node := self._fleet.nodes.get(key[1])) and node.stopped_cleanly:
                 # The node's links were unseen while it had time to reboot, but its traffic was already lost.

@@ -37,18 +37,20 @@ class PairTraffic(Enum):
 
 
 class FleetProblem(Struct, frozen=True, gc=False, kw_only=True):
-    """A bad verdict, rated by its effect on the fleet."""
+    """A verdict, rated by its effect on the fleet. This is all that the incidents learn of a fault."""
 
     verdict: Verdict
     severity: Severity
     # The monotonic time at which the problem began, or at which `is_outage` last changed.
     since: float
-    # Whether something is lost. Such a problem is critical, unless it is implied by its cause.
+    # Whether something is lost. Such a problem is critical, unless it is masked.
     is_outage: bool
-    # The problem that directly causes this one, such as the dead node at the end of a link.
-    cause: Key | None = None
-    # True if the problem needs no mention: it is a dead link to an unreachable node, or a link that nobody can probe.
-    implied: bool = False
+    # False if the verdict is good, or its effect cannot be measured now. The severity is then the detector's.
+    is_rated: bool = True
+    # True while a grace period keeps the verdict from starting or changing an incident.
+    is_expected: bool = False
+    # For a link or a pair: an end or relay that answers no probes, so that the failing probes show nothing more.
+    masked_by: str = ""
     # For a link or a pair: the state of the pair's traffic, whether the traffic uses this link, and the forwarded
     # traffic that is lost because the pair has left its primary path.
     traffic: PairTraffic | None = None
@@ -62,19 +64,26 @@ class FleetProblem(Struct, frozen=True, gc=False, kw_only=True):
     is_evidence: bool = False
 
     @classmethod
-    def of(cls, verdict: Verdict) -> FleetProblem:
+    def of(cls, verdict: Verdict, *, is_rated: bool = True) -> FleetProblem:
         """Return the problem as its detector rates it."""
         is_outage = verdict.severity is Severity.CRITICAL
-        return cls(verdict=verdict, severity=verdict.severity, since=verdict.since, is_outage=is_outage)
+        return cls(
+            verdict=verdict, severity=verdict.severity, since=verdict.since, is_outage=is_outage, is_rated=is_rated
+        )
 
     @property
     def key(self) -> Key:
         return self.verdict.key
 
     @property
+    def is_masked(self) -> bool:
+        """Whether this is a link or a pair whose own state cannot be seen, because a node or its agent is away."""
+        return bool(self.masked_by) or (self.traffic is not None and self.verdict.state == "unknown")
+
+    @property
     def rating(self) -> tuple[object, ...]:
         """The conclusions about the problem, without the verdict's ever-changing measurements."""
-        return self.severity, self.since, self.implied, self.traffic, self.in_use, self.cut_by_move, self.unreached
+        return self.severity, self.since, self.is_masked, self.traffic, self.in_use, self.cut_by_move, self.unreached
 
 
 class Assessment(Struct, frozen=True):

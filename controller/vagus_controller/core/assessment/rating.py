@@ -1,14 +1,14 @@
 """Rates the verdicts by their effect on the fleet.
 
 Most problems keep their detector's severity. A link or a pair is critical exactly if traffic is lost, whatever the
-cause. The exception is a link to a node that is unreachable, for which the node's problem speaks.
+cause. The exception is a link that an unreachable node masks, because that node's problem is rated already.
 A monitored pair that carries only probes loses no traffic, and is critical only as evidence that a node is isolated.
 """
 
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Container, Iterable, Iterator, Mapping
 from typing import Final
 
 from msgspec.structs import replace
@@ -37,7 +37,7 @@ from vagus_controller.core.fleet.node import AgentGap
 from vagus_controller.models.records import Severity, rank
 
 NOT_REPORTING: Final = (LivenessState.DOWN, LivenessState.OFFLINE, LivenessState.UNKNOWN, LivenessState.CUT_OFF)
-# The states of a node that explain why its probes fail, best explanation first.
+# The states of a node that answers no probes, the most certain first.
 _FAILS_PROBES: Final = (LivenessState.DOWN, LivenessState.DUPLICATE, LivenessState.OFFLINE, LivenessState.UNKNOWN)
 # All peers notice within this many seconds of each other that a node has become unreachable.
 _NOTICED_WITHIN_S: Final = 30.0
@@ -55,6 +55,7 @@ class Assessor:
         self._isolation = Isolation(fleet, failover.links)
         self._clocks = OutageClocks(fleet)
         self._topology = fleet.topology
+        self._passed_on = self.current.problems
 
     @property
     def is_calm(self) -> bool:
@@ -73,9 +74,64 @@ class Assessor:
             self._topology = self._fleet.topology
             self._verdicts = {key: each for key, each in self._verdicts.items() if not is_removed(self._fleet, key)}
             self._impacts.prune()
-        self.current = assess(
-            self._verdicts, self._fleet, self._failover, self._impacts, self._isolation, self._clocks, self.current, now
+        self.current = self._assess(now)
+
+    def pop_changes(self, reported: Iterable[Verdict], held: Container[Key] = ()) -> list[FleetProblem]:
+        """Return the `reported` verdicts with their ratings, and the other problems that have changed since last time.
+
+        `held` has the keys of the verdicts that a grace period holds back.
+        """
+        before, problems = self._passed_on, self.current.problems
+        self._passed_on = problems
+        unrated = (key for key in before if key not in problems and key in self._verdicts)
+        changes = {key: replace(before[key], is_rated=False) for key in unrated}
+        changes |= {key: each for key, each in problems.items() if each != before.get(key)}
+        changes |= {each.key: problems.get(each.key) or FleetProblem.of(each, is_rated=False) for each in reported}
+        return [replace(each, is_expected=True) if key in held else each for key, each in changes.items()]
+
+    def _assess(self, now: float) -> Assessment:
+        verdicts, fleet, previous = self._verdicts, self._fleet, self.current
+        bad = [verdict for verdict in verdicts.values() if classify_verdict(verdict) == "bad"]
+        if ("controller", fleet.config.name) in verdicts:
+            # Without contact, only the controller's own problems and a reported loss of quorum are certain.
+            certain = (
+                each for each in bad if each.kind in ("controller", "store", "certificate") or each.state == "lost"
+            )
+            problems = _dated(map(FleetProblem.of, certain), previous, now)
+            self._clocks.date(problems, previous.problems, {}, now)
+            return Assessment(problems, unconfirmed=previous.unconfirmed)
+        liveness = {each.subject: each for each in bad if each.kind == "liveness"}
+        absent = {node for node, verdict in liveness.items() if verdict.state in NOT_REPORTING}
+        pairs = {parse_link(subject)[0] for kind, subject in verdicts if kind in ("link", "stuck")}
+        impacts = {
+            pair: self._impacts.measure(verdicts, pair, now)
+            for pair in pairs
+            if not self._failover.links.is_hidden(fleet, pair)
+        }
+        # Listing what nobody can probe withdraws any earlier claim about its traffic.
+        unprobed = [
+            verdict
+            for key, verdict in verdicts.items()
+            if key[0] in ("link", "stuck") and verdict.state == Condition.UNKNOWN
+            if key[0] == "stuck" or _lacks_agent(verdict) or absent.issuperset(nodes_of(key))
+        ]
+        # A link that is still coming up opens no incident, but it keeps the headline from saying "All is well".
+        starting = [each for each in verdicts.values() if isinstance(each.facts, LinkFacts) and each.facts.starting]
+        self._isolation.update(impacts, {node for node, each in liveness.items() if each.state in _FAILS_PROBES}, now)
+        problems = _dated(_rate([*bad, *unprobed, *starting], absent, impacts, self._isolation), previous, now)
+        _date_dead_nodes(problems, fleet)
+        for key, problem in problems.items():
+            if liveness and problem.traffic is not None and not problem.isolated:
+                problems[key] = _with_mask(problem, problems, fleet)
+        self._clocks.date(problems, previous.problems, impacts, now)
+        doubtful = (key for key in verdicts if key[0] == "liveness" and not monitoring.is_peripheral(fleet, key[1]))
+        traffic_flows = (
+            all(_loses_nothing(fleet, pair, impact) for pair, impact in impacts.items())
+            and not any(problem.is_outage for key, problem in problems.items() if key[0] == "pods")
+            and all(key in problems and not problems[key].is_outage for key in doubtful)
         )
+        unconfirmed = frozenset(pair for pair, impact in impacts.items() if impact.traffic not in ARRIVING)
+        return Assessment(problems, traffic_flows, frozenset(_cut_off_pairs(problems)), unconfirmed)
 
 
 def is_removed(fleet: Fleet, key: Key) -> bool:
@@ -84,56 +140,6 @@ def is_removed(fleet: Fleet, key: Key) -> bool:
         return False
     pair, path = parse_link(key[1])
     return not fleet.has(pair) or (path != "" and path not in fleet.paths_of(pair))
-
-
-def assess(
-    verdicts: Mapping[Key, Verdict],
-    fleet: Fleet,
-    failover: FailoverPolicy,
-    traffic: PairImpacts,
-    isolation: Isolation,
-    clocks: OutageClocks,
-    previous: Assessment,
-    now: float,
-) -> Assessment:
-    """Return the fleet's problems. `verdicts` holds those that are not OK, and `previous` supplies only start times."""
-    bad = [verdict for verdict in verdicts.values() if classify_verdict(verdict) == "bad"]
-    if ("controller", fleet.config.name) in verdicts:
-        # Without contact, only the controller's own problems and a reported loss of quorum are certain.
-        certain = (each for each in bad if each.kind in ("controller", "store", "certificate") or each.state == "lost")
-        problems = _dated(map(FleetProblem.of, certain), previous, now)
-        clocks.date(problems, previous.problems, {}, now)
-        return Assessment(problems, unconfirmed=previous.unconfirmed)
-    liveness = {each.subject: each for each in bad if each.kind == "liveness"}
-    absent = {node for node, verdict in liveness.items() if verdict.state in NOT_REPORTING}
-    pairs = {parse_link(subject)[0] for kind, subject in verdicts if kind in ("link", "stuck")}
-    impacts = {
-        pair: traffic.measure(verdicts, pair, now) for pair in pairs if not failover.links.is_hidden(fleet, pair)
-    }
-    # Listing what nobody can probe withdraws any earlier claim about its traffic.
-    unprobed = [
-        verdict
-        for key, verdict in verdicts.items()
-        if key[0] in ("link", "stuck") and verdict.state == Condition.UNKNOWN
-        if key[0] == "stuck" or _lacks_agent(verdict) or absent.issuperset(nodes_of(key))
-    ]
-    # A link that is still coming up opens no incident, but it keeps the headline from saying "All is well".
-    starting = [each for each in verdicts.values() if isinstance(each.facts, LinkFacts) and each.facts.starting]
-    isolation.update(impacts, {node for node, each in liveness.items() if each.state in _FAILS_PROBES}, now)
-    problems = _dated(_rate([*bad, *unprobed, *starting], absent, impacts, isolation), previous, now)
-    _link_causes(problems, fleet)
-    for key, problem in problems.items():
-        if liveness and problem.traffic is not None and not problem.isolated:
-            problems[key] = _with_node_cause(problem, problems, fleet)
-    clocks.date(problems, previous.problems, impacts, now)
-    doubtful = (key for key in verdicts if key[0] == "liveness" and not monitoring.is_peripheral(fleet, key[1]))
-    traffic_flows = (
-        all(_loses_nothing(fleet, pair, impact) for pair, impact in impacts.items())
-        and not any(problem.is_outage for key, problem in problems.items() if key[0] == "pods")
-        and all(key in problems and not problems[key].is_outage for key in doubtful)
-    )
-    unconfirmed = frozenset(pair for pair, impact in impacts.items() if impact.traffic not in ARRIVING)
-    return Assessment(problems, traffic_flows, frozenset(_cut_off_pairs(problems)), unconfirmed)
 
 
 def _lacks_agent(verdict: Verdict) -> bool:
@@ -149,7 +155,7 @@ def _loses_nothing(fleet: Fleet, pair: Pair, impact: PairImpact) -> bool:
 def _cut_off_pairs(problems: Mapping[Key, FleetProblem]) -> Iterator[Pair]:
     for (_, subject), problem in problems.items():
         if (problem.in_use or problem.traffic is PairTraffic.LOST) and problem.verdict.state in UNUSABLE:
-            is_node_down = problem.cause is not None and problems[problem.cause].is_outage
+            is_node_down = bool(problem.masked_by) and problems["liveness", problem.masked_by].is_outage
             is_unmeasured = problem.traffic in (PairTraffic.UNKNOWN, PairTraffic.IDLE)
             if problem.traffic in LOSING or problem.isolated or (is_unmeasured and is_node_down):
                 yield parse_link(subject)[0]
@@ -182,7 +188,6 @@ def _rate_link(verdict: Verdict, impact: PairImpact, isolation: Isolation) -> Fl
         severity=Severity.CRITICAL if is_outage else severity,
         since=verdict.since,
         is_outage=is_outage,
-        implied=verdict.state == Condition.UNKNOWN,
         traffic=impact.traffic,
         in_use=in_use,
         cut_by_move=cut,
@@ -192,35 +197,33 @@ def _rate_link(verdict: Verdict, impact: PairImpact, isolation: Isolation) -> Fl
     )
 
 
-def _with_node_cause(problem: FleetProblem, problems: Mapping[Key, FleetProblem], fleet: Fleet) -> FleetProblem:
-    """Blame a link's problem on an end that answers no probes, or else on such a relay."""
+def fails_probes(node: Verdict, link: Verdict) -> bool:
+    """Return whether the state of an end or relay is enough to make the link's probes fail."""
+    # A dead link of a stopped agent is known to be down even without that agent.
+    is_pinged = node.state == LivenessState.OFFLINE and link.state in DEAD and node.subject in nodes_of(link.key)
+    return node.state in _FAILS_PROBES and not is_pinged
+
+
+def _with_mask(problem: FleetProblem, problems: Mapping[Key, FleetProblem], fleet: Fleet) -> FleetProblem:
+    """Rate a link no higher than an end or relay that answers no probes, unless it loses traffic of its own."""
     facts, ends = problem.verdict.facts, nodes_of(problem.key)
     nodes = (*ends, *(facts.relays if isinstance(facts, LinkFacts) else ()))
     liveness = filter(None, (problems.get(("liveness", node)) for node in nodes))
-    candidates = [each for each in liveness if each.verdict.state in _FAILS_PROBES]
-    if problem.verdict.state in DEAD:
-        # The link is known to be down even without the agent, so a stopped agent does not explain it.
-        candidates = [
-            each for each in candidates if each.verdict.state != LivenessState.OFFLINE or each.key[1] not in ends
-        ]
-    if not candidates:
+    if not (silent := [each for each in liveness if fails_probes(each.verdict, problem.verdict)]):
         return problem
-    best = min(
-        candidates, key=lambda each: (each.key[1] not in ends, _FAILS_PROBES.index(each.verdict.state), each.since)
-    )
-    cause, node = best.verdict, fleet.nodes[best.key[1]]
-    # If the traffic was lost before the node failed, the node is not the cause.
-    is_down = cause.state == LivenessState.DOWN and (
-        not problem.is_outage or (best.is_outage and problem.since >= best.since)
-    )
-    is_away = is_down or cause.state == LivenessState.DUPLICATE
-    if cause.subject in ends:
-        implied = is_away or not problem.is_outage
+    node = min(silent, key=lambda each: (each.key[1] not in ends, _FAILS_PROBES.index(each.verdict.state), each.since))
+    name, state = node.verdict.subject, node.verdict.state
+    # Traffic that was lost before the node failed is still the link's own loss.
+    has_lost_with_it = not problem.is_outage or (node.is_outage and problem.since >= node.since)
+    is_away = state == LivenessState.DUPLICATE or (state == LivenessState.DOWN and has_lost_with_it)
+    if name in ends:
+        is_masked = is_away or not problem.is_outage
     else:
-        # A relay keeps forwarding without its agent, and its absence does not imply that other pairs lose traffic.
-        implied = problem.implied or ((is_away or node.agent_gap is AgentGap.RESTARTING) and not problem.is_outage)
-    severity = min(problem.severity, cause.severity, Severity.WARNING, key=rank) if implied else problem.severity
-    return replace(problem, severity=severity, cause=("liveness", cause.subject), implied=implied)
+        # A relay keeps forwarding without its agent, and the traffic that other pairs lose is their own loss.
+        is_restarting = fleet.nodes[name].agent_gap is AgentGap.RESTARTING
+        is_masked = problem.is_masked or ((is_away or is_restarting) and not problem.is_outage)
+    severity = min(problem.severity, node.severity, Severity.WARNING, key=rank)
+    return replace(problem, severity=severity, masked_by=name) if is_masked else problem
 
 
 def _dated(problems: Iterable[FleetProblem], previous: Assessment, now: float) -> dict[Key, FleetProblem]:
@@ -236,8 +239,8 @@ def _stage(problem: FleetProblem) -> tuple[bool, str]:
     return problem.is_outage, classify_verdict(problem.verdict)
 
 
-def _link_causes(problems: dict[Key, FleetProblem], fleet: Fleet) -> None:
-    """Date each unreachable node by the links that failed with it, and blame a NotReady Node on lost traffic."""
+def _date_dead_nodes(problems: dict[Key, FleetProblem], fleet: Fleet) -> None:
+    """Date each unreachable node by the links that failed with it."""
     lost = defaultdict(list)
     for problem in problems.values():
         for node in nodes_of(problem.key) if problem.traffic is PairTraffic.LOST and problem.is_outage else ():
@@ -249,8 +252,6 @@ def _link_causes(problems: dict[Key, FleetProblem], fleet: Fleet) -> None:
             earliest = max(last.since, fleet.nodes[node].report_at or 0.0) - _NOTICED_WITHIN_S
             starts = [outage.since, *(link.since for link in links if link.since >= earliest)]
             problems[outage.key] = replace(outage, since=min(starts))
-        if (kubelet := problems.get(("kubelet", node))) is not None:
-            problems[kubelet.key] = replace(kubelet, cause=last.key)
     for link in [each.verdict for each in problems.values() if each.traffic is PairTraffic.IDLE]:
         for node in nodes_of(link.key):
             outage = problems.get(("liveness", node))

@@ -12,7 +12,7 @@ def is_outgrown(incident: Incident, now: float) -> bool:
     record = incident.record
     if not record.acknowledged_by:
         return False
-    measured = (each for each in incident.active_troubles() if each.measured and not each.rated.implied)
+    measured = (each for each in incident.active_troubles() if each.measured and not each.rated.is_masked)
     lasting = [each for each in measured if not each.can_be_blip or now - each.rated_at >= BLIP_S]
     if any(rank(each.rated.severity) > rank(record.acknowledged_as or record.worst) for each in lasting):
         return True

@@ -8,6 +8,7 @@
 - High load on a node that is now silent belongs to the node's outage ("silent node").
 - A node has high load because a quorum or link problem keeps its processes busy ("extra work").
 - A node's DNS or routing fails because of its tailscaled, which has also cut its links ("bad path").
+- A Kubernetes Node is not Ready because its traffic is lost ("bad path").
 - A Kubernetes Service has no ready pod because its nodes are silent ("silent node") or not Ready ("machine fault").
 - A machine is hot because it has high load ("load").
 - A service or a Kubernetes Node has failed because of another fault of its machine ("machine fault").
@@ -20,7 +21,8 @@ from collections.abc import Callable, Iterable, Iterator
 from itertools import combinations
 from typing import Final
 
-from vagus_controller.core.assessment.problem import nodes_of, parse_link
+from vagus_controller.core.assessment.problem import PairTraffic, nodes_of, parse_link
+from vagus_controller.core.assessment.rating import fails_probes
 from vagus_controller.core.detect.link.status import UNUSABLE
 from vagus_controller.core.detect.liveness.facts import LivenessState
 from vagus_controller.core.detect.verdict import LoadFacts, QuorumFacts, awaiting_restart
@@ -52,7 +54,7 @@ def can_follow(trouble: Trouble) -> bool:
     """Return false for a dead node, and for a link that shows that its monitored end is isolated."""
     if trouble.key[0] == "liveness":
         return trouble.state == LivenessState.CUT_OFF
-    return not trouble.rated.isolated or trouble.rated.implied
+    return not trouble.rated.isolated
 
 
 def explanations(situation: FaultSituation, trouble: Trouble, place_of: PlaceOf) -> Parents:
@@ -98,10 +100,12 @@ def _cuts_off(place: IncidentCause | None, node: str) -> bool:
 def _silent_nodes(situation: FaultSituation, link: Trouble) -> Parents:
     """Yield the ends and relays that were silent when the link or pair failed, or when its earlier cause ended."""
     is_consequence = link.key in situation.blame_of and not situation.is_root(link)
-    for node in sorted(situation.of_nodes("liveness", link.nodes), key=lambda each: each.key != link.rated.cause):
+    nodes = situation.of_nodes("liveness", link.nodes)
+    unanswering = [each for each in nodes if each.measured and fails_probes(each.rated.verdict, link.rated.verdict)]
+    for node in sorted(nodes, key=lambda each: (each.subject != link.rated.masked_by, each not in unanswering)):
         if node.state == LivenessState.CLONED or (node.state == LivenessState.CUT_OFF and link.measured):
             continue
-        state, is_unanswering = situation.fleet.nodes.get(node.subject), node.key == link.rated.cause
+        state, is_unanswering = situation.fleet.nodes.get(node.subject), node in unanswering
         # Pings show whether a link works while an agent is stopped, so that explains no later failure.
         is_pinged = state is not None and state.agent_gap is not None and node.subject not in link.relays
         if is_pinged and not is_unanswering and link.key[0] == "link":
@@ -157,8 +161,11 @@ def _of_machine(situation: FaultSituation, trouble: Trouble, place_of: PlaceOf) 
     own = situation.blame_of.get(trouble.key)
     if own is not None and own.is_answered and situation.is_root(trouble):
         return
-    if trouble.rated.cause is not None and trouble.rated.cause in situation.troubles:
-        yield from _in_time(trouble, [situation.troubles[trouble.rated.cause]], "bad path")
+    if trouble.key[0] == "kubelet":
+        links = situation.links_of(situation.fleet.pairs_of(trouble.subject))
+        lost = [each for each in links if each.rated.traffic is PairTraffic.LOST and each.rated.is_outage]
+        lost.sort(key=lambda each: (not each.rated.in_use, -each.rated.since))
+        yield from _in_time(trouble, lost[:1], "bad path")
     for cause, because in _machine_candidates(situation, trouble, place_of):
         blame = situation.blame_of.get(cause.key)
         # The result of a repair is sent even for an acknowledged incident.

@@ -40,7 +40,7 @@ class GracePeriods:
         self._fleet = fleet
         self._quorum = quorum
         self._started_at = now
-        self._held: dict[Key, Verdict] = {}
+        self.held: dict[Key, Verdict] = {}
         # The subjects whose latest reported verdict is a problem.
         self._reported: set[Key] = set()
         # The nodes and etcd members that were waiting for their agent, and since when.
@@ -52,22 +52,18 @@ class GracePeriods:
         # The results of `_is_excused` in the current tick.
         self._excused: dict[str, bool] = {}
 
-    @property
-    def is_holding(self) -> bool:
-        return bool(self._held)
-
     def filter(self, verdicts: Iterable[Verdict], now: float) -> list[Verdict]:
         """Return the verdicts to report now, including earlier ones whose grace period has ended."""
         self._excused = {}
         if self._awaited:
             arrivals = (state.first_seen for state in self._fleet.nodes.values() if state.first_seen is not None)
             self._last_arrival = max(arrivals, default=-math.inf)
-        pending = self._held | {verdict.key: verdict for verdict in verdicts}
-        self._held = {}
+        pending = self.held | {verdict.key: verdict for verdict in verdicts}
+        self.held = {}
         passed = []
         for key, verdict in pending.items():
             if key not in self._reported and self._is_expected(verdict, now):
-                self._held[key] = verdict
+                self.held[key] = verdict
                 continue
             if verdict.severity in ALERTING or (verdict.kind, verdict.severity) == ("quorum", Severity.UNKNOWN):
                 self._reported.add(key)

@@ -654,7 +654,7 @@ class Incident:
                 lingers=trouble.lingers,
                 is_cause=self.is_cause(trouble),
                 in_use=trouble.rated.in_use,
-                implied=self._is_implied(trouble),
+                is_obvious=self._is_obvious(trouble),
                 severity=trouble.rated.severity,
                 traffic=trouble.rated.traffic,
                 measured=trouble.measured,
@@ -698,12 +698,12 @@ class Incident:
             as_of=now,
         )
 
-    def _is_implied(self, trouble: Trouble) -> bool:
+    def _is_obvious(self, trouble: Trouble) -> bool:
         if self.cause[:2] == ("machine", "node") and trouble.key[0] in ("machine", "kubelet"):
-            return trouble.rated.implied or not (self.is_cause(trouble) or machine_causes.lost_nodes(trouble))
+            return trouble.rated.is_masked or not (self.is_cause(trouble) or machine_causes.lost_nodes(trouble))
         if machine_causes.awaits_repair(trouble, self.troubles.values()):
             return True
-        return trouble.rated.implied or (trouble.because == "silent node" and not trouble.measured)
+        return trouble.rated.is_masked or (trouble.because == "silent node" and not trouble.measured)
 
     def brief(self, now: float) -> IncidentBrief:
         record = self.record

@@ -154,7 +154,7 @@ def title(
         clauses[0] += f", but {describe_cause(own_cause(worst.key), worst.state, 1, worst)}{more}"
     lost = {parse_link(trouble.key[1])[0] for trouble in active if trouble.is_cut_off}
     stuck = sum(
-        trouble.state == "stuck" and trouble.rated.is_outage and not trouble.rated.implied for trouble in active
+        trouble.state == "stuck" and trouble.rated.is_outage and not trouble.rated.is_masked for trouble in active
     )
     # Do not add that a pair is cut off where that is obvious, because every path of the pair is down.
     if (lost or stuck) and (cause.scope, cause.path) != ("pair", ""):

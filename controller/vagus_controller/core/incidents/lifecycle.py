@@ -1,9 +1,8 @@
 """Opens and closes incidents. An incident holds one cause, such as a dead node, and all of its consequences.
 
-The detectors judge each node, each link and the etcd quorum. Each judgement is a verdict. A bad verdict starts a
-`Trouble` (`scopes.py`), which is the record of one ongoing problem. Every active problem belongs to exactly one
-incident. `causes.py` finds its cause, and `correlation.py` the incident. The problem's severity and impact come from
-`core/assessment`.
+The only input about the fleet's health is the `FleetProblem`s of `core/assessment`. A bad one starts a `Trouble`
+(`scopes.py`), which is the record of one ongoing problem. Every active problem belongs to exactly one incident.
+`causes.py` finds its cause, and `correlation.py` the incident.
 
 A cause is often detected later than its consequences. For example, a silent node counts as down after 10 s, but its
 links count as dead 9 s earlier. A new incident therefore stays hidden at first. The incident is "announced" (gets an ID
@@ -38,12 +37,13 @@ import msgspec
 from vagus_controller.core.assessment.problem import (
     ALERTING,
     SELF_REPORTED,
+    FleetProblem,
     Key,
     classify_verdict,
     nodes_of,
     parse_link,
 )
-from vagus_controller.core.assessment.rating import Assessor, is_removed
+from vagus_controller.core.assessment.rating import is_removed
 from vagus_controller.core.detect.liveness.detector import INSTALL_S
 from vagus_controller.core.detect.machine.detector import MachineDetector
 from vagus_controller.core.detect.machine.fault import parse_fault
@@ -103,7 +103,7 @@ _ACTIONS: Final = (*_MOVES, "hold", "recommend", "refuse")
 
 
 class Incidents:
-    """Opens, updates and closes incidents as the detectors' verdicts arrive.
+    """Opens, updates and closes incidents as the fleet's problems change.
 
     `new_id(n)` returns an incident ID greater than `n`. `members()` returns the nodes that run a voting etcd member.
     `missing()` returns the etcd nodes that are outside the quorum. `in_maintenance(node)` tells whether a node's faults
@@ -116,7 +116,6 @@ class Incidents:
         failover: FailoverPolicy,
         members: Callable[[], frozenset[str]],
         new_id: Callable[[int], int],
-        assessor: Assessor,
         missing: Callable[[], frozenset[str]] = frozenset,
         thresholds: Thresholds = NO_THRESHOLDS,
         in_maintenance: Callable[[str], bool] = lambda _node: False,
@@ -134,12 +133,12 @@ class Incidents:
         self.occurrences = self._recurrences.memory
         self._brief_events: list[Trouble] = []
         self._dormant_reviewed_at = math.inf
-        self._pending: dict[Key, Verdict] = {}
+        self._pending: dict[Key, FleetProblem] = {}
         # Some detectors measure over minutes. After a restart or a gap in the reports, they say "good" until they have
         # enough data. `_unconfirmed` holds the time before which such a result does not end a problem, and `_deferred`
         # holds the results until then.
         self._unconfirmed: dict[Key, float] = {}
-        self._deferred: dict[Key, Verdict] = {}
+        self._deferred: dict[Key, FleetProblem] = {}
         # When each ended fault of a machine was gone, which is a while before its detector is sure of that.
         self._gone_at: dict[Key, float] = {}
         self._restored_at = -math.inf
@@ -147,7 +146,6 @@ class Incidents:
         # The finished restarts of tailscaled that the next tick records, and whether another attempt is planned.
         self._restarts: list[tuple[RestartView, bool]] = []
         self._late: set[str] = set()
-        self._assessor = assessor
         self._thresholds = thresholds
         self._dormancy = Dormancy(fleet, self._correlation, self._limits, machines or MachineDetector(), in_maintenance)
         self._traffic_flows = False
@@ -161,9 +159,12 @@ class Incidents:
 
     # --- inputs ------------------------------------------------------------------------------------------------------
 
-    def on_verdicts(self, verdicts: Iterable[Verdict]) -> None:
-        for verdict in verdicts:
-            self._pending[verdict.key] = verdict
+    def on_problems(self, changes: Iterable[FleetProblem], *, traffic_flows: bool) -> None:
+        """Queue the problems that have begun, changed or ended. `traffic_flows` is that of the `Assessment`."""
+        self._pending |= {each.key: each for each in changes}
+        for incident in self._correlation.live.values() if traffic_flows != self._traffic_flows else ():
+            incident.changed = incident.changed or bool(incident.pairs and incident.active_troubles())
+        self._traffic_flows = traffic_flows
 
     def on_brief_event(self, verdict: Verdict, now: float) -> None:
         """Count an event that is too brief to report, such as an election. Enough of them open an incident."""
@@ -203,24 +204,27 @@ class Incidents:
         self._unconfirmed = {key: until for key, until in self._unconfirmed.items() if now < until}
         for key in [key for key in self._deferred if key not in self._unconfirmed]:
             self._pending.setdefault(key, self._deferred.pop(key))
-        observer = self._pending.pop(("controller", self._fleet.config.name), None)
-        if observer is not None:
+        if (own := self._pending.pop(("controller", self._fleet.config.name), None)) is not None:
+            observer = own.verdict
             if self._no_contact != (observer.state != "connected"):
                 self._correlation.invalidate()
             self._no_contact = observer.state != "connected"
             if observer.state == "blind" and now - observer.since >= MAX_SETTLE_S:
                 self._blind_at = now
-            self._apply_verdict(observer, new_troubles, now, at)
-        quorum = self._pending.get(("quorum", self._fleet.config.fleet))
-        if self._no_contact and quorum is not None and quorum.state in ("lost", "healthy"):
-            self._apply_verdict(self._pending.pop((quorum.kind, quorum.subject)), new_troubles, now, at)
-        for key in () if self._no_contact else sorted(self._pending, key=self._correlation.order):
+            self._apply(own, new_troubles, now, at)
+        for key in list(self._pending) if self._no_contact else sorted(self._pending, key=self._correlation.order):
+            problem = self._pending[key]
             if len(new_troubles) >= _MAX_NEW_PER_TICK:
                 break
-            self._apply_verdict(self._pending.pop(key), new_troubles, now, at)
+            if not self._no_contact or (key[0] == "quorum" and problem.verdict.state in ("lost", "healthy")):
+                self._apply(self._pending.pop(key), new_troubles, now, at)
+            else:
+                self._rate(problem, now)
+        quorum = self._correlation.active_trouble(("quorum", self._fleet.config.fleet))
+        if self._no_contact and quorum is not None and quorum.state == "churning":
+            self._unconfirmed[quorum.key] = now + CHURN_S
         if not self._no_contact and self._topology != self._fleet.topology:
             self._on_topology_changed(now, at)
-        self._apply_assessment(now)
         # Skip problems of links that have since been removed from the configuration.
         new_troubles = [trouble for trouble in new_troubles if not is_removed(self._fleet, trouble.key)]
         self._correlation.update(new_troubles, now, at, has_contact=not self._no_contact)
@@ -265,33 +269,39 @@ class Incidents:
             for each in others
         )
 
-    def _apply_assessment(self, now: float) -> None:
-        assessment = self._assessor.current
-        flow_changed, self._traffic_flows = self._traffic_flows != assessment.traffic_flows, assessment.traffic_flows
-        for incident in self._correlation.live.values():
-            for trouble in incident.active_troubles():
-                problem, was_outage = assessment.problems.get(trouble.key), trouble.rated.is_outage
-                is_settling = trouble.key[0] == "link" and now - self._blind_at < _RECONNECT_S
-                if problem is not None and (is_settling or not _is_about(problem.verdict, trouble)):
-                    problem = None
-                if problem is not None and trouble.measured and was_outage and not problem.is_outage:
-                    self._recurrences.on_eased(incident, trouble, trouble.rated_at, now)
-                if trouble.rate(problem, now):
-                    incident.changed = True
-                    self._correlation.invalidate()
-                incident.changed = incident.changed or (flow_changed and bool(incident.pairs))
-                # Lost traffic reopens an incident that an operator has resolved.
-                incident.joined = incident.joined or (trouble.is_cut_off and trouble.rated.is_outage and not was_outage)
-                if problem is None and self._no_contact and trouble.state == "churning":
-                    self._unconfirmed[trouble.key] = now + CHURN_S
+    def _apply(self, problem: FleetProblem, new_troubles: list[Trouble], now: float, at: float) -> None:
+        if not problem.is_expected:
+            self._apply_state(problem, new_troubles, now, at)
+        if problem.key[0] == "link" and problem.is_rated and now - self._blind_at < _RECONNECT_S:
+            self._deferred[problem.key], problem = problem, msgspec.structs.replace(problem, is_rated=False)
+        self._rate(problem, now)
 
-    def _new_trouble(self, verdict: Verdict, now: float) -> Trouble:
+    def _rate(self, problem: FleetProblem, now: float) -> None:
+        trouble, incident = self._correlation.active_trouble(problem.key), self._correlation.incident_for(problem.key)
+        if trouble is None or incident is None:
+            return
+        verdict, was_outage = problem.verdict, trouble.rated.is_outage
+        if (verdict.state, verdict.severity) != (trouble.state, trouble.severity) and classify_verdict(
+            verdict
+        ) == "bad":
+            # The rating is for a state that is still held back.
+            problem = msgspec.structs.replace(problem, is_rated=False)
+        if problem.is_rated and trouble.measured and was_outage and not problem.is_outage:
+            self._recurrences.on_eased(incident, trouble, trouble.rated_at, now)
+        if trouble.rate(problem):
+            incident.changed = True
+            self._correlation.invalidate()
+        # Lost traffic reopens an incident that an operator has resolved.
+        incident.joined = incident.joined or (trouble.is_cut_off and trouble.rated.is_outage and not was_outage)
+
+    def _new_trouble(self, problem: FleetProblem, now: float) -> Trouble:
+        verdict = problem.verdict
         trouble = Trouble(verdict, now)
         trouble.limits = self._limits(trouble)
         node = self._fleet.nodes.get(verdict.subject) if verdict.kind == "liveness" else None
         if node is not None and node.report_at is not None:
             trouble.started_at = min(trouble.started_at, node.report_at)
-        trouble.rate(self._assessor.current.problems.get(trouble.key), now)
+        trouble.rate(problem)
         return trouble
 
     def _limits(self, trouble: Trouble) -> Limits:
@@ -303,8 +313,8 @@ class Incidents:
             return {key: value for key, value in self._thresholds.for_node(trouble.subject).items() if key == used}
         return self._thresholds.for_node(trouble.subject) if trouble.key[0] == "load" else NO_LIMITS
 
-    def _apply_verdict(self, verdict: Verdict, new_troubles: list[Trouble], now: float, at: float) -> None:
-        key, health = verdict.key, classify_verdict(verdict)
+    def _apply_state(self, problem: FleetProblem, new_troubles: list[Trouble], now: float, at: float) -> None:
+        verdict, key, health = problem.verdict, problem.key, classify_verdict(problem.verdict)
         if verdict.kind == "liveness":
             if verdict.state == "late":
                 self._late.add(verdict.subject)
@@ -321,7 +331,7 @@ class Incidents:
         if health == "unsure":
             return
         if health == "good" and key in self._unconfirmed:
-            self._deferred[key] = verdict
+            self._deferred[key] = problem
             return
         if health == "good" and incident and incident.is_open and trouble and endings.is_disproved(trouble, verdict):
             trouble.ending = None
@@ -332,12 +342,12 @@ class Incidents:
             ending = (trouble and endings.reason(trouble.state, verdict)) or verdict
             self._end_trouble(key, Ending.THRESHOLD_CHANGED if has_new_limits else ending, now, at)
         elif incident is None or trouble is None:
-            new_troubles.append(self._new_trouble(verdict, now))
+            new_troubles.append(self._new_trouble(problem, now))
         elif trouble.ended_at is not None and (
             now - trouble.ended_at > _SAME_TROUBLE_S or not incident.is_cause(trouble)
         ):
             self._correlation.detach(key)
-            new_troubles.append(self._new_trouble(verdict, now))
+            new_troubles.append(self._new_trouble(problem, now))
         else:
             if trouble.ended_at is not None and verdict.kind == "controller":
                 trouble.detected_at = now
@@ -927,13 +937,6 @@ class Incidents:
                     trouble.active_since -= downtime_s
             if incident.is_open:
                 self._changed[incident.record.id] = incident
-
-
-def _is_about(verdict: Verdict, trouble: Trouble) -> bool:
-    """Return false for a verdict that the trouble has not received, because a grace period holds it back."""
-    return (verdict.state, verdict.severity) == (trouble.state, trouble.severity) or classify_verdict(
-        verdict
-    ) == "unsure"
 
 
 def _oom_killed(facts: Facts) -> tuple[str, ...]:

@@ -175,7 +175,7 @@ class Recurrences:
         start = incident.occurrence.began if incident.occurrence else math.inf
         # The links that fail together in a large outage are tracked only once they come back.
         is_apart = (began if len(incident.troubles) > _MANY_PROBLEMS else now) - start >= SAME_OCCURRENCE_S
-        if incident.record.id and is_apart and not trouble.rated.implied:
+        if incident.record.id and is_apart and not trouble.rated.is_masked:
             is_brief = _is_dropout(trouble) and 0 < now - began < _BRIEF_S and not self._is_restart(trouble)
             self.memory.add(_relapse_key(trouble.key), Occurrence(began, now, trouble.rated.severity, is_brief))
 

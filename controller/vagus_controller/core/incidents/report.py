@@ -23,7 +23,7 @@ class IncidentFault(Struct, frozen=True, gc=False):
     - `grade` is a short summary of the problem, such as "down". A change in `grade` is worth a notification.
     - `lingers` is true if the problem is measured over minutes and therefore clears slowly.
     - `in_use` is true for a link that carries traffic.
-    - `implied` is true if the problem is too obvious to list, like a dead link of a dead node.
+    - `is_obvious` is true if the problem is too obvious to list, like a dead link of a dead node.
     - `began` is the monotonic time at which the problem started.
     - `severity` and `traffic` come from the assessment, and are out of date unless `measured` is true.
     - `rated_at` and `can_be_blip` decide when the problem is old enough to report (see `wait.py`).
@@ -36,7 +36,7 @@ class IncidentFault(Struct, frozen=True, gc=False):
     lingers: bool
     is_cause: bool
     in_use: bool
-    implied: bool
+    is_obvious: bool
     began: float
     facts: Facts
     severity: Severity

@@ -158,10 +158,10 @@ class Trouble:
         self.verdict, self.problems = verdict, verdict.facts.problems
         self.worst = max(verdict, self.worst, key=lambda each: rank(each.severity))
 
-    def rate(self, problem: FleetProblem | None, now: float) -> bool:
-        """Take over the current assessment, or keep the last one if there is none. Return whether anything changed."""
-        was_measured, self.measured = self.measured, problem is not None and classify_verdict(problem.verdict) == "bad"
-        if problem is None:
+    def rate(self, problem: FleetProblem) -> bool:
+        """Take over the problem's rating, or keep the last one if it has none. Return whether anything changed."""
+        was_measured, self.measured = self.measured, problem.is_rated and classify_verdict(problem.verdict) == "bad"
+        if not problem.is_rated:
             return was_measured
         before, self.rated = self.rated, problem
         self.rated_at = min(self.rated_at, problem.since) if before.is_outage == problem.is_outage else problem.since
@@ -181,7 +181,7 @@ class Trouble:
     @property
     def is_cut_off(self) -> bool:
         """Whether this is a link or pair whose traffic is lost, and not just because one end is away."""
-        return self.rated.traffic is PairTraffic.LOST and not self.rated.implied
+        return self.rated.traffic is PairTraffic.LOST and not self.rated.is_masked
 
     @property
     def facts(self) -> Facts:

@@ -95,7 +95,7 @@ def _of_nodes(view: IncidentReport, faults: list[IncidentFault]) -> Iterator[str
 
 
 def _of_traffic(view: IncidentReport, faults: list[IncidentFault]) -> Iterator[str]:
-    links = [fault for fault in faults if fault.traffic is not None and not fault.implied]
+    links = [fault for fault in faults if fault.traffic is not None and not fault.is_obvious]
     partial = [each for each in links if each.traffic is PairTraffic.PARTLY_LOST]
     named = [each for each in partial if each.state == "diverted" or (each.in_use and each.state in _BROKEN)]
     for state, template in _BROKEN.items():
@@ -137,10 +137,10 @@ def _of_working_pairs(view: IncidentReport, links: Sequence[IncidentFault]) -> s
     if all(not view.monitored.isdisjoint(parse_link(fault.subject)[0]) for fault in links):
         if idle := _pairs(fault for fault in links if fault.traffic is PairTraffic.IDLE):
             return f"probes fail for {idle}, but vagus has seen no other traffic there"
-        if any(fault.implied or fault.grade != "impaired" for fault in links):
+        if any(fault.is_obvious or fault.grade != "impaired" for fault in links):
             return f"vagus cannot fully check the connection of {_pairs(links)}"
     # The links of a node that is away belong to that node's incident.
-    if not (links := [fault for fault in links if not fault.implied]):
+    if not (links := [fault for fault in links if not fault.is_obvious]):
         return _CANNOT_CHECK
     if any(each.in_use and each.grade == "impaired" for each in links):
         return "connections may be slow"

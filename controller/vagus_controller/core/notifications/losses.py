@@ -34,7 +34,7 @@ def losses_of(view: IncidentReport, counts: Callable[[IncidentFault], bool] = la
         if fault.kind in ("liveness", "controller", "link", "stuck")
         and (
             fault.severity is Severity.CRITICAL
-            or (fault.implied and fault.traffic is PairTraffic.LOST and view.severity is Severity.CRITICAL)
+            or (fault.is_obvious and fault.traffic is PairTraffic.LOST and view.severity is Severity.CRITICAL)
         )
         and counts(fault)
         for loss in _names(fault)

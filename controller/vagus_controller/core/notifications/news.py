@@ -169,7 +169,7 @@ class ChannelNews:
             waits[_MILDER] = max(relapsing.values(), default=_RECOVERY_DELAY_S)
         for key, fault in view.faults.items():
             sent_grade = reported.get(key)
-            if sent_grade == fault.grade or fault.implied or (sent_grade is None and not wanted):
+            if sent_grade == fault.grade or fault.is_obvious or (sent_grade is None and not wanted):
                 continue
             urgent = sent_grade in (None, "impaired") or (sent_grade != "lost" and not sent.updates)
             is_new_fault = sent_grade is None and fault.kind == "machine" and fault.is_cause
@@ -199,7 +199,7 @@ class ChannelNews:
         def counts(fault: IncidentFault) -> bool:
             # If the cause has ended, a dead link is about to get an explanation or an incident of its own.
             is_placed = has_cause or fault.traffic is None
-            return is_placed and not fault.implied and wait.has_lasted(fault, wait.wait_s(settings, view), now)
+            return is_placed and not fault.is_obvious and wait.has_lasted(fault, wait.wait_s(settings, view), now)
 
         lasting = losses_of(view, counts)
         lost = [loss for loss in lasting if not self._sent.knows_loss(channel, loss)]

@@ -24,7 +24,7 @@ class KnownObstacles:
             for key, fault in view.faults.items():
                 if fault.kind == "link" and fault.facts.remedy:
                     self.remedies[key] = fault.facts.remedy
-                elif fault.measured and fault.traffic is PairTraffic.FLOWS and not fault.implied:
+                elif fault.measured and fault.traffic is PairTraffic.FLOWS and not fault.is_obvious:
                     # The agents can still report, so they have withdrawn the diagnosis.
                     self.remedies.pop(key, None)
         self.remedies = {key: remedy for key, remedy in self.remedies.items() if key in active}

@@ -152,7 +152,7 @@ class NotificationPolicy:
 
     def _due_kind(self, channel: Channel, view: IncidentReport, now: float) -> NotificationKind | None:
         wanted = self._filter.wants(channel, view)
-        self._sent.record_implied(channel.name, view, now, wanted=wanted)
+        self._sent.record_covered(channel.name, view, now, wanted=wanted)
         if kind := self._news.due_kind(channel, view, now, wanted=wanted):
             return kind
         if wanted and self._reminders.is_due(channel, view, now) and not self._news.is_worsening(channel.name, view.id):

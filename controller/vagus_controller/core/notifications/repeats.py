@@ -38,7 +38,7 @@ def kind_during(view: IncidentReport, sent: SentRecord, wait_s: float, now: floa
     if view.quorum_lost:
         return "worse"
     faults = view.faults.values()
-    measured = (each for each in faults if each.measured and not each.implied)
+    measured = (each for each in faults if each.measured and not each.is_obvious)
     lasting = [each for each in measured if wait.has_lasted(each, max(wait_s, _MIN_WAIT_S), now)]
     if not (lasting and any(each.is_cause for each in faults)):
         return None
@@ -62,7 +62,7 @@ def lasts_longer(view: IncidentReport, wait_s: float, now: float) -> bool:
 
 def reported_traits(view: IncidentReport) -> set[str]:
     """Return the traits that a channel learns from a notification."""
-    return _traits(view, (each for each in view.faults.values() if not each.implied), load_margin=1)
+    return _traits(view, (each for each in view.faults.values() if not each.is_obvious), load_margin=1)
 
 
 def _traits(view: IncidentReport, faults: Iterable[IncidentFault], load_margin: int = 0) -> set[str]:

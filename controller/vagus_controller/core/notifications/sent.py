@@ -155,13 +155,13 @@ class SentLog:
             sent.losses -= ({QUORUM} if sent.severity is Severity.CRITICAL else sent.losses) - ongoing
             self._losses.setdefault(channel, set()).update(sent.losses)
 
-    def record_implied(self, channel: str, view: IncidentReport, now: float, *, wanted: bool) -> None:
+    def record_covered(self, channel: str, view: IncidentReport, now: float, *, wanted: bool) -> None:
         """Add what the channel's last notification implies about the incident's present faults, which is no news."""
         sent = self.get(channel, view.id)
         if sent is None or sent.over or sent.expects_repeats or not any(each.is_cause for each in view.faults.values()):
             return
         known = reported_faults(view) if sent.faults is None else sent.faults
-        new = (item for item in view.faults.items() if wanted and item[0] not in known and not item[1].implied)
+        new = (item for item in view.faults.items() if wanted and item[0] not in known and not item[1].is_obvious)
         covered = {key: fault.grade for key, fault in new if _is_covered(fault, view, sent, now)}
         # A link that has become evidence about its other end is no news here when it recovers.
         active, views = self._incidents.active_faults, self._incidents.by_id
@@ -246,7 +246,7 @@ class SentLog:
             is_same_outage = (
                 key in reported and not is_known_there and own_cause((fault.kind, fault.subject)).kind == sent.cause
             )
-            if is_same_outage or (view.state == "over" and fault.traffic is PairTraffic.LOST and not fault.implied):
+            if is_same_outage or (view.state == "over" and fault.traffic is PairTraffic.LOST and not fault.is_obvious):
                 return other
         return None
 
@@ -319,19 +319,21 @@ def is_more_severe(view: IncidentReport, sent: SentRecord) -> bool:
 
 def reported_faults(view: IncidentReport) -> dict[str, str]:
     """Return the faults that a notification about the incident lists, with the state of each."""
-    return {key: fault.grade for key, fault in view.faults.items() if view.state == "open" and not fault.implied}
+    return {key: fault.grade for key, fault in view.faults.items() if view.state == "open" and not fault.is_obvious}
 
 
 def advice_keys(view: IncidentReport) -> set[str]:
     """Return a key for each piece of advice that often becomes known only after an incident's first notification."""
     if view.state != "open":
         return set()
-    links = [fault.facts for fault in view.faults.values() if isinstance(fault.facts, LinkFacts) and not fault.implied]
+    links = [
+        fault.facts for fault in view.faults.values() if isinstance(fault.facts, LinkFacts) and not fault.is_obvious
+    ]
     diagnoses = {f"obstacle:{code}" for facts in links for code in facts.obstacles}
     diagnoses |= {f"{lockout.kind}:{lockout.node}" for facts in links for lockout in facts.lockouts}
     diagnoses |= {f"refused:{each.node}" for facts in links for each in facts.lockouts if each.is_refused}
     diagnoses |= {
-        f"unrepaired:{node}" for each in view.faults.values() if not each.implied for node in unrepaired(each.facts)
+        f"unrepaired:{node}" for each in view.faults.values() if not each.is_obvious for node in unrepaired(each.facts)
     }
     diagnoses |= {each.key for each in view.restarts if each.is_final}
     diagnoses |= {f"same-board:{node}" for each in view.faults.values() if (node := successor_of(each.facts))}

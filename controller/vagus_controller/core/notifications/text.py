@@ -288,7 +288,7 @@ def _reason(view: IncidentReport, fault: IncidentFault) -> str:
 def _consequences(view: IncidentReport) -> list[str]:
     """Describe the faults that follow from the cause. The title and the impact cover etcd and stuck pairs."""
     faults = view.faults.values()
-    return list(_faults([each for each in faults if not (each.is_cause or each.implied or each.kind in _IN_TITLE)]))
+    return list(_faults([each for each in faults if not (each.is_cause or each.is_obvious or each.kind in _IN_TITLE)]))
 
 
 def _is_locked_out(view: IncidentReport) -> bool:
@@ -301,7 +301,7 @@ def _response(view: IncidentReport) -> str:
 
 
 def _is_tailscale_down(view: IncidentReport) -> bool:
-    links = (fault for fault in view.faults.values() if fault.kind == "link" and not fault.implied)
+    links = (fault for fault in view.faults.values() if fault.kind == "link" and not fault.is_obvious)
     return any(fault.state in UNUSABLE and is_tailscale_overlay(parse_link(fault.subject)[1]) for fault in links)
 
 
@@ -362,7 +362,7 @@ def remedy(view: IncidentReport, fixes: Sequence[str] = ()) -> str:
     faults = sorted(view.faults.values(), key=lambda item: (not item.in_use, not item.is_cause))
     if not faults:
         return advice.NO_ACTION
-    own = [item for item in faults if not item.implied]
+    own = [item for item in faults if not item.is_obvious]
     # What blocks a failover comes first, because ending that restores the traffic.
     held = (item for item in own if item.kind == "stuck" and item.subject not in view.awaiting)
     blocked = next((item.facts.remedy for item in held if item.facts.remedy), "")
@@ -382,7 +382,7 @@ def remedy(view: IncidentReport, fixes: Sequence[str] = ()) -> str:
     stopped = advice.start_etcd(join_limited(node_labels(etcd.stopped))) if etcd.stopped and not explained else ""
     at_risk = bool(subjects(faults, "quorum", "at-risk"))
     calm = view.traffic_flows and all(
-        item.kind == "link" and item.measured and not (item.in_use or item.implied) for item in faults
+        item.kind == "link" and item.measured and not (item.in_use or item.is_obvious) for item in faults
     )
     calm = calm and not any(lockouts_of(item.facts) or awaiting_restart(item.facts) for item in faults)
     return _sentences(

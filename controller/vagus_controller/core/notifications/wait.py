@@ -77,8 +77,8 @@ def is_waiting(report: IncidentReport, wait_s: float, now: float) -> bool:
     ):
         # A stopped agent soon either returns or becomes a warning, which would cause a second notification.
         return True
-    if wait_s and report.cause.kind == "link" and all(each.implied for each in report.faults.values()):
+    if wait_s and report.cause.kind == "link" and all(each.is_obvious for each in report.faults.values()):
         # These links may have recovered, but cannot be probed until the agent at one end is back.
         return True
     worst = [fault for fault in report.faults.values() if rank(fault.severity) >= rank(report.severity)]
-    return not any(has_lasted(fault, wait_s, now) for fault in [each for each in worst if not each.implied] or worst)
+    return not any(has_lasted(fault, wait_s, now) for fault in [each for each in worst if not each.is_obvious] or worst)

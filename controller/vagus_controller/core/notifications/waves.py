@@ -117,7 +117,7 @@ def _own_faults(view: IncidentReport) -> list[IncidentFault]:
     dead = {each.subject for each in view.faults.values() if each.state == LivenessState.DOWN}
     links = {key for key, each in view.faults.items() if each.kind in ("link", "stuck")}
     obvious = {key for key in links if not dead.isdisjoint(parse_link(view.faults[key].subject)[0])}
-    return [each for key, each in view.faults.items() if not each.implied and key not in obvious]
+    return [each for key, each in view.faults.items() if not each.is_obvious and key not in obvious]
 
 
 def member_of(view: IncidentReport) -> WaveMember | None:

@@ -4,7 +4,7 @@ Probes need a running agent at both ends. Without one, only pings remain, and th
 own route. That route returns to the primary path whenever the primary path works, so unanswered pings are evidence
 against that path alone. Any other link is *unseen*. It is neither down nor up, opens no incident, and ends none.
 
-The links of a node that no peer reaches at all are down. The assessment blames them on the node.
+The links of a node that no peer reaches at all are down. The incidents blame them on the node.
 """
 
 from __future__ import annotations

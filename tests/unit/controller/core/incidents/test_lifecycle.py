@@ -35,9 +35,7 @@ def test_problem_on_a_link_that_is_not_configured_opens_no_incident(subject: str
     Nothing would ever report that link as healthy, so its incident would never end.
     """
     harness = IncidentHarness(THREE_NODES)
-    harness.incidents.on_verdicts(
-        [Verdict("link", subject, "unproven", Severity.WARNING, "never had a reply", (), harness.now)]
-    )
+    harness.feed(Verdict("link", subject, "unproven", Severity.WARNING, "never had a reply", (), harness.now))
     harness.run(60)
     assert harness.published == []
 
@@ -472,7 +470,7 @@ def test_incident_keeps_its_title_until_the_cause_gets_worse() -> None:
             replace(verdict, state=state) if (verdict.subject, verdict.state) == (path.subject, "degraded") else verdict
         )
         harness.links.verdicts.clear()
-        harness.incidents.on_verdicts([replace(path, state=state)])
+        harness.feed(replace(path, state=state))
         harness.run(20)
         assert harness.open_codes == ["link austin-1--tokyo-1/overlay relayed"]
     harness.link_states = {link: "down"}

@@ -184,7 +184,7 @@ def test_node_that_fails_over_does_not_wait_to_share_a_message_with_monitored_no
 
 
 @pytest.mark.parametrize(
-    ("verdict", "doubt"), [(DEAD_NODE, {"severity": Severity.WARNING}), (DEAD_LINK, {"implied": True})]
+    ("verdict", "doubt"), [(DEAD_NODE, {"severity": Severity.WARNING}), (DEAD_LINK, {"is_obvious": True})]
 )
 def test_fault_that_may_have_ended_waits_until_it_is_confirmed(verdict, doubt):
     inbox = Inbox(wait_s=60.0)

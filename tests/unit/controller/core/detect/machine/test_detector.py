@@ -188,11 +188,11 @@ def test_full_disk_on_the_controller_opens_an_incident_that_names_the_controller
     harness = IncidentHarness(THREE_NODES)
     problem = "sqlite:////var/lib/vagus.db: history is kept in memory only: database or disk is full; make room"
     verdict = store_verdict(None, "brain", [problem], harness.now)
-    harness.incidents.on_verdicts([verdict])
+    harness.feed(verdict)
     harness.run(20)
     assert harness.only_incident().title == "controller brain cannot save its history"
     assert harness.only_incident().troubles[0].reason == problem
     assert harness.only_incident().why.startswith("Controller brain cannot save its history. ")
-    harness.incidents.on_verdicts([store_verdict(verdict, "brain", [], harness.now)])
+    harness.feed(store_verdict(verdict, "brain", [], harness.now))
     harness.run(40)
     assert harness.open == ()
