@@ -471,7 +471,8 @@ class Controller:
     async def _tick_loop(self) -> None:
         due = status_due = summary_due = watchdog_due = monotonic()
         uses_tailscale = False
-        internet = InternetCheck(lambda: on_the_internet(resolver.RESOLVER.known()), self._engine.on_internet_check)
+        line, names = self._engine.fleet.line, resolver.RESOLVER
+        internet = InternetCheck(lambda: on_the_internet(names.known()), names.resolves, line.on_test)
         while True:
             started = monotonic()
             if self._engine.skip_tick(started):

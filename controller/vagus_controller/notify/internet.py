@@ -1,17 +1,20 @@
-"""Checks whether the controller's own machine reaches the internet, when nodes fall silent.
+"""Checks whether the controller's own machine reaches the servers of the owner's channels and heartbeat.
 
-The check opens a TCP connection to the servers of the owner's channels and heartbeat, and sends nothing. It contacts no
-other server. Without a channel on the internet, there is no result.
+The check opens a TCP connection to each, and sends nothing. If none answers, it also looks up one of their names. It
+contacts no other server, so there is no result without a channel on the internet. `core/fleet/line.py` decides what a
+result says about the line.
 """
 
 from __future__ import annotations
 
 import asyncio
 import math
-from collections.abc import Callable, Mapping, Sequence
-from ipaddress import ip_address, ip_network
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from time import monotonic
 from typing import Final
+
+from vagus_controller.core.fleet.line import LineTest, is_local
+from vagus_runtime import threads
 
 # HTTPS, and the two ports on which mail servers accept messages.
 _PORTS: Final = (443, 587, 465)
@@ -20,33 +23,27 @@ _REPEAT_S: Final = 5.0
 # Seconds between attempts to find a server that answers, until there is one.
 _SEARCH_S: Final = 600.0
 _MAX_HOSTS: Final = 4
-_LOCAL: Final = tuple(
-    map(ip_network, ("10.0.0.0/8", "172.16.0.0/12", "192.168.0.0/16", "100.64.0.0/10", "0.0.0.0/8", "fc00::/7"))
-)
 
 Hosts = Mapping[str, Sequence[str]]
 
 
 def on_the_internet(hosts: Hosts) -> Hosts:
     """Leave out the hosts that have an address on this machine, a LAN or the tailnet."""
-    return {host: addresses for host, addresses in hosts.items() if addresses and not any(map(_is_local, addresses))}
-
-
-def _is_local(text: str) -> bool:
-    try:
-        address = ip_address(text)
-    except ValueError:
-        return True
-    return address.is_loopback or address.is_link_local or any(address in network for network in _LOCAL)
+    return {host: addresses for host, addresses in hosts.items() if addresses and not any(map(is_local, addresses))}
 
 
 class InternetCheck:
-    """`hosts()` maps each server to its addresses. `report(is_online, now)` gets each result."""
+    """`hosts()` maps each server to its addresses. `resolves(name, timeout_s)` looks up a name, and may block."""
 
     def __init__(
-        self, hosts: Callable[[], Hosts], report: Callable[[bool, float], None], ports: Sequence[int] = _PORTS
+        self,
+        hosts: Callable[[], Hosts],
+        resolves: Callable[[str, float], bool],
+        report: Callable[[LineTest], None],
+        ports: Sequence[int] = _PORTS,
     ) -> None:
         self._hosts = hosts
+        self._resolves = resolves
         self._report = report
         self._ports = ports
         # The port on which each server has answered. A server that has never answered proves nothing by its silence.
@@ -73,9 +70,23 @@ class InternetCheck:
         known = [(host, port) for host, port in self._answered.items() if host in hosts]
         targets = known or [(host, port) for host in sorted(hosts)[:_MAX_HOSTS] for port in self._ports]
         results = await asyncio.gather(*(_accepts(hosts[host], port) for host, port in targets))
-        self._answered |= {host: port for (host, port), accepts in zip(targets, results, strict=True) if accepts}
-        if any(results) or known:
-            self._report(any(results), started)
+        answered = {host: port for (host, port), accepts in zip(targets, results, strict=True) if accepts}
+        self._answered |= answered
+        if answered:
+            self._report(LineTest(True, started, _count_machines(hosts[host] for host in answered)))
+        elif known:
+            resolves = await threads.run("vagus-line", lambda: self._resolves(known[0][0], _TIMEOUT_S))
+            self._report(LineTest(False, started, _count_machines(hosts[host] for host, _ in known), resolves))
+
+
+def _count_machines(servers: Iterable[Sequence[str]]) -> int:
+    """Count the servers that share no address with an earlier one. ntfy and a heartbeat may run on one VPS."""
+    seen: set[str] = set()
+    count = 0
+    for addresses in servers:
+        count += seen.isdisjoint(addresses)
+        seen.update(addresses)
+    return count
 
 
 async def _accepts(addresses: Sequence[str], port: int) -> bool:

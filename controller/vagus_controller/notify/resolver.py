@@ -87,6 +87,14 @@ class DeliveryResolver:
         with self._lock:
             return {name: addresses for name, addresses in self._addresses.items() if name in self._due}
 
+    def resolves(self, name: str, timeout_s: float) -> bool:
+        """Look up a watched name now, and return whether DNS has answered in time. This call blocks."""
+        try:
+            self._start_lookup(name).result(timeout_s)
+        except OSError:
+            return False
+        return True
+
     def is_stale(self, host: str) -> bool:
         """Return whether DNS failed for the latest connection to `host`, which then used the last known address."""
         return _dns_name(host) in self._stale

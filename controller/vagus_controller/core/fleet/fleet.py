@@ -38,6 +38,7 @@ from vagus_controller.core.fleet.facts import (
     TwoAgents,
 )
 from vagus_controller.core.fleet.homes import Homes
+from vagus_controller.core.fleet.line import OwnLine
 from vagus_controller.core.fleet.node import (
     ANSWER_S,
     DEFAULT_INTERVAL_S,
@@ -99,7 +100,7 @@ class Fleet:
         # When the controller last connected to or disconnected from the broker; None before the first time.
         self.session_at: float | None = None
         self.session_reason = ""
-        # When a check of the controller's own internet connection last passed, and when one last failed.
+        # When a check of the controller's own internet connection last passed, and when its line was last down.
         self.online_at = self.offline_at = -math.inf
         # The Unix time minus the monotonic time, or None if the Unix time is unknown.
         self.wall_offset: float | None = None
@@ -111,6 +112,7 @@ class Fleet:
         # Incremented whenever the set of pairs or paths changes, or a node moves to another site or LAN.
         self.topology = 0
         self.homes = Homes(self)
+        self.line = OwnLine(self)
         self._pairs: set[Pair] = set()
         self._sorted_pairs: list[Pair] | None = []
         self._movable_pairs: int | None = 0
@@ -223,6 +225,7 @@ class Fleet:
     def _store_report(self, state: NodeState, report: Report, now: float) -> None:
         state.store_report(report, now)
         self.rescues += state.copies.observe(report, now)
+        self.line.observe(report, now)
 
     def _on_unusual_report(self, report: Report, now: float) -> tuple[Notice, ...]:
         """Handle a report that needs more work than storing it.

@@ -13,7 +13,8 @@ REMOTE = "127.0.0.2"
 
 def _check(server, address=REMOTE):
     results, port = [], server.getsockname()[1]
-    check = InternetCheck(lambda: {"ntfy.example": [address]}, lambda is_online, _: results.append(is_online), [port])
+    hosts = {"ntfy.example": [address]}
+    check = InternetCheck(lambda: hosts, lambda *_: True, lambda test: results.append(test.is_online), [port])
     return check, results
 
 
@@ -23,6 +24,16 @@ def test_server_that_stops_answering_shows_that_the_machine_is_offline():
         asyncio.run(check.check())
     asyncio.run(check.check())
     assert results == [True, False]
+
+
+def test_result_counts_machines_and_says_whether_their_names_still_resolve():
+    hosts = {"ntfy.example": [REMOTE], "beat.example": [REMOTE], "mail.example": ["127.0.0.3"]}
+    results = []
+    with socket.create_server((REMOTE, 0)) as first, socket.create_server(("127.0.0.3", first.getsockname()[1])):
+        check = InternetCheck(lambda: hosts, lambda *_: False, results.append, [first.getsockname()[1]])
+        asyncio.run(check.check())
+    asyncio.run(check.check())
+    assert [(each.is_online, each.servers, each.resolves) for each in results] == [(True, 2, None), (False, 2, False)]
 
 
 def test_server_that_has_never_answered_proves_nothing():

@@ -4,7 +4,7 @@ When nodes fall silent, the fault may be the controller's own. This evidence dec
 
 1. The broker does not answer: the controller has no contact.
 2. Two different homes still report: the controller's line works, however many nodes are silent.
-3. The controller's machine cannot reach the internet: the controller has no contact.
+3. The controller's own line is down (`fleet/line.py`): the controller has no contact.
 4. The silent nodes share a home, and the controller's own agent cannot reach them: that home is the likelier cause.
 
 If none of this applies and much of the fleet went silent at once, vagus cannot tell, and doubts the controller.
@@ -42,7 +42,7 @@ _PEER_EVIDENCE_S: Final = 30.0
 _FREQUENT_S: Final = 30.0
 # The internet connection is checked if a node has missed its report within this many seconds.
 _RECENT_S: Final = 60.0
-# A failed check of the internet connection counts for this many seconds, in which the agents can reconnect.
+# A dead line counts for this many more seconds, in which the agents can reconnect.
 _RECONNECT_S: Final = 30.0
 _IN_CONTACT: Final = {Contact.CONNECTED: ("connected", Severity.OK), Contact.SETTLING: ("settling", Severity.INFO)}
 
@@ -69,6 +69,7 @@ class ContactDetector:
     def evaluate(self, fleet: Fleet, now: float) -> Verdict:
         """Return the verdict: "connected", "blind", or "settling" if it is too early to expect every node's report."""
         if self._verdict is None or self._verdict_at != now:
+            fleet.line.update(now)
             contact = self._check_contact(fleet, now)
             state, severity = _IN_CONTACT.get(contact.contact, ("blind", Severity.CRITICAL))
             reason, evidence = text.describe_observer(contact)
@@ -82,7 +83,7 @@ class ContactDetector:
         return self._verdict
 
     def _check_contact(self, fleet: Fleet, now: float) -> ControllerContact:
-        self.wants_internet_check = False
+        self.wants_internet_check = fleet.line.wants_test
         if fleet.session_at is None:
             return ControllerContact(
                 Contact.NEVER_CONNECTED, session=fleet.session_reason, expired=self.expired.get(None)
@@ -115,7 +116,7 @@ class ContactDetector:
         silent = [fleet.nodes[name] for name in names] or recent
         if not silent or fleet.homes.hears_outside(since := max(missing_since(fleet, state) for state in silent)):
             return ControllerContact(Contact.CONNECTED)
-        self.wants_internet_check = is_offline or fleet.online_at <= since
+        self.wants_internet_check |= is_offline or fleet.online_at <= since
         if is_offline:
             return ControllerContact(Contact.OFFLINE, silent=tuple(state.name for state in silent))
         if not names or self._have_failed(fleet, names, is_online=fleet.online_at > since, now=now):
