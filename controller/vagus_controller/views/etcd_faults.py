@@ -21,6 +21,7 @@ _UNREPORTED: Final = (
     VoterStatus.NO_AGENT,
     VoterStatus.AGENT_STOPPED,
     VoterStatus.AGENT_STARTING,
+    VoterStatus.NOT_INSTALLED,
     VoterStatus.AGENT_SILENT,
 )
 

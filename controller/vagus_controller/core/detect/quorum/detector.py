@@ -36,7 +36,6 @@ The following problems are reported in every state:
 from __future__ import annotations
 
 import math
-import re
 from collections import Counter, deque
 from typing import Final
 
@@ -67,6 +66,7 @@ from vagus_controller.core.detect.quorum.facts import (
     Voter,
     VoterStatus,
 )
+from vagus_controller.core.detect.quorum.leftovers import LeftoverWatch
 from vagus_controller.core.detect.quorum.quota import QuotaMonitor
 from vagus_controller.core.detect.quorum.secession import SecessionWatch
 from vagus_controller.core.detect.verdict import UNKNOWN_S, QuorumFacts, Verdict, next_verdict
@@ -83,8 +83,6 @@ _MAX_CHANGES: Final = 1000
 # The Raft term normally only grows, but it drops when a cluster is restored from a backup. The detector accepts a lower
 # term after no member has reported the higher term for this many seconds.
 _FORGET_TERM_S: Final = 60.0
-# k3s appends a suffix to member names: the member on node pi1 is called "pi1-3f2a91bc".
-_K3S_SUFFIX: Final = re.compile(r"-[0-9a-f]{8}$")
 
 _WELL: Final = ("healthy", Severity.OK)
 _SEVERITY: Final = {
@@ -148,6 +146,7 @@ class QuorumDetector:
         self._certificates = members.MemberCertificates()
         self._quota = QuotaMonitor()
         self._secession = SecessionWatch()
+        self._leftovers = LeftoverWatch()
         self._member_nodes: frozenset[str] = frozenset()
         self._leadership: tuple[str, int] | None = None
         self._leadership_at = self._out_of_sight_at = 0.0
@@ -218,6 +217,9 @@ class QuorumDetector:
         strangers, split = self._find_strangers(reports, now), self._find_split(voters, now)
         findings = ranking.rank_findings(self._collect_findings(fleet, voters, split, strangers, now))
         facts = _build_facts(tally, voters, causes, findings, severity, self.election_timers)
+        listed = {self._name(member.id): member for member in self._membership}
+        if (leftovers := self._leftovers.find(voters, listed, now)) and not facts.remedy:
+            facts = msgspec.structs.replace(facts, remedy=text.removal(leftovers[0]))
         severity = max((severity, *map(members.finding_severity, findings)), key=SEVERITY_ORDER.index)
         leader, term = self._leadership if self._leadership is not None else ("", None)
         self.findings = QuorumFindings(
@@ -625,7 +627,8 @@ def _unreported_status(fleet: Fleet, state: NodeState, now: float) -> VoterStatu
     if state.stopped_cleanly:
         return VoterStatus.NODE_DOWN if is_gone_after_shutdown(fleet, state, now) else VoterStatus.AGENT_STOPPED
     if fleet.is_fresh(state, now):
-        return VoterStatus.AGENT_STARTING
+        is_absent = state.presence is not None and state.presence.online and not state.presence.etcd_member
+        return VoterStatus.NOT_INSTALLED if is_absent else VoterStatus.AGENT_STARTING
     since = fleet.session_at
     if since is not None and (state.report_at or 0.0) < since and now - since <= fleet.silent_after(state):
         return VoterStatus.AWAITED
@@ -653,7 +656,7 @@ def _match_node(member: EtcdMember, nodes: list[NodeState]) -> str:
     This is the fallback for a member whose ID no agent has reported.
     """
     for state in nodes:
-        if state.name in (member.name, _K3S_SUFFIX.sub("", member.name)):
+        if state.name in (member.name, members.k3s_node(member)):
             return state.name
     for state in nodes:
         for address in state.presence.addresses if state.presence is not None else ():

@@ -7,7 +7,7 @@ from typing import Final, Literal, NamedTuple
 
 from vagus_controller.core.detect.certificates.facts import ExpiringCertificate
 from vagus_controller.core.detect.verdict import QuorumDoubt
-from vagus_protocol.messages import Etcd, Link
+from vagus_protocol.messages import Etcd, EtcdMember, Link
 
 _ROUND_TRIPS_IN_ELECTION: Final = 10.0
 _MAX_RTT_HEARTBEATS: Final = 2.0
@@ -105,6 +105,8 @@ class VoterStatus(Enum):
     NO_AGENT = auto()
     AGENT_STOPPED = auto()
     AGENT_STARTING = auto()
+    # The node's agent runs, but knows of no etcd there.
+    NOT_INSTALLED = auto()
     AGENT_SILENT = auto()
     AWAITED = auto()
 
@@ -153,6 +155,13 @@ class Voter(NamedTuple):
     @property
     def unreported(self) -> bool:
         return self.condition == "unheard" and self.status is not VoterStatus.VACANT and not self.excused
+
+
+class Leftover(NamedTuple):
+    """A voting member whose server may be gone for good."""
+
+    voter: Voter
+    member: EtcdMember
 
 
 class QuorumOutcome(Enum):

@@ -88,6 +88,11 @@ def effective_timers(
     return reported or (_K3S_DEFAULTS if names and all(map(_K3S_NAME.fullmatch, names)) else configured)
 
 
+def k3s_node(member: EtcdMember) -> str:
+    """Return the name of the Kubernetes Node that k3s has named the member after, or "" for any other member."""
+    return member.name.rpartition("-")[0] if _K3S_NAME.fullmatch(member.name) else ""
+
+
 def reported_timers(members: Iterable[Etcd]) -> list[EtcdTimers]:
     """Return each member's timers. Skip the members whose agent found neither of the two timers."""
     return [

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
+from shlex import quote
 from typing import Final
 
 from vagus_controller.core.detect.certificates import text as certificates
@@ -19,6 +20,7 @@ from vagus_controller.core.detect.quorum.facts import (
     EtcdTimers,
     ImpairedLink,
     Learner,
+    Leftover,
     MemberChange,
     MissingVoter,
     NearQuota,
@@ -35,6 +37,7 @@ from vagus_controller.core.detect.quorum.facts import (
     VoterCondition,
     VoterStatus,
 )
+from vagus_controller.core.detect.quorum.members import k3s_node
 from vagus_controller.models.labels import node_label, node_labels, subject_label
 from vagus_controller.models.phrases import (
     count,
@@ -65,6 +68,7 @@ _STATUS: Final = {
     VoterStatus.NO_AGENT: "no agent of this fleet reports it",
     VoterStatus.AGENT_STOPPED: "its agent was stopped",
     VoterStatus.AGENT_STARTING: "its agent does not report etcd yet",
+    VoterStatus.NOT_INSTALLED: "its agent finds no etcd on the node",
     VoterStatus.AGENT_SILENT: "its agent is not reporting",
     VoterStatus.AWAITED: "no report since the controller connected",
 }
@@ -87,6 +91,7 @@ _MEMBER_PROBLEMS: Final[dict[VoterStatus | Absence, str]] = {
     VoterStatus.NO_AGENT: "no agent monitors the etcd member {}",
     VoterStatus.AGENT_STOPPED: "the agent on {} is stopped",
     VoterStatus.AGENT_STARTING: "the agent on {} does not report etcd yet",
+    VoterStatus.NOT_INSTALLED: "vagus finds no etcd on {}",
     VoterStatus.AGENT_SILENT: "the agent on {} is not reporting",
     VoterStatus.AWAITED: "the agent on {} has not reported yet",
 }
@@ -216,7 +221,7 @@ def brief(tally: Tally, voters: Sequence[Voter], cause: EtcdFinding | None) -> s
     """Describe the quorum's problem in a few words. If `cause` is given, describe only `cause`."""
     if cause is not None:
         return finding_brief(cause)
-    return ", and ".join(_member_problems(voters)) if tally.outcome in _HEALTHY else _headline(tally, voters)
+    return ", and ".join(member_problems(voters)) if tally.outcome in _HEALTHY else _headline(tally, voters)
 
 
 def election(cause: str) -> str:
@@ -322,6 +327,22 @@ def remedy(finding: EtcdFinding | None) -> str:
     return ""
 
 
+def removal(leftover: Leftover) -> str:
+    """Return how to remove a member whose server is gone, and what to do if it is not gone."""
+    (voter, member), node = leftover, k3s_node(leftover.member)
+    name = node_label(voter.name) if voter.node else node or voter.name
+    command = f"sudo kubectl delete node {quote(node)}" if node else f"etcdctl member remove {quote(member.id)}"
+    remove = f"remove its member: run `{command}` on another server"
+    if voter.status is VoterStatus.NO_AGENT:
+        return f"if {name} is gone for good, {remove}. If it still runs etcd, add it to vagus"
+    if voter.status is VoterStatus.NOT_INSTALLED:
+        return (
+            f"if you have uninstalled {'k3s' if node else 'etcd'} on {name}, {remove}. If not, run "
+            f"`sudo vagus-agent discover` on {name}"
+        )
+    return f"start {'k3s' if node else 'etcd'} on {name}. If you have uninstalled it, {remove}"
+
+
 def member_change(change: MemberChange) -> str:
     return _CHANGES[change.what].format_map(change._asdict() | {"name": node_label(change.name)})
 
@@ -331,7 +352,7 @@ def _alarm(name: str) -> tuple[str, str]:
 
 
 def _headline(tally: Tally, voters: Sequence[Voter]) -> str:
-    total, readers, problems = len(voters), _names(voters, "reads"), _member_problems(voters)
+    total, readers, problems = len(voters), _names(voters, "reads"), member_problems(voters)
     quorum = f"etcd has quorum with {len(readers)} of {total} members"
     leader = [f"the leader is {node_label(tally.leader)}"] if tally.leader else []
     match tally.outcome:
@@ -368,7 +389,7 @@ def _names(voters: Sequence[Voter], condition: VoterCondition) -> list[str]:
     return [voter.name for voter in voters if voter.condition == condition]
 
 
-def _member_problems(voters: Sequence[Voter]) -> list[str]:
+def member_problems(voters: Sequence[Voter]) -> list[str]:
     """Describe the members that do not count towards the quorum, in one clause per problem.
 
     Members that do not answer come first, because they are usually the reason why the others have no leader.
