@@ -34,7 +34,7 @@ from vagus_controller.models.records import (
     Severity,
 )
 from vagus_controller.models.shared_lines import SharedEnrolment
-from vagus_controller.models.survival import KubernetesView, SurvivalView
+from vagus_controller.models.survival import KubernetesView, RebootView, SurvivalView
 from vagus_controller.models.views import (
     AgentView,
     ChannelView,
@@ -81,6 +81,9 @@ class MemoryOperator:
 
     async def survival(self) -> SurvivalView:
         return self.homes.survival()
+
+    async def may_reboot(self, node: str) -> RebootView:
+        return self.homes.may_reboot(node)
 
     def kubernetes(self) -> KubernetesView:
         return self.homes.kubernetes()

@@ -10,8 +10,9 @@ from collections.abc import Callable
 from time import monotonic
 
 from vagus_controller.core.commands import Commands
-from vagus_controller.core.engine import Engine
+from vagus_controller.core.engine import TICK_S, Engine
 from vagus_controller.core.survival.forecast import Forecast
+from vagus_controller.core.survival.reboot_gate import RebootGate
 from vagus_controller.models.records import (
     DrillRequest,
     DrillView,
@@ -22,7 +23,7 @@ from vagus_controller.models.records import (
     PlanView,
     RestartView,
 )
-from vagus_controller.models.survival import KubernetesView, SurvivalView
+from vagus_controller.models.survival import CONFIRM_REBOOT_S, KubernetesView, RebootView, SurvivalView
 from vagus_controller.models.views import AgentView, ChannelView, CheckView, FaultView, FleetView, NotificationTest
 from vagus_controller.mqtt.client import BrokerSession
 from vagus_controller.notify.heartbeat import HeartbeatSender
@@ -90,6 +91,15 @@ class LiveOperator:
         # Use a thread: the forecast simulates every possible failure for every pair, which would block the event loop
         # in a large fleet.
         return await asyncio.to_thread(Forecast(self._engine, monotonic(), self._broker.broker).view)
+
+    async def may_reboot(self, node: str) -> RebootView:
+        asked_at = monotonic()
+        gate = RebootGate(self._engine, node, asked_at, self._broker.broker)
+        answer = gate.answer(asked_at)
+        while gate.is_waiting and monotonic() < asked_at + CONFIRM_REBOOT_S:
+            await asyncio.sleep(TICK_S)
+            answer = gate.answer(monotonic())
+        return answer
 
     def kubernetes(self) -> KubernetesView:
         return kubernetes_view(self._engine)

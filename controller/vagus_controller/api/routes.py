@@ -60,7 +60,7 @@ from vagus_controller.models.records import (
     View,
 )
 from vagus_controller.models.service_checks import ServiceCheckView
-from vagus_controller.models.survival import KubernetesView, SurvivalView
+from vagus_controller.models.survival import KubernetesView, RebootView, SurvivalView
 from vagus_controller.models.views import (
     ACCOUNT_ACTIONS,
     AgentView,
@@ -226,6 +226,13 @@ def api_routes(operator: Operator, history: HistoryReader, changes: ChangeFeed) 
     @get("/survival", summary="What would remain if the first path, a host or a site failed now")
     async def survival() -> SurvivalView:
         return await operator.survival()
+
+    @get("/nodes/{name:str}/may-reboot", summary="Whether a node may go down now. Waits for new reports, up to 25 s")
+    async def may_reboot(name: FromPath[str]) -> RebootView:
+        try:
+            return await operator.may_reboot(name_key(name))
+        except KeyError:
+            raise not_found("node", name, operator.snapshot().names) from None
 
     @get("/kubernetes", sync_to_thread=False, summary="The cluster's Nodes, and where Kubernetes and vagus differ")
     def kubernetes() -> KubernetesView:
@@ -441,7 +448,7 @@ def api_routes(operator: Operator, history: HistoryReader, changes: ChangeFeed) 
 
     return (
         *(fleet, nodes, node, agent, links, link, quorum, survival, kubernetes, pauses, events, ledger, why),
-        timeline,
+        *(timeline, may_reboot),
         *(switchover, failback, approve, plans, plan, drills, drill, pause, resume, stream),
         *(incidents, incident, acknowledge, note, resolve, restarts, restart_tailscaled),
     )

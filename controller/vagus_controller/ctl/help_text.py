@@ -8,7 +8,7 @@ COMMAND_GROUPS: Final = {
     "See what is happening": ("status", "watch", "nodes", "checks", "links", "quorum", "why", "events"),
     "Handle incidents": ("incidents", "incident", "ack", "note", "resolve", "mute", "unmute", "health", "repair"),
     "Move traffic": ("switchover", "failback", "approve", "plans", "pause", "resume"),
-    "Prepare for a failure": ("survival", "kubernetes", "drill", "drills"),
+    "Prepare for a failure": ("survival", "may-reboot", "kubernetes", "drill", "drills"),
     "Set up and maintain": ("notify", "heartbeat", "windows", "thresholds", "settings", "users", "tokens", "upgrade"),
 }
 
@@ -44,6 +44,7 @@ EXAMPLES: Final[dict[str, tuple[tuple[str, str], ...]]] = {
     ),
     "failback": (("Move a pair back without waiting", "failback berlin--tokyo"),),
     "drill": (("Test one pair", "drill berlin--tokyo"), ("Test all pairs, one after the other", "drill --fleet")),
+    "may-reboot": (("Wait until a node can be spared", "may-reboot tokyo --wait"),),
     "pause": (("Leave a site's traffic alone for an hour", "pause --site tokyo --for 1h --reason 'new router'"),),
     "resume": (("End every pause", "resume --all"),),
     "nodes": (("List the nodes", "nodes"), ("Add a node", "nodes add tokyo --site tokyo")),

@@ -20,6 +20,7 @@ from vagus_controller.ctl import (
     incident_tables,
     move_warnings,
     moves,
+    reboot,
     restarts,
     survival_tables,
     tables,
@@ -344,6 +345,30 @@ def survival(context: typer.Context, every: ListAll = False, json: Json = False)
         survival_tables.print_survival(console, view, cluster, every=every)
 
     show(json, client.request("GET", "/survival"), SurvivalView, render)
+
+
+@app.command("may-reboot")
+def may_reboot(
+    context: typer.Context,
+    node: Annotated[
+        str,
+        typer.Argument(
+            metavar="NODE", help="The node's name.", callback=_check_not_empty, autocompletion=_completions.nodes
+        ),
+    ],
+    wait: reboot.Wait = False,
+    timeout: reboot.Timeout = None,
+    json: Json = False,
+) -> None:
+    """Check that a node may go down now.
+
+    It may if etcd keeps its quorum without the node, and no other pair needs it as a relay. The exit status is 0 if it
+    may, 1 if it must not, and 3 if vagus cannot tell.
+    """
+    if timeout is not None and not wait:
+        raise CtlError("--timeout needs --wait", 2)
+    wait_s = parse_duration(reboot.DEFAULT_TIMEOUT if timeout is None else timeout, "--timeout") if wait else 0.0
+    reboot.ask(api_client(context), node, wait_s, json=json)
 
 
 @app.command()

@@ -1,4 +1,4 @@
-"""The response types of GET /api/v1/survival and GET /api/v1/kubernetes."""
+"""The response types of GET /api/v1/survival, /api/v1/nodes/NAME/may-reboot and /api/v1/kubernetes."""
 
 from __future__ import annotations
 
@@ -13,6 +13,10 @@ NO_PODS: Final = (
 NO_ETCD: Final = "Quorum is not counted: no agent monitors an etcd member."
 # The page and vagusctl leave these notes out for a fleet that has neither etcd nor Kubernetes.
 CLUSTER_NOTES: Final = (NO_PODS, NO_ETCD)
+# The code of the one reason against a reboot that no wait can end.
+TOO_FEW_MEMBERS: Final = "too-few-members"
+# The longest wait for the reports that confirm a reboot, in seconds. It covers two reports of a calm node.
+CONFIRM_REBOOT_S: Final = 25.0
 
 
 class RiskView(View, frozen=True, kw_only=True):
@@ -76,6 +80,27 @@ class SurvivalView(View, frozen=True, kw_only=True):
     summary: str
     scenarios: tuple[ScenarioView, ...] = ()
     notes: tuple[str, ...] = ()
+
+
+class RebootReason(View, frozen=True, kw_only=True):
+    """Why a node may not go down. `code` is a stable identifier for scripts."""
+
+    code: str
+    text: str
+
+
+class RebootView(View, frozen=True, kw_only=True):
+    """Whether a node may go down now. Only "yes" allows that; "unknown" means that vagus cannot see enough.
+
+    `notes` says what stops while the node is down. `not_ready` is "" if the node itself is fully up: its agent
+    reports, its etcd member serves reads, and its Kubernetes Node is Ready. Otherwise it says what is missing.
+    """
+
+    node: str
+    answer: Literal["yes", "no", "unknown"]
+    reasons: tuple[RebootReason, ...]
+    notes: tuple[str, ...]
+    not_ready: str
 
 
 class KubernetesNodeView(View, frozen=True, kw_only=True):

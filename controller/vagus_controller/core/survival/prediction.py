@@ -166,6 +166,8 @@ class Prediction(Struct, frozen=True, kw_only=True):
     Three fields list pairs that stay connected but are still affected. The pairs in `pods_lost` lose their pod traffic.
     The pods of the pairs in `pods_reset` have to reconnect. The pairs in `exposed` lose their standby path, because its
     relay fails.
+
+    `relayed` lists the pairs whose traffic needs a failed node as its relay, even if the pair could move elsewhere.
     """
 
     failure: Failure
@@ -173,6 +175,7 @@ class Prediction(Struct, frozen=True, kw_only=True):
     pairs: int
     lost: Mapping[Pair, Loss]
     exposed: tuple[Pair, ...]
+    relayed: tuple[Pair, ...]
     pod_pairs: int
     pod_pairs_left: int
     pods_lost: Mapping[Pair, Loss]
@@ -244,6 +247,7 @@ def predict(evidence: Evidence, failure: Failure) -> Prediction:
         pairs=len(pairs),
         lost=lost,
         exposed=tuple(pair for pair in pairs if pair not in lost and after.loses_standby(pair)),
+        relayed=tuple(pair for pair in pairs if after.loses_relay(pair, lost.get(pair))),
         pod_pairs=len(with_pods),
         pod_pairs_left=len(connected) - len(pods_lost),
         pods_lost=pods_lost,
@@ -322,6 +326,13 @@ class _FleetAfterFailure:
         if any(self._evidence.nodes[name].reflex != "always" for name in led):
             self.moves.append(pair)
         return None
+
+    def loses_relay(self, pair: Pair, loss: Loss | None) -> bool:
+        connection = self._evidence.pairs[pair]
+        current = (link for link in connection.links if link.path == connection.in_use and not link.unusable)
+        if any(link.relays & self._failure.nodes and not self._works(pair, link) for link in current):
+            return True
+        return loss is not None and loss.cause is LossCause.RELAY
 
     def loses_standby(self, pair: Pair) -> bool:
         links = self._evidence.pairs[pair].links

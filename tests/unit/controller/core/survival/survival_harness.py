@@ -10,7 +10,8 @@ from unit.controller.core.engine_harness import KEY, MemoryOutbox
 from vagus_controller.config import FailoverConfig
 from vagus_controller.core.engine import Engine
 from vagus_controller.core.survival.forecast import Forecast
-from vagus_controller.models.survival import KubernetesView, ScenarioView, SurvivalView
+from vagus_controller.core.survival.reboot_gate import RebootGate
+from vagus_controller.models.survival import KubernetesView, RebootView, ScenarioView, SurvivalView
 from vagus_controller.views.kubernetes import kubernetes_view
 from vagus_lab.offline import messages as build
 from vagus_protocol import topics
@@ -111,6 +112,15 @@ class SurvivalHarness:
 
     def survival(self, broker: str = "127.0.0.1:8883") -> SurvivalView:
         return Forecast(self.engine, self.now, broker).view()
+
+    def may_reboot(self, node: str) -> RebootView:
+        """Ask as the API does, which waits for new reports."""
+        gate = RebootGate(self.engine, node, self.now, "127.0.0.1:8883")
+        answer = gate.answer(self.now)
+        for _ in range(12):
+            if gate.is_waiting:
+                answer = gate.answer(self.run(2).now)
+        return answer
 
     def scenario(self, name: str) -> ScenarioView:
         return next(scenario for scenario in self.survival().scenarios if scenario.name == name)
