@@ -110,6 +110,26 @@ CASES |= {
         911122,
         "agent-stop:b:90:2 overlay-cut:b,c,d,e:93:150 uplink-down:d:94:150 agent-stop:e:97:90",
     ),
+    "controller starts while etcd's majority is out of sight, and one of its agents is stopped": (
+        770020,
+        f"controller-kill::113:180 agent-stop:pi2:154:240 line-down:{HOME}:265:150",
+        "home-vps:named:pi1,pi2,vps",
+    ),
+    "agent returns without its broker just after its peers went dark": (
+        770043,
+        "agent-kill:pi2:130:180 overlay-cut:pi3:213:90 mqtt-cut:pi2:284:45 line-down:pi1,pi2:304:45",
+        "two-homes:named:",
+    ),
+    "controller loses its line after a restart, while the other home has no agent": (
+        770019,
+        "uplink-down:pi4:176:150 agent-kill:pi3:265:60 power-cut:pi1,pi2:288:10 line-down:pi1,pi2:308:150",
+        "two-homes:unnamed:",
+    ),
+    "etcd's majority goes dark after its members have lost each other": (
+        770201,
+        "overlay-pair:pi3,pi4:100:240 backup-cut:pi4:113:150 power-cut:pi3,pi4:186:10",
+        "two-homes:unnamed:pi1,pi3,pi4",
+    ),
     "home beside a VPS loses its power": (0, f"power-cut:{HOME}:0:170", "home-vps:named:"),
     "home without a name loses its power": (0, f"power-cut:{HOME}:0:170", "home-vps:unnamed:"),
     "home with etcd's majority loses its line": (0, f"line-down:{HOME}:0:170", "home-vps:named:pi1,pi2,vps"),

@@ -447,9 +447,10 @@ def _unseen_quorum_loss(record: RunRecord, sent: SentNotification) -> Iterator[s
         past = record.between(0.0, sent.at)[::-1]
         dark = list(takewhile(lambda state, members=members: members <= state.unreachable, past))
         if 2 * len(members) > len(record.etcd_members) and dark and not dark[0].controller_offline:
-            # Members that failed or shut down one by one have left evidence.
+            # Members that failed one by one, shut down, or lost each other have left evidence.
             before = record.between(dark[-1].at - LAG_S, dark[-1].at - 0.1)
-            if not any(state.quorum_lost or members & state.silent for state in before):
+            were_apart = any(members.issuperset(pair) for state in before[-1:] for pair in state.interrupted)
+            if not (were_apart or any(state.quorum_lost or members & state.silent for state in before)):
                 yield f"the majority at {site} may still be together"
 
 

@@ -148,6 +148,9 @@ class LivenessDetector:
             gap = AgentGap.RESTARTING if is_restarting(state, now) else AgentGap.MISSING
         elif verdict.state != LivenessState.DUPLICATE and (at := state.restarted_at) and now - at < ARRIVAL_S:
             gap = AgentGap.STARTING
+        elif verdict.state == LivenessState.CUT_OFF and state.agent_gap and now - verdict.since < ARRIVAL_S:
+            # The agent is back without its broker. What its peers last reported is still about the missing agent.
+            gap = AgentGap.STARTING
         fleet.set_agent_gap(state, gap)
         if gap is AgentGap.STARTING:
             self._starting[state.name] = None
@@ -255,9 +258,10 @@ def _may_be_own_line(fleet: Fleet, state: NodeState, now: float) -> bool:
         return False
     heard = (name for name, other in fleet.nodes.items() if (other.report_at or 0.0) > since)
     first = next(heard, None)
-    if first is None or not fleet.homes.are_apart(first, state.name):
+    homes = fleet.homes
+    if first is None or not (homes.are_apart(first, state.name) or homes.of(state.name) not in ("", homes.of(first))):
         return False
-    return all(fleet.homes.of(name) == fleet.homes.of(first) != "" for name in heard)
+    return all(homes.of(name) == homes.of(first) != "" for name in heard)
 
 
 def _classify_reporting(fleet: Fleet, state: NodeState, *, has_rebooted: bool) -> tuple[LivenessState, LivenessDetail]:

@@ -25,7 +25,7 @@ def with_hidden_majority(fleet: Fleet, voters: list[Voter], now: float) -> list[
     down = {voter.name for voter in voters if voter.status is VoterStatus.NODE_DOWN}
     if not down:
         return voters
-    unseen = [voter for voter in voters if voter.name in down or voter.unreported]
+    unseen = [each for each in voters if each.name in down or each.unreported or each.status is VoterStatus.AWAITED]
     states = [fleet.nodes[voter.node] for voter in unseen if voter.node is not None]
     separate = [{a.name, b.name} for a, b in combinations(states, 2) if _are_separate(fleet, a, b, now)]
     groups = map(set, combinations((voter.name for voter in unseen), len(voters) // 2 + 1))
