@@ -49,6 +49,8 @@ class FleetProblem(Struct, frozen=True, gc=False, kw_only=True):
     is_rated: bool = True
     # True while a grace period keeps the verdict from starting or changing an incident.
     is_expected: bool = False
+    # True while a clean reboot explains the problem (see `reboots.py`).
+    is_planned: bool = False
     # For a link or a pair: an end or relay that answers no probes, so that the failing probes show nothing more.
     masked_by: str = ""
     # For a link or a pair: the state of the pair's traffic, whether the traffic uses this link, and the forwarded
@@ -83,7 +85,8 @@ class FleetProblem(Struct, frozen=True, gc=False, kw_only=True):
     @property
     def rating(self) -> tuple[object, ...]:
         """The conclusions about the problem, without the verdict's ever-changing measurements."""
-        return self.severity, self.since, self.is_masked, self.traffic, self.in_use, self.cut_by_move, self.unreached
+        effects = self.traffic, self.in_use, self.cut_by_move, self.unreached
+        return self.severity, self.since, self.is_masked, self.is_planned, effects
 
 
 class Assessment(Struct, frozen=True):

@@ -25,6 +25,7 @@ from vagus_controller.core.assessment.problem import (
     nodes_of,
     parse_link,
 )
+from vagus_controller.core.assessment.reboots import CleanReboots
 from vagus_controller.core.assessment.traffic import ARRIVING, LOSING, PairImpact, PairImpacts
 from vagus_controller.core.detect.link.status import DEAD, UNUSABLE, Condition
 from vagus_controller.core.detect.liveness.evidence import unwitnessed_since
@@ -46,8 +47,11 @@ _NOTICED_WITHIN_S: Final = 30.0
 class Assessor:
     """Collects the verdicts, which the detectors pass on only when they change, and keeps the latest assessment."""
 
-    def __init__(self, fleet: Fleet, failover: FailoverPolicy) -> None:
+    def __init__(self, fleet: Fleet, failover: FailoverPolicy, reboots: CleanReboots | None = None) -> None:
         self.current = Assessment()
+        # The keys of the verdicts that a clean reboot explains.
+        self.planned: set[Key] = set()
+        self._reboots = reboots
         self._fleet = fleet
         self._failover = failover
         self._verdicts: dict[Key, Verdict] = {}
@@ -92,6 +96,7 @@ class Assessor:
     def _assess(self, now: float) -> Assessment:
         verdicts, fleet, previous = self._verdicts, self._fleet, self.current
         bad = [verdict for verdict in verdicts.values() if classify_verdict(verdict) == "bad"]
+        self.planned = self._reboots.explained(bad, now) if self._reboots is not None else set()
         if ("controller", fleet.config.name) in verdicts:
             # Without contact, only the controller's own problems and a reported loss of quorum are certain.
             certain = (
@@ -124,6 +129,7 @@ class Assessor:
             if liveness and problem.traffic is not None and not problem.isolated:
                 problems[key] = _with_mask(problem, problems, fleet)
         self._clocks.date(problems, previous.problems, impacts, now)
+        problems |= {key: replace(problems[key], is_planned=True) for key in self.planned & problems.keys()}
         doubtful = (key for key in verdicts if key[0] == "liveness" and not monitoring.is_peripheral(fleet, key[1]))
         traffic_flows = (
             all(_loses_nothing(fleet, pair, impact) for pair, impact in impacts.items())

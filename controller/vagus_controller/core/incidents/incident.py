@@ -660,6 +660,7 @@ class Incident:
                 measured=trouble.measured,
                 rated_at=trouble.rated_at,
                 can_be_blip=trouble.can_be_blip,
+                is_planned=trouble.rated.is_planned,
                 began=trouble.started_at,
                 facts=trouble.facts,
                 isolated=trouble.rated.isolated,

@@ -26,7 +26,7 @@ class IncidentFault(Struct, frozen=True, gc=False):
     - `is_obvious` is true if the problem is too obvious to list, like a dead link of a dead node.
     - `began` is the monotonic time at which the problem started.
     - `severity` and `traffic` come from the assessment, and are out of date unless `measured` is true.
-    - `rated_at` and `can_be_blip` decide when the problem is old enough to report (see `wait.py`).
+    - `rated_at`, `can_be_blip` and `is_planned` decide when the problem is old enough to report (see `wait.py`).
     """
 
     kind: str
@@ -43,6 +43,7 @@ class IncidentFault(Struct, frozen=True, gc=False):
     measured: bool
     rated_at: float
     can_be_blip: bool
+    is_planned: bool = False
     isolated: tuple[str, ...] = ()
     is_evidence: bool = False
     traffic: PairTraffic | None = field(default=None, name="pair_traffic")

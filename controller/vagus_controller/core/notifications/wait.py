@@ -1,7 +1,8 @@
 """Keeps brief outages (blips) from causing notifications.
 
 A fault of a node or a line is reported to a channel only after it has lasted for the channel's `wait_s`. The wait
-starts again when the fault turns into an outage, or stops being one.
+starts again when the fault turns into an outage, or stops being one. It does not end while a clean reboot
+explains the fault.
 """
 
 from __future__ import annotations
@@ -41,7 +42,7 @@ def full_wait_s(wait_s: float) -> float:
 def has_lasted(fault: IncidentFault, wait_s: float, now: float) -> bool:
     if not (wait_s and fault.can_be_blip):
         return True
-    return fault.measured and now - fault.rated_at >= full_wait_s(wait_s)
+    return fault.measured and not fault.is_planned and now - fault.rated_at >= full_wait_s(wait_s)
 
 
 def has_minutes_left(channel: Channel, report: IncidentReport, now: float) -> bool:

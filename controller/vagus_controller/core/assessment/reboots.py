@@ -1,0 +1,110 @@
+"""Decides which problems a clean reboot explains.
+
+A reboot lasts from the agent's goodbye until `STARTUP_S` after the boot, because etcd, Kubernetes and containers start
+after the agent. It explains what stops with the node, even before the goodbye, but never a lost quorum.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Final
+
+from vagus_controller.core.assessment.problem import Key, parse_link
+from vagus_controller.core.detect.kubernetes.detector import KubernetesDetector
+from vagus_controller.core.detect.liveness.evidence import OFFLINE_S, is_restarting
+from vagus_controller.core.detect.machine.fault import MachineFault
+from vagus_controller.core.detect.quorum.detector import QuorumDetector
+from vagus_controller.core.detect.verdict import QuorumFacts, Verdict
+from vagus_controller.core.fleet.fleet import Fleet
+from vagus_controller.core.fleet.node import NodeState
+from vagus_controller.models.records import Severity
+from vagus_protocol.machine.check_results import FailingCheck
+
+# Seconds after a boot by which everything must run. On an SD card, k3s and its pods need two to four minutes.
+STARTUP_S: Final = 300.0
+# A drain or a slow shutdown stops things up to this many seconds before the agent.
+_SHUTDOWN_S: Final = 120.0
+# No problem is excused for longer than one whole reboot, even if reboots follow each other.
+_LONGEST_S: Final = _SHUTDOWN_S + OFFLINE_S + STARTUP_S
+# A link that fails later than this many seconds after the boot has worked in between.
+_FIRST_PROBES_S: Final = 60.0
+# The faults that a machine has while its services start, and those that it has while a neighbour's services are away.
+_OWN_FAULTS: Final = (
+    *("failed-service", "failed-workload", "unresponsive-runtime", "stopped-tailscale"),
+    *("busy-cpu", "io-stall", "slow-etcd-disk"),
+)
+_SHARED_FAULTS: Final = ("failing-check", "unready-service", "kubernetes-api-failure", "dns-failure")
+
+
+class CleanReboots:
+    def __init__(self, fleet: Fleet, quorum: QuorumDetector, cluster: KubernetesDetector) -> None:
+        self._fleet = fleet
+        self._quorum = quorum
+        self._cluster = cluster
+        # When each problem began. The quorum's verdict does not say, because a healthy quorum can lack a member.
+        self._since: dict[Key, float] = {}
+
+    def explained(self, bad: Sequence[Verdict], now: float) -> set[Key]:
+        """Return the keys of those problems that a reboot under way explains. `bad` has all present problems."""
+        self._since = {
+            each.key: self._since.get(each.key, now if each.kind == "quorum" else each.since) for each in bad
+        }
+        return {each.key for each in bad if now - self._since[each.key] < _LONGEST_S and self._explains(each, now)}
+
+    def _explains(self, verdict: Verdict, now: float) -> bool:
+        if verdict.kind == "quorum":
+            return self._explains_quorum(verdict, now)
+        if verdict.kind == "link":
+            boots = (self._booted_at(node, now) for node in parse_link(verdict.subject)[0])
+            return any(at is not None and verdict.since < at + _FIRST_PROBES_S for at in boots)
+        return any(self._is_rebooting(node, now) for node in self._suspects(verdict))
+
+    def _suspects(self, verdict: Verdict) -> list[str]:
+        """Return the nodes whose reboot can cause the problem."""
+        fleet, node, facts = self._fleet, verdict.subject, verdict.facts
+        if verdict.kind == "pods":
+            return [node, *fleet.watchers(node)]
+        if verdict.kind in ("load", "kubelet") or (verdict.kind == "machine" and verdict.state in _OWN_FAULTS):
+            return [node]
+        if not (isinstance(facts, MachineFault) and verdict.state in _SHARED_FAULTS and node in fleet.nodes):
+            return []
+        cluster = self._cluster.nodes
+        if isinstance(check := facts.facts, FailingCheck) and check.host and check.host not in cluster:
+            return [check.host, check.source]
+        # A name or a cluster's address does not show which node serves it.
+        return [
+            name for name in fleet.nodes if name == node or name in cluster or not fleet.homes.are_apart(name, node)
+        ]
+
+    def _explains_quorum(self, verdict: Verdict, now: float) -> bool:
+        facts, voters = verdict.facts, self._quorum.findings.voters
+        if verdict.severity is Severity.CRITICAL or verdict.state == "churning" or facts.problems:
+            return False
+        if isinstance(facts, QuorumFacts) and facts.oom_killed:
+            return False
+        # The others elect a leader if theirs has left, and need a moment to reconnect if the controller has.
+        away = [voter for voter in voters if voter.condition not in ("reads", "electing") and not voter.excused]
+        if not away or (2 * len(away) >= len(voters) > 1):
+            return False
+        return all(self._is_rebooting(voter.node or "", now) for voter in away)
+
+    def _is_rebooting(self, node: str, now: float) -> bool:
+        state = self._fleet.nodes.get(node)
+        return state is not None and (is_restarting(state, now) or self._booted_at(node, now) is not None)
+
+    def _booted_at(self, node: str, now: float) -> float | None:
+        """Return when the node booted after a clean shutdown, or None if it has not done so within `STARTUP_S`."""
+        state = self._fleet.nodes.get(node)
+        if state is None or (at := _boot_time(state)) is None or now - at >= STARTUP_S or state.crashed_at >= at:
+            return None
+        # A controller does not see the shutdown of its own machine.
+        is_first_sight = state.known is not None and state.first_seen is not None and state.first_seen >= at
+        return at if is_first_sight or (state.started_at is not None and state.started_at >= at) else None
+
+
+def _boot_time(state: NodeState) -> float | None:
+    report = state.report
+    if report is None or state.report_at is None or report.boot_id != state.boot_id:
+        # The agent has announced itself, and its first report is still to come.
+        return state.started_at if state.started_at is not None else state.first_seen
+    return state.report_at - report.system.uptime_s if report.system is not None and report.system.uptime_s else None
