@@ -222,7 +222,7 @@ class KubernetesConfig(Section, frozen=True, kw_only=True):
 
 
 class CheckConfig(Section, frozen=True, kw_only=True):
-    """A service check, sent from this node's service address. Set either `tcp` (host:port) or `http` (a URL)."""
+    """A service check. Set either `tcp` (host:port) or `http` (a URL)."""
 
     name: str
     tcp: str = ""

@@ -27,11 +27,10 @@ from typing import Any
 from vagus_agent.access.service import AccessService
 from vagus_agent.cluster.lent_address import AddressLender
 from vagus_agent.cluster.service import ClusterService
-from vagus_agent.collectors.check_orders import CheckOrders
+from vagus_agent.collectors.checks.service import ServiceChecks
 from vagus_agent.collectors.dns import DnsProbe
 from vagus_agent.collectors.etcd import EtcdProbe
 from vagus_agent.collectors.kubernetes import KubernetesProbe
-from vagus_agent.collectors.services import ServiceChecks
 from vagus_agent.collectors.system import SystemProbe, machine_hash
 from vagus_agent.collectors.systemd_bus import SystemdBus
 from vagus_agent.collectors.units import UnitProbe
@@ -185,7 +184,7 @@ class Agent:
             await self._access.start()
             await self._driver.adopt_routes()
             await self._copies.start()
-            await self._check_orders.start()
+            await self._checks.start()
             self._health.on_restored(restored)
             # This call excludes all existing objects from garbage collection, and blocks for 0.1 s on a small machine.
             # It runs before probing starts, so that it cannot delay a probe.
@@ -256,7 +255,6 @@ class Agent:
             self._restorer.run(self._on_restored),
             systemd.run_watchdog(self._notifier),
             self._settings.run_reloads(),
-            self._checks.run(),
             self._units.run(),
             self._workloads.run(),
             self._kubernetes.run(),
@@ -320,8 +318,7 @@ class Agent:
         outcome = await self._steering.reconfigure(config, self._core.paths_for(config))
         logs.set_level(config.log_level)
         self._core.reconfigure(config, monotonic(), random.random())
-        self._checks.reconfigure(config.checks)
-        self._check_orders.reconfigure(config)
+        self._checks.reconfigure(config)
         self._obstacles.reconfigure(config)
         self._traffic.reconfigure(config)
         self._tailscale.reconfigure(config)
@@ -354,8 +351,7 @@ class Agent:
         self._system = SystemProbe(
             config.report, interfaces=interfaces, container_of=self._workloads.container_of, unwatched=unwatched.search
         )
-        self._checks = ServiceChecks(config.checks, config.addresses, self._health.on_service_change)
-        self._check_orders = CheckOrders(
+        self._checks = ServiceChecks(
             config, self._session, self._health.on_service_change, lambda: self._reporter.report_soon()
         )
         self._units = UnitProbe(SystemdBus())
@@ -514,7 +510,6 @@ class Agent:
             workloads=self._workloads,
             dns=self._dns,
             checks=self._checks,
-            check_orders=self._check_orders,
             certificates=self._certificates,
             link_reporter=self._link_reporter,
             traffic=self._traffic,
@@ -552,7 +547,6 @@ class Agent:
             traffic=self._poller,
             ports=self._ports,
             checks=self._checks,
-            check_orders=self._check_orders,
             conntrack_flush=self._conntrack_flush,
             repair=self._repair,
             settings=self._settings,

@@ -6,7 +6,7 @@ import hashlib
 import re
 from ipaddress import IPv4Address, IPv6Address, ip_address, ip_network
 from typing import Final, Literal, NamedTuple
-from urllib.parse import urlsplit
+from urllib.parse import quote, unquote, urlsplit
 
 from vagus_protocol.codec import encode
 from vagus_protocol.messages import CheckOrder
@@ -19,10 +19,22 @@ MAX_NAME_LENGTH: Final = 63
 MAX_TARGET_LENGTH: Final = 300
 MAX_REDIRECTS: Final = 5
 INTERVAL_S: Final = 30.0
-# The limit for one whole run, with all of its lookups and redirects.
+MAX_TEXT_LENGTH: Final = 100
+MAX_HEADER_BYTES: Final = 300 << 10
+MAX_BODY_BYTES: Final = 512 << 10
+# The default limit for one run with all of its redirects, and the limits that the owner can choose.
 TIMEOUT_S: Final = 10.0
+MIN_TIMEOUT_S: Final = 1.0
+MAX_TIMEOUT_S: Final = 30.0
+# A run has this many more seconds for its lookups. The C library waits 5 s for each name server that is off.
+LOOKUPS_S: Final = 12.0
+DNS_TYPES: Final = {"A": 1, "AAAA": 28, "CNAME": 5, "MX": 15, "NS": 2, "PTR": 12, "SOA": 6, "SRV": 33, "TXT": 16}
+CONSENT_COMMAND: Final = "sudo vagus-agent setup --read-private-pages"
 
-_NAME: Final = re.compile(r"[^\W_]([\w .-]*[^\W_])?")
+_PORTS: Final = {"http": 80, "https": 443, "dns": 53, "ping": 0}
+_TEXT_PREFIX: Final = "text+"
+_FINGERPRINT: Final = re.compile(r"[0-9a-f]{64}")
+_LEVEL_0_NAME: Final = re.compile(r"[^\W_]([\w .-]*[^\W_])?")
 _HOST_NAME: Final = re.compile(r"([a-z0-9_-]{1,63}\.)*[a-z0-9_-]{1,63}\.?")
 # The C library takes names such as 2852039166 and 0xa9.0376.1 for IPv4 addresses.
 _NUMERIC_END: Final = re.compile(r"(.*\.)?(\d+|0x[0-9a-f]*)\.?")
@@ -32,55 +44,118 @@ _METADATA: Final = frozenset(map(ip_address, ("fd00:ec2::254", "fd20:ce::254", "
 _EMBEDDING: Final = tuple(
     map(ip_network, ("::ffff:0:0/96", "::ffff:0:0:0/96", "::/96", "64:ff9b::/96", "64:ff9b:1::/48"))
 )
+# The networks that are set aside for examples count as public, although Python calls them private.
+_EXAMPLE_NETWORKS: Final = tuple(
+    map(ip_network, ("192.0.2.0/24", "198.51.100.0/24", "203.0.113.0/24", "2001:db8::/32"))
+)
 _URL: Final = re.compile(r"(?P<scheme>[^:/]+://)(?:[^/?#]*@)?(?P<host>[^/?#]*)(?P<path>[^?#]*).*", re.DOTALL)
 _NO_SECRET: Final = re.compile(r"/?|/hidden-[0-9a-f]{4}")
-_EXAMPLES: Final = "such as https://nas.example.org/ or 192.168.1.1:53"
+_EXAMPLES: Final = (
+    "such as https://nas.example.org/, 192.168.1.1:22, ping://192.168.1.1 or dns://192.168.1.2/example.org"
+)
 
 
 class InvalidCheck(NamedTuple):
     """Why a check cannot be ordered. `field` is the field of `CheckOrder` to correct."""
 
-    field: Literal["name", "target", "status"]
+    field: Literal["name", "target", "status", "timeout_s", "certificate"]
     message: str
     is_link_local: bool = False
 
 
 class CheckTarget(NamedTuple):
-    """A parsed target. `path` includes the query, and is "" for a TCP check."""
+    """A parsed target. `path` includes the query, and is "" for a TCP check. The page must contain `text`."""
 
     scheme: str
     host: str
     port: int
     path: str = ""
+    text: str = ""
+
+    @property
+    def is_web(self) -> bool:
+        return self.scheme in ("http", "https")
+
+    @property
+    def url(self) -> str:
+        return f"{self.scheme}://{self.host_header}{self.path}"
+
+    @property
+    def question(self) -> tuple[str, str]:
+        """The name and the record type of a DNS query."""
+        name, _, query = self.path[1:].lower().partition("?")
+        return name, query.removeprefix("type=").upper() or "A"
 
     @property
     def host_header(self) -> str:
         return str(self).removesuffix(":443" if self.scheme == "https" else ":80")
 
     def __str__(self) -> str:
-        return f"[{self.host}]:{self.port}" if ":" in self.host else f"{self.host}:{self.port}"
+        host = f"[{self.host}]" if ":" in self.host else self.host
+        return f"{host}:{self.port}" if self.port else host
 
 
 def validate(order: CheckOrder) -> InvalidCheck | None:
-    if len(order.name) > MAX_NAME_LENGTH or not _NAME.fullmatch(order.name):
-        rule = f"1 to {MAX_NAME_LENGTH} letters, digits, spaces or . _ -, and start and end with a letter or digit"
-        return InvalidCheck("name", f"The name must have {rule}")
-    if len(order.target) > MAX_TARGET_LENGTH:
+    if problem := _check_name(order.name):
+        return problem
+    url, text = split_text(order.target)
+    if len(url) > MAX_TARGET_LENGTH:
         return InvalidCheck("target", f"The target must not be longer than {MAX_TARGET_LENGTH} characters")
+    if len(text) > MAX_TEXT_LENGTH or not text.isprintable():
+        return InvalidCheck("target", f"The text must be one line of at most {MAX_TEXT_LENGTH} characters")
     endpoint = parse_target(order.target)
     if isinstance(endpoint, InvalidCheck):
         return endpoint
-    if order.status is not None and endpoint.scheme == "tcp":
-        return InvalidCheck("status", "Only a URL can have an expected status")
+    if order.status is not None and not endpoint.is_web:
+        return InvalidCheck("status", "Only an http(s) URL can have an expected status")
     if order.status is not None and not 200 <= order.status <= 599:
         return InvalidCheck("status", "The expected status must be between 200 and 599")
+    if order.timeout_s is not None and not MIN_TIMEOUT_S <= order.timeout_s <= MAX_TIMEOUT_S:
+        return InvalidCheck("timeout_s", f"The timeout must be between {MIN_TIMEOUT_S:g} and {MAX_TIMEOUT_S:g} seconds")
+    if order.certificate and not _FINGERPRINT.fullmatch(order.certificate):
+        return InvalidCheck("certificate", "The certificate must be a fingerprint of 64 hexadecimal digits")
     return None
 
 
+def _check_name(name: str) -> InvalidCheck | None:
+    """A name may be in any script. The refused characters have a meaning in paths, patterns or messages."""
+    visible = name.replace("\u200c", "").replace("\u200d", "")
+    is_usable = visible.isprintable() and name == name.strip() and set(name).isdisjoint("/*<>`") and name != "(all)"
+    if is_usable and len(name) <= MAX_NAME_LENGTH and any(each.isalnum() for each in name):
+        return None
+    rule = f"1 to {MAX_NAME_LENGTH} characters, with a letter or a digit, and without / * < > or a backtick"
+    return InvalidCheck("name", f"The name must have {rule}")
+
+
+def level_of(order: CheckOrder) -> int:
+    """Return the lowest `Presence.check_level` of an agent that understands all of `order`."""
+    has_option = bool(order.certificate) or order.timeout_s is not None
+    has_kind = order.target.lower().startswith((_TEXT_PREFIX, "dns://", "ping://"))
+    return int(has_option or has_kind or not _LEVEL_0_NAME.fullmatch(order.name))
+
+
+def with_text(url: str, text: str) -> str:
+    """Return the target that requires `text` in the page at `url`, such as text+https://nas/#Sign%20in.
+
+    The text is part of the target, so that no release can drop the text and report the rest of the check as up.
+    """
+    return f"{_TEXT_PREFIX}{url.partition('#')[0]}#{quote(text, safe='', errors='replace')}" if text else url
+
+
+def split_text(target: str) -> tuple[str, str]:
+    """Undo `with_text`."""
+    url, _, text = target.removeprefix(_TEXT_PREFIX).partition("#")
+    return (url, unquote(text)) if target.startswith(_TEXT_PREFIX) and text else (target, "")
+
+
 def parse_target(target: str) -> CheckTarget | InvalidCheck:
-    """Parse an http or https URL, or HOST:PORT. The message never repeats the target, which may hold a password."""
+    """Parse an http(s) URL, a result of `with_text`, HOST:PORT, ping://HOST or dns://SERVER/NAME?type=TYPE.
+
+    The message never repeats the target, which may hold a password.
+    """
     if not (target.isascii() and target.isprintable()) or " " in target or "\\" in target:
         return InvalidCheck("target", "The target must be ASCII without spaces. Percent-encode other characters")
+    target, text = split_text(target)
     is_url = "://" in target
     try:
         url = urlsplit(target if is_url else f"tcp://{target}")
@@ -89,13 +164,27 @@ def parse_target(target: str) -> CheckTarget | InvalidCheck:
         return InvalidCheck("target", f"The target has an invalid host or port. Use a form {_EXAMPLES}")
     if "@" in url.netloc:
         return InvalidCheck("target", "The target must not contain a username or password")
-    has_form = url.scheme in ("http", "https") if is_url else port is not None and url.netloc == target
+    has_form = url.scheme in _PORTS if is_url else port is not None and url.netloc == target
     if not has_form or not host or port == 0:
         return InvalidCheck("target", f"The target must be a URL or host:port, {_EXAMPLES}")
-    if problem := _check_host(host):
-        return problem
     path = f"{url.path or '/'}{'?' if url.query else ''}{url.query}" if is_url else ""
-    return CheckTarget(url.scheme, host, port or (443 if url.scheme == "https" else 80), path)
+    parsed = CheckTarget(url.scheme, host, port or _PORTS[url.scheme], path, text)
+    return _check_host(host) or _check_kind(parsed) or parsed
+
+
+def _check_kind(target: CheckTarget) -> InvalidCheck | None:
+    if target.text and not target.is_web:
+        return InvalidCheck("target", "Only an http(s) URL can have an expected text")
+    if target.scheme == "ping" and (target.port or target.path != "/"):
+        return InvalidCheck("target", "A ping has neither a port nor a path. Use a form such as ping://192.168.1.1")
+    if target.scheme == "dns":
+        name, kind = target.question
+        if len(name) > 253 or not _HOST_NAME.fullmatch(name):
+            message = "A DNS query needs the name to look up. Use a form such as dns://192.168.1.2/example.org"
+            return InvalidCheck("target", message)
+        if kind not in DNS_TYPES:
+            return InvalidCheck("target", f"A DNS query may end with ?type= and one of {', '.join(DNS_TYPES)}")
+    return None
 
 
 def _check_host(host: str) -> InvalidCheck | None:
@@ -108,19 +197,38 @@ def _check_host(host: str) -> InvalidCheck | None:
     if is_link_local(address):
         message = "Link-local and cloud metadata addresses cannot be checked. Use another address of the device"
         return InvalidCheck("target", message, is_link_local=True)
+    if address.is_multicast:
+        return InvalidCheck("target", "A multicast address cannot be checked. Use the address of one device")
     return None
 
 
 def is_link_local(address: IPv4Address | IPv6Address) -> bool:
     """Return whether an address is link-local in any spelling, or belongs to a cloud's metadata service."""
-    if isinstance(address, IPv6Address):
-        if address.scope_id is not None:
-            return True
-        if any(address in network for network in _EMBEDDING):
-            address = IPv4Address(address.packed[-4:])
-        else:
-            address = address.sixtofour or address
+    if isinstance(address, IPv6Address) and address.scope_id is not None:
+        return True
+    address = _unwrapped(address)
     return address.is_link_local or address in _METADATA
+
+
+def is_private(server: IPv4Address | IPv6Address, local: IPv4Address | IPv6Address) -> bool:
+    """Return whether a connection from `local` to `server` stays on the node, in a LAN or in the tailnet.
+
+    The devices of a home have public IPv6 addresses, and the home's networks share at least the first 48 bits.
+    """
+    if server == local or (server.version == 6 and server.packed[:6] == local.packed[:6]):
+        return True
+    server = _unwrapped(server)
+    is_site_local = isinstance(server, IPv6Address) and server.is_site_local
+    return is_site_local or not (server.is_global or any(server in network for network in _EXAMPLE_NETWORKS))
+
+
+def _unwrapped(address: IPv4Address | IPv6Address) -> IPv4Address | IPv6Address:
+    """Return the IPv4 address that an IPv6 address stands for, or else the address itself."""
+    if not isinstance(address, IPv6Address):
+        return address
+    if any(address in network for network in _EMBEDDING):
+        return IPv4Address(address.packed[-4:])
+    return address.sixtofour or address
 
 
 def without_secrets(target: str) -> str:

@@ -142,6 +142,8 @@ class Presence(Payload, frozen=True, kw_only=True):
     kernel: Text = ""
     # Whether the agent runs checks that the controller orders. None if its release is older than 0.9.
     accepts_checks: bool | None = None
+    # The agent's `CHECK_LEVEL`. It runs only checks whose `checks.level_of` is at most this.
+    check_level: Count = 0
     # The node's private IPv4 addresses. They show which node a check's target is on.
     lan: Annotated[tuple[Text, ...], Meta(max_length=8)] = ()
 
@@ -639,28 +641,51 @@ class Repair(Message, frozen=True, kw_only=True):
     carries_nothing: bool = False
 
 
+# Raise this when checks gain a kind or an option, because an older agent would ignore or reject it.
+CHECK_LEVEL: Final = 1
+
+
 class CheckFailure(StrEnum):
     """Why a check has failed. Sent as text, because later releases may add more values."""
 
     REFUSED = "refused"
     RESET = "reset"
+    # The port accepted the connection, and closed it without sending anything.
+    CLOSED = "closed"
     TIMEOUT = "timeout"
     NO_ROUTE = "no-route"
     # The lookup of the name has failed or timed out.
     NO_ADDRESS = "no-address"
     STATUS = "status"
+    NO_TEXT = "no-text"
+    # The name server of a DNS check has replied with an error, or without a record.
+    NO_RECORD = "no-record"
     NOT_HTTP = "not-http"
     NOT_TLS = "not-tls"
     # The certificate is self-signed, has an unknown issuer, or is for another name.
     UNTRUSTED_CERTIFICATE = "untrusted-certificate"
     EXPIRED_CERTIFICATE = "expired-certificate"
+    # The certificate is neither the pinned one nor valid.
+    CHANGED_CERTIFICATE = "changed-certificate"
     # There are too many redirects, or one has an unusable destination.
     BAD_REDIRECT = "bad-redirect"
     # The target, its address or a redirect is link-local, so the agent has not connected to it.
     LINK_LOCAL = "link-local"
     # The order breaks another rule in `checks.py`.
     INVALID = "invalid"
+    # The node may not run this check, so the result says nothing about the service.
+    NOT_ALLOWED = "not-allowed"
     OTHER = "other"
+
+
+class CheckHint(StrEnum):
+    """What else a run has noticed. Sent as text, because later releases may add more values."""
+
+    # The connection opened, but the answer did not come in time.
+    SLOW = "slow"
+    # A trial has passed, but the answer came from another server after a redirect, or is a web server's default page.
+    OTHER_SERVER = "other-server"
+    DEFAULT_PAGE = "default-page"
 
 
 class Service(Message, frozen=True, kw_only=True):
@@ -685,6 +710,10 @@ class Service(Message, frozen=True, kw_only=True):
     # The time until the HTTPS certificate expires, by the node's clock, and its whole period of validity.
     certificate_expires_s: Number | None = None
     certificate_lifetime_s: Number | None = None
+    # The fingerprint of the server's certificate, if the check accepts a self-signed one.
+    certificate: Text = ""
+    # A `CheckHint` value, or "".
+    hint: Text = ""
 
 
 MAX_BROKEN_UNITS: Final = 32
@@ -1198,14 +1227,17 @@ class RestartOrder(Message, frozen=True, kw_only=True):
 class CheckOrder(Message, frozen=True, kw_only=True):
     """A check that the owner has added on the controller. `checks.py` has the rules that it must meet.
 
-    `target` is a URL or HOST:PORT. Without an expected `status`, redirects are followed, and any status below 400
-    passes. With `accept_self_signed`, any certificate passes, but its expiry is still reported.
+    `checks.parse_target` describes the `target`. Without an expected `status`, redirects are followed, and any status
+    below 400 passes. With `accept_self_signed`, the certificate with the fingerprint `certificate` passes too, or any
+    certificate if that is "". Its expiry is still reported.
     """
 
     name: str
     target: str
     accept_self_signed: bool = False
     status: int | None = None
+    certificate: str = ""
+    timeout_s: float | None = None
 
 
 class CheckTrial(Message, frozen=True, kw_only=True):

@@ -11,8 +11,7 @@ from math import inf
 from time import monotonic
 from typing import Final
 
-from vagus_agent.collectors.check_orders import CheckOrders
-from vagus_agent.collectors.services import ServiceChecks
+from vagus_agent.collectors.checks.service import ServiceChecks
 from vagus_agent.core.engine import AgentCore
 from vagus_agent.core.wakeups import Job, TimedJob, Wakeups
 from vagus_agent.failover.saver import StateSaver
@@ -51,7 +50,6 @@ class CoreDriver:
     traffic: TrafficPoller
     ports: PortService
     checks: ServiceChecks
-    check_orders: CheckOrders
     conntrack_flush: ConntrackFlush
     repair: RepairService
     settings: ConfigManager
@@ -137,7 +135,7 @@ class CoreDriver:
     def on_accepted(self, desired: Desired) -> None:
         self.settings.set_fleet_report(desired.report)
         self.repair.on_order(desired.restart_tailscaled)
-        self.check_orders.on_orders(desired.checks, desired.check_trials)
+        self.checks.on_orders(desired.checks, desired.check_trials)
 
     def publish_links(self, changes: Sequence[LinkChange], news: Sequence[LinkMonitor]) -> None:
         self.link_reporter.on_changes(changes, news)

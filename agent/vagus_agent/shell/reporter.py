@@ -15,14 +15,13 @@ from msgspec.structs import replace
 from vagus_agent.access.service import AccessService
 from vagus_agent.cluster.service import ClusterService
 from vagus_agent.collectors.certificates import to_report
-from vagus_agent.collectors.check_orders import CheckOrders
+from vagus_agent.collectors.checks.service import ServiceChecks
 from vagus_agent.collectors.clock import read_clocks
 from vagus_agent.collectors.clock_jumps import ClockJumpDetector
 from vagus_agent.collectors.dns import DnsProbe
 from vagus_agent.collectors.etcd import EtcdProbe
 from vagus_agent.collectors.kubernetes import KubernetesProbe
 from vagus_agent.collectors.platform_names import board_model, os_name
-from vagus_agent.collectors.services import ServiceChecks
 from vagus_agent.collectors.system import SystemProbe, board_hash, machine_hash
 from vagus_agent.collectors.units import UnitProbe
 from vagus_agent.config import METERED_REPORT_FACTOR, Config
@@ -61,7 +60,6 @@ class ReportSources:
     etcd: EtcdProbe | None
     kubernetes: KubernetesProbe
     checks: ServiceChecks
-    check_orders: CheckOrders
     units: UnitProbe
     workloads: WorkloadProbe
     dns: DnsProbe
@@ -85,7 +83,7 @@ class ReportSources:
         return replace(
             base,
             tailscale=self.tailscale.status,
-            services=self.checks.latest() + self.check_orders.latest(),
+            services=self.checks.latest(),
             unwritten=self.saver.write_problem(now),
             cluster_certificates=self.kubernetes.certificates.report(),
             units=self.units.latest,
@@ -221,7 +219,7 @@ class Reporter:
             sources.add_health(due, now),
             boot_id=self._boot_id,
             links=tuple(sources.link_reporter.describe(link, now) for link in self._core.links.all),
-            check_trials=sources.check_orders.trial_results(),
+            check_trials=sources.checks.trial_results(),
             event_seq=self._events.seq,
             dropped_events=self._uplink.dropped_events,
             relayed=sources.wireguard.relayed,

@@ -18,6 +18,7 @@ from vagus_agent.wireguard import peers
 from vagus_protocol import messages
 from vagus_protocol.codec import MAX_PAYLOAD, encode
 from vagus_protocol.messages import (
+    CHECK_LEVEL,
     LAST_WILL,
     Etcd,
     Event,
@@ -89,6 +90,7 @@ def online_presence(
         card=card,
         broker_peer=next((broker.peer for broker in config.mqtt.brokers if broker.peer), ""),
         accepts_checks=config.accept_checks,
+        check_level=CHECK_LEVEL,
         monitor_only=not config.steering.enabled,
         report_interval_s=None if config.steering.enabled else config.report.interval_s,
     )

@@ -2,10 +2,21 @@
 
 from __future__ import annotations
 
+from ipaddress import ip_address
+
 import pytest
 
-from vagus_protocol.checks import CheckTarget, parse_target, revision, validate
-from vagus_protocol.messages import CheckOrder
+from vagus_protocol.checks import (
+    CheckTarget,
+    is_private,
+    level_of,
+    parse_target,
+    revision,
+    split_text,
+    validate,
+    with_text,
+)
+from vagus_protocol.messages import CHECK_LEVEL, CheckOrder
 
 
 @pytest.mark.parametrize(
@@ -58,3 +69,61 @@ def test_expected_status_needs_a_url_and_a_final_status(target: str, status: int
 def test_revision_changes_with_the_definition() -> None:
     orders = [CheckOrder(name="nas", target="https://nas/", accept_self_signed=accept) for accept in (True, False)]
     assert revision(orders[0]) != revision(orders[1])
+
+
+@pytest.mark.parametrize("name", ["Mum's NAS", "Pi-hole (DNS)", "माँ का सर्वर", "خانه\u200cها", "R&D #2 🎬"])
+def test_name_may_be_in_any_script_but_needs_a_newer_agent(name: str) -> None:
+    order = CheckOrder(name=name, target="nas:80")
+    assert (validate(order), level_of(order)) == (None, 1)
+
+
+@pytest.mark.parametrize(
+    ("fields", "level"),
+    [
+        ({"target": "https://nas/#a", "status": 401, "accept_self_signed": True}, 0),
+        ({"target": "ping://nas"}, 1),
+        ({"target": "DNS://[fd00::2]:5353/_ldap._tcp.lan?type=SRV"}, 1),
+        ({"target": with_text("http://nas/", "a#b 100 % ü")}, 1),
+        ({"target": "nas:80", "timeout_s": 30.0}, 1),
+        ({"target": "https://nas/", "certificate": "0" * 64}, 1),
+    ],
+)
+def test_each_kind_and_option_has_its_level(fields: dict, level: int) -> None:
+    order = CheckOrder(name="nas", **fields)
+    assert (validate(order), level_of(order)) == (None, level)
+    assert level <= CHECK_LEVEL
+
+
+def test_text_survives_in_the_target() -> None:
+    assert split_text(with_text("http://nas/?a=b#old", "a#b 100 % ü")) == ("http://nas/?a=b", "a#b 100 % ü")
+
+
+@pytest.mark.parametrize(
+    "fields",
+    [
+        *({"target": each} for each in ("ping://nas:80", "ping://nas/x", "ping://224.0.0.1", "ping://[ff02::1]")),
+        *({"target": each} for each in ("dns://nas", "dns://nas/a..b", "dns://nas/a?type=ANY", "text+http://nas/")),
+        *({"target": with_text("http://nas/", each)} for each in ("a\nb", "a" * 101)),
+        *({"target": with_text(each, "a")} for each in ("nas:80", "ping://nas")),
+        *({"target": "nas:80", "timeout_s": each} for each in (0.0, 31.0, float("nan"))),
+        {"target": "ping://nas", "status": 200},
+        {"target": "https://nas/", "certificate": "abc"},
+    ],
+)
+def test_invalid_kind_or_option_is_refused(fields: dict) -> None:
+    assert validate(CheckOrder(name="nas", **fields)) is not None
+
+
+@pytest.mark.parametrize(
+    ("server", "local", "expected"),
+    [
+        *((each, "192.168.1.3", True) for each in ("127.0.0.1", "10.43.0.1", "192.168.1.1", "100.101.1.2")),
+        *((each, "fd00::3", True) for each in ("::1", "fd7a:115c:a1e0::1", "::ffff:10.0.0.1", "64:ff9b::a00:1")),
+        ("203.0.113.5", "203.0.113.5", True),
+        ("2001:db8:1:2::20", "2001:db8:1:1::3", True),
+        ("2001:db8:2::20", "2001:db8:1:1::3", False),
+        ("203.0.113.5", "192.168.1.3", False),
+    ],
+)
+def test_node_lan_and_tailnet_are_private(server: str, local: str, expected: bool) -> None:
+    assert is_private(ip_address(server), ip_address(local)) == expected

@@ -5,15 +5,18 @@ from __future__ import annotations
 import asyncio
 import ssl
 import subprocess
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from pathlib import Path
+
+# The bytes to send, or a function that returns them for a request.
+Response = bytes | Callable[[bytes], bytes]
 
 
 class CannedServer:
     """A loopback server that replies with `response` and records each client's address and request."""
 
-    def __init__(self, response: bytes) -> None:
+    def __init__(self, response: Response) -> None:
         self.response = response
         self.client_addresses: list[str] = []
         self.requests: list[bytes] = []
@@ -23,12 +26,13 @@ class CannedServer:
         self.client_addresses.append(writer.get_extra_info("peername")[0])
         try:
             if request := await reader.readline():
-                self.requests.append(request + await reader.readline())
-                writer.write(self.response)
+                headers = await reader.readuntil(b"\r\n\r\n") if request.startswith(b"GET ") else b""
+                self.requests.append(request + headers)
+                writer.write(self.response(self.requests[-1]) if callable(self.response) else self.response)
                 await writer.drain()
             if not self.response:
                 await reader.read()
-        except ConnectionError:
+        except (ConnectionError, asyncio.IncompleteReadError):
             pass
         finally:
             writer.close()
@@ -36,7 +40,7 @@ class CannedServer:
 
 @asynccontextmanager
 async def serving(
-    response: bytes = b"", host: str = "127.0.0.1", context: ssl.SSLContext | None = None
+    response: Response = b"", host: str = "127.0.0.1", context: ssl.SSLContext | None = None
 ) -> AsyncIterator[CannedServer]:
     server = CannedServer(response)
     async with await asyncio.start_server(server.serve, host, 0, ssl=context) as listener:

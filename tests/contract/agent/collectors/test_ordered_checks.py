@@ -3,14 +3,11 @@
 from __future__ import annotations
 
 import asyncio
-import socket
 import ssl
 import subprocess
 import sys
-import threading
 from collections.abc import Iterator
 from contextlib import closing
-from ipaddress import ip_address
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
@@ -18,55 +15,18 @@ from typing import Any
 import pytest
 
 from contract.agent.collectors.canned_server import http_response, self_signed, serving
-from vagus_agent.collectors import ordered_checks
-from vagus_agent.collectors.check_orders import CheckOrders
-from vagus_agent.collectors.ordered_request import run_order
+from contract.agent.collectors.check_network import Network, confined_network, redirect, run
+from vagus_agent.collectors.checks import datagrams, scheduler
+from vagus_agent.collectors.checks.service import ServiceChecks
 from vagus_lab.polling import eventually
 from vagus_protocol import checks
 from vagus_protocol.codec import encode
-from vagus_protocol.messages import CheckFailure, CheckOrder, CheckTrial, Service
-
-
-class Network:
-    """Answers lookups from `names`, and records each connection. Only those to loopback are really opened."""
-
-    def __init__(self) -> None:
-        self.names: dict[str, list[str]] = {}
-        self.lookups: list[str] = []
-        self.connections: list[str] = []
-        self.dns_works = threading.Event()
-        self.dns_works.set()
-        self._open = asyncio.open_connection
-
-    def getaddrinfo(self, host: bytes, *_: Any, **__: Any) -> list[Any]:
-        self.lookups.append(host.decode())
-        self.dns_works.wait(30)
-        if host.decode() not in self.names:
-            raise socket.gaierror(socket.EAI_NONAME, "Name or service not known")
-        return [(0, 0, 0, "", (address, 0)) for address in self.names[host.decode()]]
-
-    async def open_connection(self, host: str, port: int, **options: Any) -> Any:
-        self.connections.append(host)
-        if not ip_address(host).is_loopback:
-            raise ConnectionRefusedError
-        return await self._open(host, port, **options)
+from vagus_protocol.messages import CheckFailure, CheckHint, CheckOrder, CheckTrial
 
 
 @pytest.fixture(autouse=True)
 def network(monkeypatch: pytest.MonkeyPatch) -> Iterator[Network]:
-    network = Network()
-    monkeypatch.setattr(socket, "getaddrinfo", network.getaddrinfo)
-    monkeypatch.setattr(asyncio, "open_connection", network.open_connection)
-    yield network
-    network.dns_works.set()
-
-
-async def run(target: str, timeout_s: float = 10.0, **fields: Any) -> Service:
-    return await run_order(CheckOrder(name="web", target=target, **fields), "id", timeout_s)
-
-
-def redirect(location: str) -> bytes:
-    return http_response(f"302 Found\r\nLocation: {location}")
+    yield from confined_network(monkeypatch)
 
 
 def test_check_follows_redirects_and_returns_no_content(network: Network) -> None:
@@ -82,7 +42,8 @@ def test_check_follows_redirects_and_returns_no_content(network: Network) -> Non
             assert result.reason == f"the redirect target of 127.0.0.1:{first.port} returned 401"
             assert (result.failure, result.status) == (CheckFailure.STATUS, 401)
             assert b"secret" not in encode(result).lower()
-            assert last.requests == [f"GET /log%20in HTTP/1.1\r\nHost: secret.test:{last.port}\r\n".encode()]
+            assert last.requests[0].startswith(b"GET /log%20in HTTP/1.1\r\n")
+            assert f"\r\nHost: secret.test:{last.port}\r\n".encode() in last.requests[0]
             assert (network.lookups, network.connections) == (["secret.test"], ["127.0.0.1", "::1", "127.0.0.1"])
             assert (await run(url, status=401)).ok
             assert (await run(url, status=302)).ok
@@ -96,11 +57,20 @@ def test_check_follows_redirects_and_returns_no_content(network: Network) -> Non
     "host",
     ["169.254.1.1", "[fe80::1]", "[::ffff:a9fe:101]", "0xa9fe0101", "169.254.257", "v4.test", "v6.test", "mapped.test"],
 )
-def test_link_local_target_is_refused_before_any_connection(network: Network, host: str) -> None:
+def test_link_local_target_is_refused_before_any_connection(
+    network: Network, host: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def record(*arguments: Any) -> None:
+        network.connections.append(str(arguments[-1]))
+
+    monkeypatch.setattr(datagrams, "_ping", record)
+    monkeypatch.setattr(datagrams, "_query", record)
     network.names = {"v4.test": ["169.254.1.1"], "v6.test": ["fe80::1%1"], "mapped.test": ["::ffff:169.254.1.1"]}
 
     async def main() -> None:
         assert (await run(f"{host}:80")).failure in (CheckFailure.LINK_LOCAL, CheckFailure.INVALID)
+        for target in (f"ping://{host}", f"dns://{host}/example.org", checks.with_text(f"http://{host}/", "x")):
+            assert (await run(target)).failure in (CheckFailure.LINK_LOCAL, CheckFailure.INVALID)
         async with serving(redirect(f"//{host}/")) as server:
             result = await run(f"http://127.0.0.1:{server.port}/")
         assert result.failure in (CheckFailure.LINK_LOCAL, CheckFailure.BAD_REDIRECT)
@@ -115,7 +85,7 @@ def test_link_local_target_is_refused_before_any_connection(network: Network, ho
         (redirect("/again"), CheckFailure.BAD_REDIRECT, checks.MAX_REDIRECTS + 1),
         (redirect("mailto:25"), CheckFailure.BAD_REDIRECT, 1),
         (redirect("http://[broken"), CheckFailure.BAD_REDIRECT, 1),
-        (b"HTTP/1.1 200 OK\r\n" + b"X: y\r\n" * 20_000, CheckFailure.NOT_HTTP, 1),
+        (b"HTTP/1.1 200 OK\r\n" + b"X: y\r\n" * 60_000 + b"\r\n", CheckFailure.NOT_HTTP, 1),
         (b"HTTP/1.1 100 Continue\r\n\r\n" * 50 + http_response("200 OK"), CheckFailure.NOT_HTTP, 1),
     ],
     ids=["loop", "scheme", "malformed", "headers", "informational"],
@@ -138,17 +108,20 @@ def test_server_that_drips_its_response_cannot_extend_the_timeout() -> None:
 
     async def main() -> None:
         async with await asyncio.start_server(drip, "127.0.0.1", 0) as server:
-            result = await run(f"http://127.0.0.1:{server.sockets[0].getsockname()[1]}/", 0.3)
-        assert result.failure == CheckFailure.TIMEOUT
+            result = await run(f"http://127.0.0.1:{server.sockets[0].getsockname()[1]}/", timeout_s=1.0)
+        assert (result.failure, result.hint) == (CheckFailure.TIMEOUT, CheckHint.SLOW)
 
     asyncio.run(main())
 
 
-def test_hanging_lookups_time_out_and_use_a_bounded_number_of_threads(network: Network) -> None:
+def test_hanging_lookups_time_out_and_use_a_bounded_number_of_threads(
+    network: Network, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(checks, "LOOKUPS_S", 0.4)
     network.dns_works.clear()
 
     async def main() -> None:
-        results = await asyncio.gather(*(run(f"host{number // 2}.test:80", 0.4) for number in range(64)))
+        results = await asyncio.gather(*(run(f"host{number // 2}.test:80") for number in range(64)))
         assert {each.failure for each in results} == {CheckFailure.NO_ADDRESS}
         await eventually(lambda: len(network.lookups) >= 16)
         assert len(network.lookups) == len(set(network.lookups)) == 16
@@ -173,11 +146,11 @@ def test_self_signed_certificate_passes_only_if_accepted_and_its_expiry_is_repor
 
 
 def settings(folder: Path, *, accepts: bool = True) -> Any:
-    return SimpleNamespace(state_dir=str(folder), accept_checks=accepts)
+    return SimpleNamespace(state_dir=str(folder), accept_checks=accepts, checks=())
 
 
-async def started(folder: Path, *, accepts: bool = True) -> CheckOrders:
-    orders = CheckOrders(settings(folder, accepts=accepts), "session", lambda *_: None, lambda: None)
+async def started(folder: Path, *, accepts: bool = True) -> ServiceChecks:
+    orders = ServiceChecks(settings(folder, accepts=accepts), "session", lambda *_: None, lambda: None)
     await orders.start()
     return orders
 
@@ -221,7 +194,7 @@ def test_trial_runs_once_and_only_in_the_agent_process_that_it_names(tmp_path: P
 
 
 def test_agent_limits_the_number_and_rate_of_checks(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(ordered_checks, "_GAP_S", 0.01)
+    monkeypatch.setattr(scheduler, "_GAP_S", 0.01)
     many = tuple(CheckOrder(name=f"web {number}", target="invalid") for number in range(100))
 
     async def main() -> None:
@@ -238,12 +211,14 @@ def test_node_without_checks_imports_and_starts_nothing(tmp_path: Path) -> None:
     program = """
 import asyncio, sys, types
 import vagus_agent.daemon
-from vagus_agent.collectors.check_orders import CheckOrders
+from vagus_agent.collectors.checks.service import ServiceChecks
 async def main():
-    orders = CheckOrders(types.SimpleNamespace(state_dir=sys.argv[1], accept_checks=True), "s", print, print)
+    config = types.SimpleNamespace(state_dir=sys.argv[1], accept_checks=True, checks=())
+    orders = ServiceChecks(config, "s", print, print)
     await orders.start()
     orders.on_orders((), ())
-    print(len(asyncio.all_tasks()), [name for name in sys.modules if ".ordered_" in name or "protocol.checks" in name])
+    needless = ("vagus_protocol.checks", "vagus_agent.collectors.checks.run")
+    print(len(asyncio.all_tasks()), [name for name in needless if name in sys.modules])
 asyncio.run(main())
 """
     output = subprocess.run([sys.executable, "-c", program, tmp_path], capture_output=True, text=True, check=True)

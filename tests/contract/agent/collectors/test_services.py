@@ -7,13 +7,16 @@ import ssl
 from collections.abc import Sequence
 from ipaddress import ip_address
 from pathlib import Path
+from types import SimpleNamespace
+from typing import Any
 
 import pytest
 
 import wording
 from contract.agent.collectors.canned_server import http_response, self_signed, serving
-from vagus_agent.collectors.services import ServiceChecks, run_check
-from vagus_agent.config import Address, CheckConfig
+from vagus_agent.collectors.checks.configured import run_configured
+from vagus_agent.collectors.checks.service import ServiceChecks
+from vagus_agent.config import Address, CheckConfig, Peer
 from vagus_lab.polling import DEFAULT_TIMEOUT_S, eventually
 from vagus_lab.ports import free_port
 from vagus_protocol.messages import Service
@@ -21,12 +24,23 @@ from vagus_protocol.messages import Service
 # The node's own addresses, which checks must connect from. The kernel would never choose 127.0.0.9 as a source by
 # itself, so seeing it proves that the check chose it.
 SERVICE_ADDRESSES: tuple[Address, ...] = (ip_address("127.0.0.9"), ip_address("::1"))
+PEER = Peer(name="pi-2", addresses=(ip_address("127.0.0.1"), ip_address("::1")))
+
+
+def settings(*checks: CheckConfig, source: Sequence[Address] = SERVICE_ADDRESSES, folder: Path = Path()) -> Any:
+    return SimpleNamespace(state_dir=str(folder), accept_checks=True, checks=checks, addresses=source, peers=(PEER,))
+
+
+async def started(folder: Path, *checks: CheckConfig, on_change: Any = lambda *_: None) -> ServiceChecks:
+    service = ServiceChecks(settings(*checks, folder=folder), "session", on_change, lambda: None)
+    await service.start()
+    return service
 
 
 async def check_service(
     source: Sequence[Address] = SERVICE_ADDRESSES, *, timeout_s: float = DEFAULT_TIMEOUT_S, **fields: object
 ) -> Service:
-    return await run_check(CheckConfig(name="web", timeout_s=timeout_s, **fields), source)  # type: ignore[arg-type]
+    return await run_configured(CheckConfig(name="web", timeout_s=timeout_s, **fields), settings(source=source))
 
 
 @pytest.mark.parametrize(("host", "text", "own"), [("127.0.0.1", "127.0.0.1", "127.0.0.9"), ("::1", "[::1]", "::1")])
@@ -43,13 +57,22 @@ def test_tcp_check_connects_from_the_nodes_address_of_the_same_ip_version(host: 
     asyncio.run(main())
 
 
+def test_target_outside_the_fleet_is_not_checked_from_the_service_address() -> None:
+    async def main() -> None:
+        async with serving(http_response("200 OK"), host="127.0.0.5") as router:
+            assert (await check_service(http=f"http://127.0.0.5:{router.port}/")).ok
+        assert router.client_addresses == ["127.0.0.1"]
+
+    asyncio.run(main())
+
+
 def test_http_check_compares_response_status_with_expected_status() -> None:
     async def main() -> None:
         async with serving(http_response("200 OK")) as server:
             address = f"127.0.0.1:{server.port}"
             passed = await check_service(http=f"http://{address}/healthz?deep=1")
             assert (passed.ok, passed.target) == (True, f"http://{address}/hidden-15a9")
-            assert server.requests[0] == f"GET /healthz?deep=1 HTTP/1.1\r\nHost: {address}\r\n".encode()
+            assert server.requests[0].startswith(b"GET /healthz?deep=1 HTTP/1.1\r\n")
             assert server.client_addresses == ["127.0.0.9"]
             wrong = await check_service(http=f"http://{address}", status=204)
             assert (wrong.ok, wrong.reason) == (False, f"{address} returned 200, expected 204")
@@ -78,11 +101,7 @@ def test_failed_checks_give_descriptive_reasons() -> None:
     async def main() -> None:
         port = free_port()
         assert (await check_service(tcp=f"127.0.0.1:{port}")).reason == f"127.0.0.1:{port} refused the connection"
-        assert (
-            "no IPv6 service address"
-            in (await check_service(tcp=f"[fd00::1]:{port}", source=SERVICE_ADDRESSES[:1])).reason
-        )
-        foreign = await check_service(tcp="192.0.2.1:9", source=[ip_address("192.0.2.99")])
+        foreign = await check_service(tcp=f"127.0.0.1:{port}", source=[ip_address("192.0.2.99")])
         assert f"service address {wording.ADDRESS_MISSING}" in foreign.reason
         async with serving() as silent:
             reason = (await check_service(http=f"http://127.0.0.1:{silent.port}/", timeout_s=0.5)).reason
@@ -111,21 +130,18 @@ def test_https_check_verifies_the_certificate_against_ca_file(tmp_path: Path) ->
     asyncio.run(main())
 
 
-def test_hanging_service_check_does_not_delay_the_other_checks() -> None:
+def test_hanging_service_check_does_not_delay_the_other_checks(tmp_path: Path) -> None:
     async def main() -> None:
         changes: list[tuple[str, bool]] = []
         async with serving(http_response("200 OK")) as web, serving() as silent:
-            checks = ServiceChecks(
-                (
-                    CheckConfig(name="web", http=f"http://127.0.0.1:{web.port}/", interval_s=0.05),
-                    CheckConfig(name="hung", http=f"http://127.0.0.1:{silent.port}/", interval_s=0.05, timeout_s=0.3),
-                    CheckConfig(name="later", tcp=f"127.0.0.1:{web.port}", interval_s=3600.0),
-                ),
-                SERVICE_ADDRESSES,
-                lambda name, service: changes.append((name, service.ok)),
+            checks = await started(
+                tmp_path,
+                CheckConfig(name="web", http=f"http://127.0.0.1:{web.port}/", interval_s=0.05),
+                CheckConfig(name="hung", http=f"http://127.0.0.1:{silent.port}/", interval_s=0.05, timeout_s=0.3),
+                CheckConfig(name="later", tcp=f"127.0.0.1:{web.port}", interval_s=3600.0),
+                on_change=lambda name, service: changes.append((name, service.ok)),
             )
             assert checks.latest() == ()
-            api_server = asyncio.create_task(checks.run())
             await eventually(lambda: len(web.client_addresses) > 3 and len(checks.latest()) == 2)
             assert [(service.name, service.ok) for service in checks.latest()] == [("web", True), ("hung", False)]
             assert changes == [("hung", False)], "a service that is healthy from the start must cause no event"
@@ -134,26 +150,24 @@ def test_hanging_service_check_does_not_delay_the_other_checks() -> None:
             web.response = http_response("200 OK")
             await eventually(lambda: ("web", True) in changes)
             assert changes.count(("hung", False)) == 1
-            api_server.cancel()
-            with pytest.raises(asyncio.CancelledError):
-                await api_server
-        assert not [task for task in asyncio.all_tasks() if "ServiceChecks" in repr(task)]
+            checks.reconfigure(settings())
+            await eventually(lambda: not [task for task in asyncio.all_tasks() if "CheckScheduler" in repr(task)])
+            assert checks.latest() == ()
 
     asyncio.run(main())
 
 
-def test_only_service_checks_that_start_failing_after_a_move_count_against_the_move() -> None:
+def test_only_service_checks_that_start_failing_after_a_move_count_against_the_move(tmp_path: Path) -> None:
     async def main() -> None:
         results: list[tuple[str, ...]] = []
         async with serving(http_response("200 OK")) as web, serving(http_response("500 Oops")) as broken:
-            checks = ServiceChecks(
-                (
-                    CheckConfig(name="web", http=f"http://127.0.0.1:{web.port}/", peer="pi-2", interval_s=3600.0),
-                    CheckConfig(name="broken", http=f"http://127.0.0.1:{broken.port}/", peer="pi-2", interval_s=3600.0),
-                    CheckConfig(name="other", tcp=f"127.0.0.1:{free_port()}", peer="pi-3", interval_s=3600.0),
-                ),
-                SERVICE_ADDRESSES,
+            checks = await started(
+                tmp_path,
+                CheckConfig(name="web", http=f"http://127.0.0.1:{web.port}/", peer="pi-2", interval_s=3600.0),
+                CheckConfig(name="broken", http=f"http://127.0.0.1:{broken.port}/", peer="pi-2", interval_s=3600.0),
+                CheckConfig(name="other", tcp=f"127.0.0.1:{free_port()}", peer="pi-3", interval_s=3600.0),
             )
+            await eventually(checks.latest)
             checks.verify("pi-2", results.append)
             await eventually(lambda: results == [()])
             assert {service.name: service.ok for service in checks.latest()} == {"web": True, "broken": False}
@@ -178,14 +192,5 @@ def test_only_service_checks_that_start_failing_after_a_move_count_against_the_m
             web.response = broken.response = http_response("500 Oops")
             checks.verify("pi-2", results.append, closed_ports=[web.port])
             await eventually(lambda: results[4:] == [("broken",)])
-
-    asyncio.run(main())
-
-
-def test_checker_without_any_checks_keeps_running_until_it_is_cancelled() -> None:
-    async def main() -> None:
-        with pytest.raises(TimeoutError):
-            async with asyncio.timeout(0.05):
-                await ServiceChecks((), SERVICE_ADDRESSES).run()
 
     asyncio.run(main())

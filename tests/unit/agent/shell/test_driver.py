@@ -47,7 +47,6 @@ class DriverHarness:
             saver=self,
             uplink=self,
             repair=Mock(),
-            check_orders=Mock(),
             jobs=defaultdict(Mock),
             timed_jobs={},
             **{name: Mock() for name in others},

@@ -1,0 +1,105 @@
+"""Decides whether a check accepts a server's certificate, and notes when the certificate expires."""
+
+from __future__ import annotations
+
+import functools
+import hashlib
+import ssl
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from dataclasses import dataclass
+from typing import Any, Final
+
+from vagus_agent.collectors.checks.run import CheckFailed, CheckRun, Streams
+from vagus_agent.collectors.clock import read_clocks
+from vagus_protocol.checks import CheckTarget
+from vagus_protocol.messages import CheckFailure
+from vagus_runtime import certificates, tls
+from vagus_runtime.text import UnusableFile
+
+# OpenSSL's SSL_OP_LEGACY_SERVER_CONNECT, which Python names only since 3.12.
+_LEGACY_SERVER_CONNECT: Final = 0x4
+# A CA's certificate with at most this lifetime is renewed by a program: Caddy does so twice a day.
+_RENEWED_WITHIN_S: Final = 100 * 86_400
+
+
+@dataclass(slots=True)
+class CertificateRule:
+    """Which certificates one run accepts. `pin` is the `fingerprint` that the first TLS server must have, or ""."""
+
+    ca_file: str = ""
+    accepts_untrusted: bool = False
+    pin: str = ""
+    # Only this server's certificate is watched and pinned, because a redirect may lead to somebody else's server.
+    _first: str = ""
+
+    @asynccontextmanager
+    async def connection(self, target: CheckTarget, run: CheckRun) -> AsyncIterator[Streams]:
+        """Connect to an https target. Nothing is sent to a server whose certificate is not accepted."""
+        self._first = self._first or str(target)
+        is_watched = self._first == str(target)
+        if self.accepts_untrusted:
+            async with run.connection(target, _unverified_context()) as streams:
+                if is_watched:
+                    run.note(certificate=fingerprint(streams[1].get_extra_info("ssl_object")))
+                if not is_watched or self.pin in ("", run.result.certificate):
+                    yield _noting_expiry(streams, run) if is_watched else streams
+                    return
+        # A pinned certificate may be replaced with a valid one.
+        try:
+            async with run.connection(target, _verifying_context(self.ca_file)) as streams:
+                yield _noting_expiry(streams, run) if is_watched else streams
+        except ssl.SSLCertVerificationError:
+            if not self.accepts_untrusted:
+                raise
+            reason = f"{run.where} has another certificate than the one that was accepted"
+            raise CheckFailed(CheckFailure.CHANGED_CERTIFICATE, reason) from None
+
+
+def _noting_expiry(streams: Streams, run: CheckRun) -> Streams:
+    if period := certificates.validity(streams[1].get_extra_info("ssl_object")):
+        begins, ends = period
+        run.note(certificate_expires_s=round(ends - read_clocks()[0]), certificate_lifetime_s=ends - begins)
+    return streams
+
+
+def fingerprint(session: Any) -> str:
+    """Return the SHA-256 of the server's certificate.
+
+    A certificate that a CA renews automatically is identified by its issuer and its names, so that a renewal is no
+    change.
+    """
+    data = session.getpeercert(binary_form=True) or b""
+    begins, ends = certificates.validity(session) or (0.0, float("inf"))
+    if ends - begins <= _RENEWED_WITHIN_S:
+        # `get_unverified_chain` is public only in Python 3.13 and later.
+        fields = session._sslobj.get_unverified_chain()[0].get_info()
+        if fields["issuer"] != fields["subject"]:
+            issuer = dict(pair for part in fields["issuer"] for pair in part)
+            authority = issuer.get("organizationName") or issuer.get("commonName")
+            data = repr((authority, fields["subject"], sorted(fields.get("subjectAltName", ())))).encode()
+    return hashlib.sha256(data).hexdigest()
+
+
+@functools.cache
+def _unverified_context() -> ssl.SSLContext:
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+    return _with_old_protocols(context)
+
+
+@functools.cache
+def _verifying_context(ca_file: str) -> ssl.SSLContext:
+    """The context is cached, because loading the system's CA certificates takes about 10 ms."""
+    try:
+        return _with_old_protocols(tls.context(ca_file))
+    except UnusableFile as error:
+        raise CheckFailed(CheckFailure.INVALID, f"ca_file: {error}") from None
+
+
+def _with_old_protocols(context: ssl.SSLContext) -> ssl.SSLContext:
+    """Printers and routers keep the TLS that they were sold with. A newer server still gets the newest version."""
+    context.minimum_version = ssl.TLSVersion.MINIMUM_SUPPORTED
+    context.set_ciphers("DEFAULT:!aNULL:!eNULL:@SECLEVEL=0")
+    context.options |= _LEGACY_SERVER_CONNECT
+    return context

@@ -1,0 +1,328 @@
+"""Tests that a check is up exactly when its service works, against servers on loopback."""
+
+from __future__ import annotations
+
+import asyncio
+import datetime
+import gzip
+import socket
+import ssl
+import struct
+import warnings
+from collections.abc import AsyncIterator, Iterator
+from contextlib import asynccontextmanager, closing
+from ipaddress import ip_address
+from pathlib import Path
+from typing import Any
+
+import pytest
+from cryptography import x509
+from cryptography.hazmat.primitives import hashes, serialization
+from cryptography.hazmat.primitives.asymmetric import ec
+
+from contract.agent.collectors.canned_server import http_response, serving
+from contract.agent.collectors.check_network import Network, confined_network, redirect, run
+from vagus_agent.collectors.checks import page, tls
+from vagus_protocol import checks
+from vagus_protocol.codec import encode
+from vagus_protocol.messages import CheckFailure, CheckHint, Service
+
+OK = b"HTTP/1.1 200 OK\r\n"
+
+
+@pytest.fixture(autouse=True)
+def network(monkeypatch: pytest.MonkeyPatch) -> Iterator[Network]:
+    yield from confined_network(monkeypatch)
+
+
+@pytest.fixture(autouse=True)
+def consent(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
+    (file := tmp_path / "consent").touch()
+    monkeypatch.setattr(page, "CONSENT_FILE", str(file))
+    return file
+
+
+def fetch(response: Any, text: str = "", **fields: Any) -> Service:
+    async def main() -> Service:
+        async with serving(response) as server:
+            return await run(checks.with_text(f"http://127.0.0.1:{server.port}/", text), **fields)
+
+    return asyncio.run(main())
+
+
+@asynccontextmanager
+async def listening(talk: Any) -> AsyncIterator[str]:
+    async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        with closing(writer):
+            await talk(reader, writer)
+
+    async with await asyncio.start_server(serve, "127.0.0.1", 0) as server:
+        yield f"127.0.0.1:{server.sockets[0].getsockname()[1]}"
+
+
+def login(request: bytes) -> bytes:
+    if b"\r\nCookie: session=1\r\n" in request:
+        return http_response("200 OK")
+    return redirect("/\r\nSet-Cookie: session=1; Path=/; HttpOnly")
+
+
+SLOPPY = {
+    "HTTP 1.0": b"HTTP/1.0 200 OK\r\n\r\n",
+    "LF": b"HTTP/1.1 200 OK\nContent-Type: text/html\n\n",
+    "mixed line ends": OK + b"Content-Type: text/html\n\n",
+    "no reason": b"HTTP/1.1 200\r\n\r\n",
+    "one long header": OK + b"Content-Security-Policy: " + b"a" * 100_000 + b"\r\n\r\n",
+    "many headers": OK + b"Link: </a.css>\r\n" * 500 + b"\r\n",
+    "early hints": b"HTTP/1.1 103 Early Hints\r\nLink: </a.css>\r\n\r\n" + OK + b"\r\n",
+    "bad line before a redirect": lambda request: (
+        b"HTTP/1.1 302 Found\r\nX Cache : no\r\nLocation: /in\r\n\r\n" if b"GET / " in request else OK + b"\r\n"
+    ),
+    "only for HTML": lambda request: http_response("200 OK" if b"Accept: text/html" in request else "404 No"),
+    "cookie": login,
+}
+
+
+@pytest.mark.parametrize("response", SLOPPY.values(), ids=SLOPPY)
+def test_server_that_a_browser_reads_is_up(response: Any) -> None:
+    result = fetch(response)
+    assert (result.reason, result.status) == ("", 200)
+
+
+def test_cookie_is_not_sent_to_another_host(network: Network) -> None:
+    network.names["other.test"] = ["127.0.0.1"]
+
+    async def main() -> None:
+        async with (
+            serving(http_response("200 OK")) as other,
+            serving(redirect(f"http://other.test:{other.port}/\r\nSet-Cookie: session=1")) as first,
+        ):
+            assert (await run(f"http://127.0.0.1:{first.port}/")).ok
+            assert b"session" not in other.requests[0]
+
+    asyncio.run(main())
+
+
+def test_slow_lookup_counts_neither_against_the_timeout_nor_as_response_time(network: Network) -> None:
+    network.names["photos.test"] = ["127.0.0.1"]
+    network.dns_works.clear()
+
+    async def main() -> None:
+        asyncio.get_running_loop().call_later(2.5, network.dns_works.set)
+        async with serving(login) as server:
+            result = await run(f"http://photos.test:{server.port}/", timeout_s=2.0)
+        assert (result.ok, network.lookups) == (True, ["photos.test"])
+        assert result.latency_s < 2.0
+
+    asyncio.run(main())
+
+
+def test_trial_notices_an_answer_that_is_not_from_the_service(network: Network) -> None:
+    network.names = {name: ["127.0.0.1"] for name in ("app.test", "auth.test")}
+
+    async def main() -> None:
+        async with serving(OK + b"\r\nSign in") as portal, serving() as app:
+            url = f"http://app.test:{app.port}/"
+            app.response = redirect(f"http://auth.test:{portal.port}/")
+            assert (await run(url, is_trial=True)).hint == CheckHint.OTHER_SERVER
+            assert (await run(checks.with_text(url, "Sonarr"))).failure == CheckFailure.NO_TEXT
+            app.response = OK + b"\r\n<html><head>\n<title>Welcome to nginx!</title>"
+            assert (await run(url, is_trial=True)).hint == CheckHint.DEFAULT_PAGE
+            app.response = login
+            assert (await run(url, is_trial=True)).hint == ""
+
+    asyncio.run(main())
+
+
+# --- texts -----------------------------------------------------------------------------------------------------------
+
+PAGES = {
+    "plain": OK + "\r\n<h1>Mum's Küche</h1>".encode(),
+    "split over chunks": OK + "Transfer-Encoding: chunked\r\n\r\n4\r\nMum'\r\n8\r\ns Küche\r\n0\r\n\r\n".encode(),
+    "Latin 1": OK + "Content-Type: text/html; charset=iso-8859-1\r\n\r\nMum's Küche".encode("latin-1"),
+    "unknown charset": OK + "Content-Type: text/html; charset=\0x\r\n\r\nMum's Küche".encode(),
+    "entities": OK + b"\r\nMum&#39;s K&uuml;che",
+    "gzip": OK + b"Content-Encoding: gzip\r\n\r\n" + gzip.compress("Mum's Küche".encode()),
+    "late": OK + b"\r\n" + b" " * 400_000 + "Mum's Küche".encode(),
+}
+
+
+@pytest.mark.parametrize("response", PAGES.values(), ids=PAGES)
+def test_text_must_be_in_the_page_and_stays_out_of_the_result(response: bytes) -> None:
+    assert fetch(response, "Mum's Küche").ok
+    missing = fetch(response, "Dad's")
+    assert missing.failure == CheckFailure.NO_TEXT
+    assert not any(word in encode(missing) for word in (b"Mum", b"Dad"))
+
+
+@pytest.mark.parametrize(
+    "response",
+    [
+        OK + b"X-Name: Photos\r\n\r\n",
+        OK + b"\r\n" + b" " * checks.MAX_BODY_BYTES + b"Photos",
+        OK + b"Content-Encoding: gzip\r\n\r\n" + gzip.compress(b" " * 20_000_000 + b"Photos"),
+        OK + b"Transfer-Encoding: chunked\r\n\r\n" + b"1\r\n \r\n" * 50_000 + b"6\r\nPhotos\r\n0\r\n\r\n",
+        OK + b"Transfer-Encoding: chunked\r\n\r\nPhotos\r\n",
+    ],
+    ids=["header", "too late", "compressed", "tiny chunks", "broken chunk"],
+)
+def test_text_is_searched_only_in_a_bounded_body(response: bytes) -> None:
+    assert fetch(response, "Photos").failure == CheckFailure.NO_TEXT
+
+
+@pytest.mark.parametrize(
+    ("response", "failure"),
+    [
+        (OK + b"\r\nPhotos", ""),
+        (OK + b"Content-Length: 2\r\n\r\nno", CheckFailure.NO_TEXT),
+        (OK + b"Transfer-Encoding: chunked\r\n\r\n2\r\nno\r\n0\r\n\r\n", CheckFailure.NO_TEXT),
+        (OK + b"Content-Length: 9\r\n\r\nno", CheckFailure.TIMEOUT),
+    ],
+)
+def test_text_check_does_not_wait_for_the_server_to_close(response: bytes, failure: str) -> None:
+    async def keep_open(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        writer.write(response)
+        await reader.read()
+
+    async def main() -> None:
+        async with listening(keep_open) as address:
+            result = await run(checks.with_text(f"http://{address}/", "Photos"), timeout_s=2.0)
+        assert result.failure == failure
+
+    asyncio.run(main())
+
+
+def test_private_page_reveals_nothing_without_the_nodes_consent(consent: Path) -> None:
+    consent.unlink()
+    results = [fetch(OK + b"\r\nsecret", text) for text in ("secret", "other")]
+    assert results[0] == results[1]
+    assert results[0].failure == CheckFailure.NOT_ALLOWED
+    assert checks.CONSENT_COMMAND in results[0].reason
+
+
+# --- ports -----------------------------------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize(("greeting", "failure"), [(b"", CheckFailure.CLOSED), (b"220 ready\r\n", "")])
+def test_port_that_closes_without_a_word_is_down(greeting: bytes, failure: str) -> None:
+    async def greet(_reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        writer.write(greeting)
+
+    async def main() -> None:
+        async with listening(greet) as address:
+            assert (await run(address)).failure == failure
+
+    asyncio.run(main())
+
+
+def test_port_check_ends_the_handshake_of_mysql() -> None:
+    received: list[tuple[int, bytes]] = []
+
+    async def database(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        for sequence, payload in ((0, b"\x0a5.5.5-10.11.6-MariaDB\0\1\0\0\0"), (2, b"\xfeclient_ed25519\0")):
+            writer.write(struct.pack("<HxB", len(payload), sequence) + payload)
+            length, number = struct.unpack("<HxB", await reader.readexactly(4))
+            received.append((number, (await reader.readexactly(length))[32:]))
+        writer.write(b"\3\0\0\4\xff\x15\x04")
+
+    async def main() -> None:
+        async with listening(database) as address:
+            assert (await run(address)).ok
+
+    asyncio.run(main())
+    assert received == [(1, b"vagus-check\0\0mysql_native_password\0"), (3, b"")]
+
+
+# --- certificates ----------------------------------------------------------------------------------------------------
+
+
+def server_context(folder: Path, issuer: str = "nas", days: int = 2) -> ssl.SSLContext:
+    """Return a context with a new certificate for 127.0.0.1, which is self-signed unless it names an `issuer`."""
+    key, now = ec.generate_private_key(ec.SECP256R1()), datetime.datetime.now(datetime.UTC)
+    names = (x509.Name([x509.NameAttribute(x509.NameOID.COMMON_NAME, name)]) for name in (issuer, "nas"))
+    period = now - datetime.timedelta(hours=1), now + datetime.timedelta(days=days)
+    builder = x509.CertificateBuilder(*names, key.public_key(), x509.random_serial_number(), *period)
+    builder = builder.add_extension(x509.SubjectAlternativeName([x509.IPAddress(ip_address("127.0.0.1"))]), False)
+    pem, file = serialization.Encoding.PEM, folder / "server.pem"
+    private = key.private_bytes(pem, serialization.PrivateFormat.PKCS8, serialization.NoEncryption())
+    file.write_bytes(builder.sign(key, hashes.SHA256()).public_bytes(pem) + private)
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    context.load_cert_chain(file)
+    return context
+
+
+async def visit(context: ssl.SSLContext, pin: str = "") -> tuple[Service, list[bytes]]:
+    async with serving(http_response("200 OK"), context=context) as server:
+        result = await run(f"https://127.0.0.1:{server.port}/token", accept_self_signed=True, certificate=pin)
+        return result, server.requests
+
+
+@pytest.mark.parametrize(
+    ("before", "after", "is_same"),
+    [
+        ({}, {}, False),
+        ({"issuer": "Caddy"}, {"issuer": "Caddy"}, True),
+        ({"issuer": "Caddy"}, {"issuer": "Other"}, False),
+        ({"issuer": "Proxmox", "days": 730}, {"issuer": "Proxmox", "days": 730}, False),
+    ],
+    ids=["self-signed", "renewed automatically", "other issuer", "long-lived"],
+)
+def test_server_with_another_certificate_is_down_and_gets_no_request(
+    tmp_path: Path, before: dict[str, Any], after: dict[str, Any], is_same: bool
+) -> None:
+    async def main() -> None:
+        accepted = server_context(tmp_path, **before)
+        pin = (await visit(accepted))[0].certificate
+        assert (await visit(accepted, pin))[0].ok
+        result, requests = await visit(server_context(tmp_path, **after), pin)
+        assert (result.failure, len(requests)) == (("", 1) if is_same else (CheckFailure.CHANGED_CERTIFICATE, 0))
+        assert (result.certificate == pin) == is_same
+
+    asyncio.run(main())
+
+
+def test_pinned_certificate_may_be_replaced_with_a_valid_one(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    context = server_context(tmp_path)
+    trusting = ssl.create_default_context(cafile=tmp_path / "server.pem")
+    monkeypatch.setattr(tls, "_verifying_context", lambda _: trusting)
+    assert asyncio.run(visit(context, "0" * 64))[0].ok
+
+
+def test_printer_with_tls_1_0_is_up(tmp_path: Path) -> None:
+    context = server_context(tmp_path)
+    context.set_ciphers("DEFAULT:@SECLEVEL=0")
+    with warnings.catch_warnings(action="ignore", category=DeprecationWarning):
+        context.minimum_version = context.maximum_version = ssl.TLSVersion.TLSv1
+    assert asyncio.run(visit(context))[0].ok
+
+
+# --- DNS and ping ----------------------------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize(
+    ("flags", "answers", "words"),
+    [(0x8180, 1, ""), (0x8380, 0, ""), (0x8180, 0, "no such record"), (0x8182, 0, "SERVFAIL"), (0x8183, 0, "NXDOMAIN")],
+)
+def test_dns_check_needs_a_record_and_survives_a_lost_packet(flags: int, answers: int, words: str) -> None:
+    async def main() -> None:
+        loop = asyncio.get_running_loop()
+        with socket.socket(type=socket.SOCK_DGRAM | socket.SOCK_NONBLOCK) as server:
+            server.bind(("127.0.0.1", 0))
+            target = f"dns://127.0.0.1:{server.getsockname()[1]}/nas.lan?type=aaaa"
+            checking = asyncio.create_task(run(target))
+            if not words:
+                await loop.sock_recvfrom(server, 512)
+            query, client = await loop.sock_recvfrom(server, 512)
+            assert query[12:] == b"\3nas\3lan\0\0\x1c\0\1"
+            server.sendto(bytes([query[0] ^ 1, 0]) + struct.pack("!5H", 0x8180, 1, 1, 0, 0), client)
+            server.sendto(query[:2] + struct.pack("!5H", flags, 1, answers, 0, 0), client)
+            result = await checking
+        assert (result.failure, words in result.reason) == (CheckFailure.NO_RECORD if words else "", True)
+        assert (await run(target)).failure == CheckFailure.REFUSED
+
+    asyncio.run(main())
+
+
+@pytest.mark.parametrize("host", ["127.0.0.7", "[::1]"])
+def test_ping_is_answered(host: str) -> None:
+    result = asyncio.run(run(f"ping://{host}"))
+    assert (result.reason, result.latency_s is not None) == ("", True)
