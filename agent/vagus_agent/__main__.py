@@ -187,6 +187,11 @@ def _build_parser() -> argparse.ArgumentParser:
         action=argparse.BooleanOptionalAction,
         help="add or remove the helper for containers and user services; on an installed node, nothing else changes",
     )
+    setup.add_argument(
+        "--read-private-pages",
+        action=argparse.BooleanOptionalAction,
+        help="let checks search private pages for a text, or stop that; on an installed node, nothing else changes",
+    )
     _add_command(commands, "enforce-access", "apply the tailnet's access rules to the backup")
     uninstall = _add_command(commands, "uninstall", "remove the agent and undo its changes", confirm_options)
     uninstall.add_argument("--keep-addresses", action="store_true", help="keep the service addresses and their units")
@@ -244,6 +249,7 @@ def _run_install_command(options: argparse.Namespace) -> int:
                 enable_failover=options.enable_failover,
                 repair_tailscale=options.repair_tailscale,
                 watch_containers=options.watch_containers,
+                read_private_pages=options.read_private_pages,
             )
         elif options.command == "discover":
             commands.discover(echo)

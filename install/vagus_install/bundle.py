@@ -22,6 +22,7 @@ MODULES: Final = (
                 "consent",
                 "repair",
                 "workloads",
+                "private_pages",
                 "apparmor",
                 "frugality",
                 "node",

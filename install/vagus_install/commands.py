@@ -9,7 +9,7 @@ import time
 import tomllib
 from collections.abc import Callable, Collection
 
-from vagus_install import consent, discovery_inputs, leftovers, node, record, remove, repair, workloads
+from vagus_install import consent, discovery_inputs, leftovers, node, private_pages, record, remove, repair, workloads
 from vagus_install.apply import InstallRun
 from vagus_install.machine import AGENT, CONTROLLER_TOML, CURRENT, ETC, InstallError
 from vagus_install.system import LocalSystem
@@ -33,11 +33,16 @@ def set_up_node(
     enable_failover: bool = False,
     repair_tailscale: bool | None = None,
     watch_containers: bool | None = None,
+    read_private_pages: bool | None = None,
 ) -> None:
-    """Set up this node. On an installed node, `repair_tailscale` and `watch_containers` change only those choices."""
+    """Set up this node. On an installed node, each of the last three arguments changes only its own choice."""
     run = _start_run(echo, check=check)
     system = run.system
-    choices = {"vagus_repair_tailscale": repair_tailscale, "vagus_watch_containers": watch_containers}
+    choices = {
+        "vagus_repair_tailscale": repair_tailscale,
+        "vagus_watch_containers": watch_containers,
+        "vagus_read_private_pages": read_private_pages,
+    }
     chosen = [f"`{variable}`" for variable, choice in choices.items() if choice is not None]
     if AGENT in record.read(system.path(ETC)).ansible:
         what = f"set {' and '.join(chosen)} in the inventory," if chosen else "change the inventory"
@@ -69,6 +74,10 @@ def set_up_node(
         workloads.choose(run, allowed=watch_containers)
     elif is_new and not check:
         workloads.offer(run, consent.make_offer(yes=yes))
+    if read_private_pages is not None:
+        private_pages.choose(run, allowed=read_private_pages)
+    elif is_new and not check:
+        private_pages.offer(run, consent.make_offer(yes=yes))
     if check and not run.changes:
         echo("  nothing to change")
 

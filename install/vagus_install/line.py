@@ -36,6 +36,7 @@ from vagus_install import (
     monitoring,
     node,
     outside,
+    private_pages,
     record,
     repair,
     settings,
@@ -133,6 +134,7 @@ def main(parameters: Mapping[str, Any]) -> int:
         if is_new:
             repair.offer(run, consent.make_offer(yes="--yes" in options))
             workloads.offer(run, consent.make_offer(yes="--yes" in options))
+            private_pages.offer(run, consent.make_offer(yes="--yes" in options))
         if "--allow-upgrades" in options:
             allow_remote_upgrades(system)
         show("4/4  Waiting up to 2 minutes for this node to report, and for its paths")

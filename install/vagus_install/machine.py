@@ -52,8 +52,8 @@ class NodeSpec(NamedTuple):
     automatic monitoring of etcd and Kubernetes. `edited` is true if `settings` includes the user's edits. `advertised`
     lists the routes that Ansible may advertise in Tailscale. `failover_settings` is the agent.toml that a node which
     only monitors would have with failover. `repairs_tailscale` is whether vagus may restart a stuck tailscaled, or None
-    to keep the node's current choice. `watches_containers` is the same for the helper that lists containers, and
-    `is_frugal` for saving data.
+    to keep the node's current choice. `watches_containers` is the same for the helper that lists containers,
+    `reads_private_pages` for checks of a text, and `is_frugal` for saving data.
     """
 
     settings: str
@@ -70,6 +70,7 @@ class NodeSpec(NamedTuple):
     repairs_tailscale: bool | None = None
     watches_containers: bool | None = None
     is_frugal: bool | None = None
+    reads_private_pages: bool | None = None
 
 
 class ControllerSpec(NamedTuple):

@@ -17,6 +17,7 @@ from vagus_install import (
     monitoring,
     outside,
     plans,
+    private_pages,
     record,
     repair,
     settings,
@@ -87,6 +88,7 @@ def apply(run: InstallRun, node: NodeSpec, shipped: ShippedFiles, *, restart: bo
     run.apply(plan(facts), restart=[AGENT] * restart, reload=reload, wait=AGENT)
     repair.apply(run, config, shipped, node.repairs_tailscale)
     workloads.apply(run, shipped, node.watches_containers)
+    private_pages.apply(run, node.reads_private_pages)
     tunnel_missing = not run.check and not all(_is_tunnel_up(system, path) for path in tunnels)
     # The tunnel has now started, so we can see whether it uses wireguard-go or the kernel's WireGuard.
     facts = facts._replace(wireguard_go=_uses_wireguard_go(system, config))

@@ -7,7 +7,7 @@ import sys
 from collections.abc import Mapping
 from typing import Any
 
-from vagus_install import apparmor, consent, leftovers, node, plans, remove, repair, survey, workloads
+from vagus_install import apparmor, consent, leftovers, node, plans, private_pages, remove, repair, survey, workloads
 from vagus_install.apply import InstallRun
 from vagus_install.machine import (
     CONTROLLER,
@@ -67,4 +67,6 @@ def _install_node(run: InstallRun, spec: NodeSpec, shipped: ShippedFiles, *, res
         repair.offer(run, agree)
     if is_offered and spec.watches_containers is None:
         workloads.offer(run, agree)
+    if is_offered and spec.reads_private_pages is None:
+        private_pages.offer(run, agree)
     return node.discovery_notes(run.system, spec)

@@ -12,7 +12,18 @@ from collections.abc import Collection, Iterator
 from pathlib import Path
 from typing import Final, Literal
 
-from vagus_install import apparmor, frugality, monitoring, outside, plans, record, repair, survey, workloads
+from vagus_install import (
+    apparmor,
+    frugality,
+    monitoring,
+    outside,
+    plans,
+    private_pages,
+    record,
+    repair,
+    survey,
+    workloads,
+)
 from vagus_install.apply import InstallChange, InstallRun
 from vagus_install.machine import (
     ACCESS,
@@ -86,6 +97,7 @@ def _remove_node(run: InstallRun, *, keep_addresses: bool, withdraw: bool) -> It
     _remove_units(run, workloads.SOCKET.removesuffix(".socket"))
     service = f"{UNITS}/{workloads.SERVICE}"
     _delete(run, *map(system.path, (f"{service}.d", service, workloads.WATCH_FILE, workloads.ANSWER_FILE)))
+    _delete(run, system.path(private_pages.CONSENT_FILE))
     _delete(run, system.path(frugality.FRUGAL_FILE))
     text = system.read(AGENT_TOML)
     if text is not None and run.record_change(InstallChange("run", "vagus-agent routes clear")):

@@ -18,5 +18,7 @@ vagus_snat_containers: true
 # vagus_discover: false
 # vagus_watch_containers: false
 # vagus_repair_tailscale: false
+# New nodes let checks search the pages in their LAN for a text. To turn that off:
+# vagus_read_private_pages: false
 # Only for vagus_prefixes, or addresses that are not Tailscale's own: consent to `tailscale set` on the nodes.
 # vagus_tailscale_manage: true

@@ -21,7 +21,20 @@ from vagus_controller.config import JoinConfig
 from vagus_controller.joining.registry import RegistryEntry
 from vagus_controller.joining.settings import agent_toml
 from vagus_controller.maintenance import fleet_settings as controller
-from vagus_install import bundle, cluster, line, node, outside, playbook, record, remove, repair, settings, survey
+from vagus_install import (
+    bundle,
+    cluster,
+    line,
+    node,
+    outside,
+    playbook,
+    private_pages,
+    record,
+    remove,
+    repair,
+    settings,
+    survey,
+)
 from vagus_install.apply import InstallRun
 from vagus_install.machine import AGENT_TOML, ETCD_TOML, TUNNEL_KEY, UNITS, InstallError, NodeSpec
 from vagus_inventory import descriptions, plan, secrets
@@ -90,6 +103,7 @@ def test_all_three_ways_to_install_a_node_write_identical_files(machine, tmp_pat
     node.set_up(InstallRun(by_hand), node.current_spec(by_hand), lambda _: True)
     for item in (machine, by_hand):
         repair.offer(InstallRun(item), lambda _: True)
+        private_pages.offer(InstallRun(item), lambda _: True)
 
     assert {AGENT_UNIT, ETCD_TOML, f"{UNITS}/vagus-agent.service.d/backoff.conf"} < machine.files().keys()
     assert by_hand.files() == machine.files()

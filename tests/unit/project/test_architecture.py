@@ -201,7 +201,13 @@ BANS: list[tuple[str, tuple[str, ...], str, tuple[str, ...]]] = [
         "only the doctor needs the table of checks, and the running agent saves its memory",
         within(AGENT, "diagnostics.machine.faults diagnostics.machine.snapshot"),
     ),
-    (f"{AGENT}.collectors", within(AGENT, "kernel"), "collectors only observe, and never change the network", ()),
+    # A ping check uses `kernel.ping`, which changes nothing.
+    (
+        f"{AGENT}.collectors",
+        within(AGENT, "kernel"),
+        "collectors only observe, and never change the network",
+        within(AGENT, "collectors.checks.datagrams"),
+    ),
     (AGENT, ("etcd3", "grpc"), "they use 18 MB, which a node without etcd saves", within(AGENT, "collectors.etcd")),
     (
         AGENT,

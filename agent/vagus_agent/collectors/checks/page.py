@@ -6,9 +6,8 @@ import os
 import re
 from contextlib import aclosing, suppress
 from functools import partial
-from io import BytesIO
 from ipaddress import ip_address
-from typing import TYPE_CHECKING, Any, Final, cast
+from typing import Final
 from urllib.parse import quote, urljoin
 
 from vagus_agent.collectors.checks import web
@@ -18,9 +17,6 @@ from vagus_protocol import checks
 from vagus_protocol.checks import CheckTarget, InvalidCheck
 from vagus_protocol.messages import CheckFailure, CheckHint, CheckOrder
 from vagus_runtime import threads
-
-if TYPE_CHECKING:
-    from http.cookiejar import CookieJar
 
 # The file exists if the node's owner allows checks to search private pages for a text. Only root can create it.
 CONSENT_FILE = "/etc/vagus/read-private-pages"
@@ -120,26 +116,25 @@ def _redirect(target: CheckTarget, location: str, origin: CheckTarget) -> CheckT
 
 
 class _Cookies:
-    """The cookies of one run. The standard library's jar is large, so it is loaded only when a redirect sets one."""
+    """The cookies of one run. `http.cookiejar` needs `urllib.request`, which is too large for the agent."""
 
     def __init__(self) -> None:
-        self._jar: CookieJar | None = None
+        # The value and the Secure flag by domain and name. A domain with a leading dot includes its subdomains.
+        self._cookies: dict[tuple[str, str], tuple[str, bool]] = {}
 
     def store(self, target: CheckTarget, response: web.WebResponse) -> None:
-        if "set-cookie" in response.headers:
-            from http.cookiejar import CookieJar
-            from urllib.request import Request
-            from urllib.response import addinfourl
-
-            self._jar = self._jar or CookieJar()
-            self._jar.extract_cookies(
-                cast(Any, addinfourl(BytesIO(), response.headers, target.url)), Request(target.url)
-            )
+        for line in response.headers.get_all("set-cookie", []):
+            (name, _, value), *rest = (part.strip().partition("=") for part in line.split(";"))
+            attributes = {key.lower(): text.lower() for key, _, text in rest}
+            domain = f".{attributes.get('domain', '').removeprefix('.')}"
+            is_shared = domain.count(".") > 1 and f".{target.host}".endswith(domain)
+            self._cookies[domain if is_shared else target.host, name] = value, "secure" in attributes
 
     def header_for(self, target: CheckTarget) -> dict[str, str]:
-        if self._jar is None:
-            return {}
-        from urllib.request import Request
-
-        self._jar.add_cookie_header(request := Request(target.url))
-        return request.unredirected_hdrs
+        pairs = [
+            f"{name}={value}"
+            for (domain, name), (value, is_secure) in self._cookies.items()
+            if (f".{target.host}".endswith(domain) if domain.startswith(".") else domain == target.host)
+            and (target.scheme == "https" or not is_secure)
+        ]
+        return {"Cookie": "; ".join(pairs)} if pairs else {}

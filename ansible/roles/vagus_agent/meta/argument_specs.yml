@@ -80,6 +80,11 @@ argument_specs:
         description: >-
           Install the read-only root helper that lists containers and user services for the agent. If unset, a new node
           with Docker or Podman gets it, and an installed node keeps its choice.
+      vagus_read_private_pages:
+        type: bool
+        description: >-
+          Let checks search the pages on the node and in its private networks for a text. If unset, a new node allows
+          this, and an installed node keeps its choice.
       vagus_copies:
         type: bool
         default: true
