@@ -91,7 +91,7 @@ FIRST_ROUND: Final = (
         _service("site.service", "ExecStart=python3 -m http.server -b 127.0.0.1 -d /srv 8001")
         + """; printf '[[checks]]\\nname = "site"\\ntcp = "127.0.0.1:8000"\\n' >>/etc/vagus/agent.toml"""
         + "; systemctl reload vagus-agent",
-        "the check site fails",
+        "site is down",
         shows=r"127\.0\.0\.1:8001 .*python3",
     ),
     Fault(

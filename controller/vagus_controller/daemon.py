@@ -562,5 +562,6 @@ class Controller:
         self._outbox.event("controller", "configuration", self.config.name, text, severity)
 
     def _restart_soon(self) -> None:
+        self._checks.hand_over(self._engine.checks.heirs(monotonic()))
         self.restart_requested = True
         asyncio.get_running_loop().call_later(_RESTART_DELAY_S, self._stop.set)

@@ -19,7 +19,6 @@ from vagus_controller.models.records import Severity
 from vagus_controller.mqtt.client import BrokerSession
 from vagus_controller.notify.dispatcher import Dispatcher
 from vagus_controller.notify.heartbeat import HeartbeatSender
-from vagus_controller.recovery.catalog import CHECKS
 from vagus_controller.recovery.monitor import FileMonitor
 from vagus_controller.recovery.open_tables import OpenTables
 from vagus_controller.settings.targets import unmatched_warnings
@@ -63,13 +62,11 @@ class ControllerHealth:
         # before they set the URL, so mention the missing URL.
         linkless = config.notify.channel and not config.http.url
         links = [_NO_LINKS] if linkless else []
-        orphans = self.tables[CHECKS].describe_orphans(self.engine.removed)
         return [
             *disks,
             *accounts,
             *(note for status in self.tables.statuses().values() for note in status.notes),
             *links,
-            *orphans,
             *self.heartbeat.notes,
             *self._unmatched_settings(),
         ]

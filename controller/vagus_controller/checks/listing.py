@@ -11,7 +11,7 @@ from msgspec.structs import replace
 
 from vagus_controller.checks.store import REMOVED, CheckStore
 from vagus_controller.core.checks.status import CheckState, CheckStatus
-from vagus_controller.core.checks.text import describe_cause, describe_state
+from vagus_controller.core.checks.text import describe_failure, describe_state
 from vagus_controller.core.engine import Engine
 from vagus_controller.history.uptime import DAY_S, HALF_HOUR_S, Uptime, UptimeSummary
 from vagus_controller.models.records import Severity
@@ -25,6 +25,9 @@ _SAMPLE_INTERVAL_S: Final = 5.0
 _IDLE_INTERVAL_S: Final = 60.0
 # If two samples are more than this many seconds apart, the time between them is unseen.
 _MAX_GAP_S: Final = 30.0
+# Checks fail for up to this many seconds before vagus knows that its own line or DNS is the cause.
+_DIAGNOSIS_S: Final = 480.0
+_OWN_FAILURES: Final = (CheckState.NO_LINE, CheckState.NO_DNS)
 
 
 class PublicCheck(NamedTuple):
@@ -63,6 +66,8 @@ class CheckListing:
         self._clock = clock
         self._sampled_at = -math.inf
         self._has_checks = False
+        # The Unix time since which each check has been counted as down.
+        self._down: dict[str, float] = {}
 
     def tick(self) -> None:
         """Add the checks' present states to their uptime."""
@@ -70,11 +75,17 @@ class CheckListing:
         if now - self._sampled_at < _SAMPLE_INTERVAL_S:
             return
         if self._has_checks or self._store.checks or now - self._sampled_at >= _IDLE_INTERVAL_S:
-            views, elapsed_s, at = self.current(), now - self._sampled_at, self._clock()
-            self._sampled_at, self._has_checks = now, bool(views)
-            for view in views:
-                if view.state != "unseen" and elapsed_s <= _MAX_GAP_S:
-                    self._uptime.record(view.id, at - elapsed_s, at, is_up=view.state == "up")
+            statuses, elapsed_s, at = self._engine.checks.statuses(now), now - self._sampled_at, self._clock()
+            self._sampled_at, self._has_checks = now, bool(statuses)
+            ids, before, self._down = self._store.ids, self._down, {}
+            for status in statuses:
+                key, start = _id_of(status, ids), at - elapsed_s
+                if status.state in (CheckState.UP, CheckState.DOWN) and elapsed_s <= _MAX_GAP_S:
+                    self._uptime.record(key, start, at, is_up=status.state is CheckState.UP)
+                    if status.state is CheckState.DOWN:
+                        self._down[key] = before.get(key, start)
+                elif status.state in _OWN_FAILURES and start - before.get(key, -math.inf) <= _DIAGNOSIS_S:
+                    self._uptime.retract(key, before[key], start)
 
     def current(self) -> list[ServiceCheckView]:
         """Return the checks by name, without their uptime and their whole target."""
@@ -107,7 +118,7 @@ class CheckListing:
     def _view(self, status: CheckStatus, ids: Mapping[str, str]) -> ServiceCheckView:
         stored = REMOVED if status.order is None else self._store.get(status.name)
         view = ServiceCheckView(
-            id=f"{status.node}/{status.name}" if status.order is None else ids[status.name],
+            id=_id_of(status, ids),
             name=status.name,
             node=status.node,
             pinned=status.order is None or stored.pinned,
@@ -123,7 +134,13 @@ class CheckListing:
             return replace(view, reason=describe_state(status.state, status.node))
         if status.state is CheckState.UP:
             return replace(view, state="up", severity=Severity.OK, response_s=status.result.latency_s)
-        reason = status.result.reason or "no answer"
-        if cause := describe_cause(status):
-            reason += f"; {cause}"
-        return replace(view, state="down", severity=Severity.WARNING, reason=reason)
+        is_silent = bool(status.host) and self._engine.checks.obstacle(status.host, self._now()) is CheckState.UNSEEN
+        reason = describe_failure(status, is_host_silent=is_silent)
+        return replace(
+            view, state="down", severity=Severity.CRITICAL if stored.critical else Severity.WARNING, reason=reason
+        )
+
+
+def _id_of(status: CheckStatus, ids: Mapping[str, str]) -> str:
+    """A stored check keeps its history when it moves to another node. Its ID cannot contain a slash."""
+    return f"{status.node}/{status.name}" if status.order is None else ids[status.name]

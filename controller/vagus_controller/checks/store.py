@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import secrets
 from collections import defaultdict
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import Final
 
 import msgspec
+from msgspec.structs import replace
 
 from vagus_controller.core.checks.status import CheckOptions
 from vagus_controller.joining.replicated_table import ReplicatedTable
@@ -58,10 +59,9 @@ class CheckStore(ReplicatedTable[StoredCheck]):
         """Return the `id` of a new check. Every name that a check has ever had stays in `entries`."""
         return f"{name}~{secrets.token_hex(4)}" if name in self.entries else ""
 
-    def describe_orphans(self, removed: Collection[str]) -> list[str]:
-        """Return a warning for each of the `removed` nodes that still has checks."""
-        nodes = sorted({check.node for check in self.entries.values() if check.node in removed})
-        return [f"nobody runs the checks of the removed node {node}: move them to another node" for node in nodes]
+    def hand_over(self, nodes: Mapping[str, str]) -> None:
+        """Give the named checks to other nodes. The change is saved in the background, or at the shutdown."""
+        self._adopt(self._stamped({name: replace(self.get(name), node=node) for name, node in nodes.items()}))
 
     def send_orders(self) -> None:
         """Order the checks, unless the file is unreadable: an empty list would stop them on every node."""

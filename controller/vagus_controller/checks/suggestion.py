@@ -5,10 +5,9 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Sequence
 from ipaddress import ip_address, ip_network
-from typing import Final, NamedTuple
+from typing import NamedTuple
 
-# A home router hands out addresses from a network of this size, by IP version.
-_LAN_PREFIX: Final = {4: 24, 6: 64}
+from vagus_controller.core.checks.reach import LAN_PREFIX
 
 
 class CheckRunner(NamedTuple):
@@ -56,4 +55,4 @@ def _network(host: str) -> object:
         address = ip_address(host)
     except ValueError:
         return host
-    return ip_network((address, _LAN_PREFIX[address.version]), strict=False) if address.is_private else host
+    return ip_network((address, LAN_PREFIX[address.version]), strict=False) if address.is_private else host

@@ -40,7 +40,7 @@ from vagus_controller.core import engine_text
 from vagus_controller.core.assessment.conditions import Conditions
 from vagus_controller.core.assessment.problem import NODE_CONDITIONS, Assessment
 from vagus_controller.core.assessment.rating import Assessor
-from vagus_controller.core.checks.orders import FleetChecks
+from vagus_controller.core.checks.orders import CheckSurroundings, FleetChecks
 from vagus_controller.core.checks.targets import hide_targets
 from vagus_controller.core.detect.certificates.detector import CertificateDetector
 from vagus_controller.core.detect.kubernetes import text as kubernetes
@@ -235,9 +235,14 @@ class Engine:
             self._publish_restart,
             self._on_restart,
         )
-        self.checks = FleetChecks(
-            self.fleet, self.removed, session, lambda: self._settled and self.leadership.leads, self._publish_desired
+        around = CheckSurroundings(
+            can_publish=lambda: self._settled and self.leadership.leads,
+            publish=self._publish_desired,
+            on_set=self._on_checks_set,
+            is_trusted=lambda node: not self.rosters.restriction(node),
+            is_in_cluster=self._is_in_cluster,
         )
+        self.checks = FleetChecks(self.fleet, self.removed, session, around)
         order_log = OrderLog(config.fleet, config.name, session, fleet_key)
         self.handover = Handover(
             order_log,
@@ -332,6 +337,10 @@ class Engine:
             self.machines.reword()
             self.incidents.tracker.on_profiles_changed(changed)
         self.rosters.peers.on_profiles_changed()
+
+    def _on_checks_set(self) -> None:
+        self.machines.reword()
+        self.incidents.policy.mute_checks(self.checks.muted_until)
 
     def set_mutes(self, mutes: tuple[Mute, ...]) -> None:
         self.incidents.policy.mutes = self.handover.mutes = mutes
@@ -533,7 +542,7 @@ class Engine:
             repair=self.restarts.note_for(node, now),
             lost_upgrade=self.lost_upgrades.get(node, ""),
             failed_upgrade=self.failed_upgrades.get(node, ""),
-            checks=self.checks.context(report, self.assessment, self._is_in_cluster, now),
+            checks=self.checks.context(report, now),
         )
 
     def _is_in_cluster(self, node: str) -> bool:

@@ -17,7 +17,7 @@ from vagus_controller.core.incidents import migrations
 from vagus_controller.models.records import Severity
 from vagus_protocol.checks import without_secrets
 from vagus_protocol.machine.check import Check
-from vagus_protocol.machine.check_results import FailingCheck
+from vagus_protocol.machine.check_results import CheckNote, FailingCheck
 from vagus_protocol.machine.checks import CHECKS
 from vagus_protocol.machine.checks.service_checks import ExpiringHttpsCertificate
 from vagus_protocol.messages import Certificate
@@ -39,13 +39,17 @@ class _SavedFault(msgspec.Struct, frozen=True):
     problem: object
     at_joining: bool = False
     ignored_count: int | None = None
+    # The last field of a service check's facts. Release 0.9 rejects facts that are longer than its own.
+    note: CheckNote | None = None
 
     @classmethod
     def of(cls, node: str, fault: FaultRecord, now: float) -> _SavedFault:
-        check, facts = fault.check, fault.facts
+        check, facts, note = fault.check, fault.facts, None
+        if isinstance(facts, FailingCheck | ExpiringHttpsCertificate):
+            note, facts = facts.note, facts[:-1]
         return cls(
             *(node, check.code, fault.subject, check.severity, check.timing.clear_s, now - fault.began_at),
-            *(check.facts.__name__, facts, fault.at_joining, fault.ignored_count),
+            *(check.facts.__name__, facts, fault.at_joining, fault.ignored_count, note),
         )
 
     def record(self, now: float) -> FaultRecord:
@@ -53,7 +57,7 @@ class _SavedFault(msgspec.Struct, frozen=True):
         facts = from_later_json(msgspec.json.encode(self.problem), check.facts)
         if isinstance(facts, FailingCheck | ExpiringHttpsCertificate):
             # Release 0.9 saves a URL's path, so the check would seem to have changed.
-            facts = facts._replace(target=without_secrets(facts.target))
+            facts = facts._replace(target=without_secrets(facts.target), note=self.note or CheckNote())
         return FaultRecord(
             check,
             self.subject,

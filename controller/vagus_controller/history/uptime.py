@@ -54,6 +54,14 @@ class Uptime:
                 up_s, down_s = self._get(key, step_s, slot)
                 self._set(key, step_s, slot, (up_s + length_s, down_s) if is_up else (up_s, down_s + length_s))
 
+    def retract(self, key: str, start: float, end: float) -> None:
+        """Count a time as unseen that was recorded as down."""
+        self.down.discard(key)
+        for step_s in self._steps_s:
+            for slot, length_s in split(start, end, step_s):
+                up_s, down_s = self._get(key, step_s, slot)
+                self._set(key, step_s, slot, (up_s, max(round(down_s - length_s, 1), 0.0)))
+
     def _get(self, key: str, step_s: int, slot: int) -> tuple[float, float]:
         return self._totals.get(key, {}).get(step_s, {}).get(slot, (0.0, 0.0))
 

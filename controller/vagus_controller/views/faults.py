@@ -12,6 +12,7 @@ from typing import Final
 
 from vagus_controller.core.assessment.conditions import KUBERNETES_KINDS
 from vagus_controller.core.assessment.problem import ALERTING, FleetProblem, parse_link
+from vagus_controller.core.checks.text import are_down
 from vagus_controller.core.detect.kubernetes import text as kubernetes
 from vagus_controller.core.detect.liveness.facts import LivenessState
 from vagus_controller.core.detect.machine import text as machine_text
@@ -26,6 +27,7 @@ from vagus_controller.views.dormant_faults import dormant_faults, is_dormant
 from vagus_controller.views.etcd_faults import with_etcd
 from vagus_controller.views.fault_draft import FaultDraft, gone_nodes, members
 from vagus_controller.views.link_faults import LinkFaults
+from vagus_controller.views.service_faults import is_elsewhere, service_faults
 from vagus_controller.views.size_faults import size_faults
 
 _MAX_TARGETS: Final = 200
@@ -50,6 +52,7 @@ def find_faults(
         *_absent_nodes(engine, links.lost_relays),
         *links.faults(),
         *_machine_faults(engine, now),
+        *service_faults(engine),
         *_settings_faults(engine, at),
     ]
     drafts += _cluster_faults(engine)
@@ -60,13 +63,16 @@ def find_faults(
     return tuple(_view(engine, draft, now, acknowledged) for draft in drafts)
 
 
-def headline(engine: Engine, faults: Sequence[FaultView]) -> tuple[str, Severity]:
+def headline(engine: Engine, faults: Sequence[FaultView], now: float) -> tuple[str, Severity]:
     """Return a one-line summary of the fleet's health, and its severity."""
     ignored = sum(map(engine.machines.count_ignored, engine.fleet.nodes))
     if faults:
         return text.summary([fault.text for fault in faults[:_MAX_IN_SUMMARY]], ignored), faults[0].severity
     if not engine.fleet.nodes:
         return text.NO_NODES, Severity.UNKNOWN
+    if down := engine.checks.down(now):
+        # These checks have not failed for long enough to be a fault, or a rule ignores them.
+        return text.summary([are_down(down)], ignored), Severity.INFO
     pairs = len(engine.fleet.pairs())
     return text.all_healthy(len(engine.fleet.nodes), pairs, engine.quorum_verdict.state, ignored), Severity.OK
 
@@ -192,6 +198,7 @@ def _machine_faults(engine: Engine, now: float) -> Iterator[FaultDraft]:
         by_node = {verdict.subject: text.load([verdict]).advice for verdict in same}
         yield _node_fault(engine, "load", same, text.load(same))._replace(advice_by_node=by_node)
     verdicts = current(each for node in sorted(engine.fleet.nodes) for each in engine.machines.verdicts(node))
+    verdicts = (each for each in verdicts if not is_elsewhere(each))
     for same in _same_faults(verdicts) if engine.incidents.tracker.is_large_fleet else ([each] for each in verdicts):
         nodes, ids = tuple(each.subject for each in same), tuple(each.key[1] for each in same)
         by_node = {x.subject: machine_text.advice(x.facts) for x in same if isinstance(x.facts, MachineFault)}

@@ -49,6 +49,7 @@ from vagus_controller.views.delivery import with_delivery_faults
 from vagus_controller.views.dormant_faults import dormant_by_node
 from vagus_controller.views.faults import find_faults, headline, is_silent
 from vagus_controller.views.pair_summary import summarize
+from vagus_controller.views.service_faults import is_elsewhere
 from vagus_controller.views.severity import faults_by_node, rate_failover, rate_node, rate_pair, rate_quorum
 from vagus_protocol.messages import ActiveServices, Workload
 
@@ -98,7 +99,7 @@ class EngineSnapshot:
     @property
     def head(self) -> FleetView:
         engine, now = self._engine, self._now
-        text, severity = headline(engine, self._faults)
+        text, severity = headline(engine, self._faults, now)
         quorum = quorum_view(engine.quorum, _dated(engine, engine.quorum_verdict), engine.fleet, now)
         members = {each.node: self.node(each.node) for each in quorum.members if each.node in engine.fleet.nodes}
         text, severity, faults = with_delivery_faults(text, severity, self._faults, self._delivery_faults)
@@ -201,7 +202,7 @@ def summary(
     engine: Engine, now: float, at: float = 0.0, incidents: tuple[IncidentBrief, ...] = ()
 ) -> tuple[str, Severity]:
     """Return a one-line summary of the fleet's health, worst fault first, and its severity."""
-    return headline(engine, find_faults(engine, now, at, incidents))
+    return headline(engine, find_faults(engine, now, at, incidents), now)
 
 
 def _node_view(engine: Engine, name: str, now: float, dormant: Sequence[DormantFaultView]) -> NodeView:
@@ -213,6 +214,7 @@ def _node_view(engine: Engine, name: str, now: float, dormant: Sequence[DormantF
     load = engine.load.verdicts.get(name)
     system = report.system if report is not None else None
     liveness, faults = engine.liveness.verdicts.get(name), list(engine.machines.verdicts(name))
+    own = [each for each in faults if not is_elsewhere(each)]
     rules = engine.machines.rules(name)
     return NodeView(
         name=name,
@@ -223,7 +225,7 @@ def _node_view(engine: Engine, name: str, now: float, dormant: Sequence[DormantF
         online=presence is not None and presence.online,
         liveness=verdict_view(_dated(engine, liveness), now) if liveness is not None else unknown,
         load=verdict_view(_dated(engine, load), now) if load is not None else unknown,
-        machine=_machine_view(faults, now) if faults else None,
+        machine=_machine_view(own, now) if own else None,
         version=presence.version if presence is not None else "",
         reflex=presence.reflex if presence is not None else "",
         addresses=presence.addresses if presence is not None else (),

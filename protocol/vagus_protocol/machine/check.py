@@ -96,12 +96,16 @@ class Check(Generic[F]):
     # Returns for how many seconds there was evidence before `find` yielded a subject. The fault is dated back by that.
     earlier_s: Callable[[Observation, str, F], float] | None = None
     severity: Severity = Severity.WARNING
+    # Whether the owner has made the subject critical.
+    is_critical: Callable[[F], bool] | None = None
     # The code of a milder stage of the same fault. A disk that fills up completely keeps its incident.
     stage_of: str = ""
 
     # `title` and `recovery` are templates with {node} and {subject}. The other texts are clauses that repeat neither.
     title: str
     recovery: str
+    # Returns a title that says more than the template, or "".
+    exact_title: Callable[[F], str] | None = None
     detail: Callable[[F], str] | None = None
     impact: str = ""
     remedy: Callable[[F], str]

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import re
+
 from vagus_protocol import workloads
 from vagus_protocol.labels import node_label
 from vagus_protocol.machine.check_names import CHECK_PREFIX, named
@@ -10,7 +12,12 @@ from vagus_protocol.phrases import printable
 
 
 def fill(template: str, node: str, subject: str) -> str:
-    name = f"the check {named(subject).removeprefix(CHECK_PREFIX)}" if subject.startswith(CHECK_PREFIX) else subject
+    if subject.startswith(CHECK_PREFIX):
+        # A subject in brackets stands for all checks of that node.
+        name = named(subject).removeprefix(CHECK_PREFIX)
+        name = node_label(name[1:-1]) if re.fullmatch(r"\([^ ()]+\)", name) else name
+        return template.format(node=node_label(node), subject=printable(name))
+    name = subject
     if subject.startswith(SERVICE_PREFIX):
         name = f"the Kubernetes Service {subject.removeprefix(SERVICE_PREFIX)}"
     return template.format(node=node_label(node), subject=printable(workloads.label(name)) or "(unknown)")

@@ -6,7 +6,7 @@ from collections import defaultdict
 from collections.abc import Callable
 from typing import Final
 
-from vagus_protocol.machine.check_results import CheckResults
+from vagus_protocol.machine.check_results import CheckResults, Holders
 from vagus_protocol.machine.clocks import FleetClock
 from vagus_protocol.machine.cluster_faults import ClusterFaults
 from vagus_protocol.messages import Report, Stalls
@@ -16,10 +16,10 @@ _MIN_STALLS: Final = 4
 
 
 class Witnesses:
-    def __init__(self, is_reporting: Callable[[str, float], bool], holder: Callable[[str, str, str], str]) -> None:
+    def __init__(self, is_reporting: Callable[[str, float], bool], holders: Holders) -> None:
         self.clock = FleetClock()
         self.cluster_faults = ClusterFaults(is_reporting)
-        self.checks = CheckResults(is_reporting, holder)
+        self.checks = CheckResults(is_reporting, holders)
         self._is_reporting = is_reporting
         # For each server that the fleet shares, the nodes that cannot reach it, in the order in which they lost it.
         # The values are the seconds for which each node has been listed in the fault of another.

@@ -39,7 +39,7 @@ def observe(config: Config, report: Report) -> Observation:
     node, system = report.node, report.system
     own = {"::1", *map(str, config.addresses)}
     hosts = {each.name: node for each in report.services if each.address in own or each.address.startswith("127.")}
-    trends, witnesses = Trends(), Witnesses(is_reporting=lambda name, _: name == node, holder=lambda *_: "")
+    trends, witnesses = Trends(), Witnesses(is_reporting=lambda name, _: name == node, holders=lambda *_: iter(()))
     trends.observe(report, 0.0)
     witnesses.checks.observe(report, CheckContext(hosts=hosts), 0.0, 0.0)
     return Observation(

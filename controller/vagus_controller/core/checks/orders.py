@@ -5,20 +5,20 @@ The orders travel in each node's `Desired` message. A result counts only if it n
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
-from dataclasses import dataclass
+from collections.abc import Callable, Collection, Mapping, Sequence
+from dataclasses import dataclass, replace
 from typing import Final, NamedTuple
 
-from vagus_controller.core.assessment.problem import Assessment
 from vagus_controller.core.checks import text
-from vagus_controller.core.checks.causes import find_cause
 from vagus_controller.core.checks.hosts import find_host
-from vagus_controller.core.checks.status import CheckCause, CheckOptions, CheckState, CheckStatus
+from vagus_controller.core.checks.results import FleetResults, NodeResults
+from vagus_controller.core.checks.runners import Runners, RunningCheck
+from vagus_controller.core.checks.status import CheckOptions, CheckState, CheckStatus
 from vagus_controller.core.fleet.fleet import Fleet
 from vagus_controller.core.moves.assignments import NodeChecks
 from vagus_controller.models.records import Refused
 from vagus_protocol import checks
-from vagus_protocol.machine.check_names import use_check_names
+from vagus_protocol.machine.check_names import file_check_id, use_check_names
 from vagus_protocol.machine.check_results import CheckContext
 from vagus_protocol.messages import CheckOrder, CheckTrial, Report, Service
 
@@ -26,6 +26,10 @@ from vagus_protocol.messages import CheckOrder, CheckTrial, Report, Service
 _TRIAL_S: Final = 2 * checks.TIMEOUT_S
 # Seconds for which a trial's result can be fetched.
 _KEEP_TRIAL_S: Final = 60.0
+# Seconds between two looks at who should run each check.
+_REVIEW_S: Final = 5.0
+# In these states, no node reports a fault of its own about not running the check.
+_UNWATCHED: Final = (CheckState.UNSEEN, CheckState.NO_NODE, CheckState.OUT_OF_REACH)
 
 
 @dataclass(slots=True)
@@ -37,31 +41,33 @@ class _PendingTrial:
     result: Service | None = None
 
 
-class _FailingResult(NamedTuple):
-    since: float
-    host: str
-    cause: CheckCause | None
+class CheckSurroundings(NamedTuple):
+    """What the checks need from the rest of the engine.
+
+    `can_publish()` says whether this controller leads. `publish(node)` sends the node's orders if they changed.
+    `on_set()` is called when the owner's checks have changed. `Runners` explains `is_trusted`.
+    """
+
+    can_publish: Callable[[], bool]
+    publish: Callable[[str], object]
+    on_set: Callable[[], object]
+    is_trusted: Callable[[str], bool]
+    is_in_cluster: Callable[[str], bool]
 
 
 class FleetChecks:
-    """`can_publish()` says whether this controller leads. `publish(node)` sends the node's orders if they changed."""
-
-    def __init__(
-        self,
-        fleet: Fleet,
-        removed: Collection[str],
-        session: str,
-        can_publish: Callable[[], bool],
-        publish: Callable[[str], object],
-    ) -> None:
+    def __init__(self, fleet: Fleet, removed: Collection[str], session: str, around: CheckSurroundings) -> None:
         self._fleet = fleet
         self._removed = removed
         self._session = session
-        self._can_publish = can_publish
-        self._publish = publish
-        # Each node's orders by their revision, or None until the stored checks have been read.
-        self._orders: dict[str, dict[str, CheckOrder]] | None = None
-        self._by_name: dict[str, dict[str, str]] | None = None
+        self._can_publish, self._publish, self._on_set = around.can_publish, around.publish, around.on_set
+        self._runners = Runners(fleet, self._can_run, around.is_trusted)
+        self._results = FleetResults(fleet, around.is_in_cluster)
+        self._running: dict[str, RunningCheck] = {}
+        # The revisions of the checks that count from each node, by ID. None until the stored checks have been read.
+        self._revisions: dict[str, dict[str, str]] | None = None
+        # Each node's orders, including those that it runs as a second node.
+        self._orders: dict[str, tuple[CheckOrder, ...]] = {}
         self._ids: dict[str, str] = {}
         # The names by ID. A removed check keeps its entry, because its incident is still to be closed.
         self._names: dict[str, str] = {}
@@ -70,34 +76,64 @@ class FleetChecks:
         self._involved: set[str] = set()
         self._trials: dict[str, _PendingTrial] = {}
         self._trial_count = 0
-        # The failing checks by node and name.
-        self._failures: dict[str, dict[str, _FailingResult]] = {}
+        self._review_at = 0.0
+        # The names of the checks that nobody can run, by their usual node.
+        self._unwatched: dict[str, tuple[str, ...]] = {}
 
     # --- orders ------------------------------------------------------------------------------------------------------
 
     def set(self, orders: Mapping[str, Sequence[CheckOrder]], options: Mapping[str, CheckOptions] = {}) -> None:
-        """Replace all checks. Until the first call, the nodes keep the checks that they have."""
-        self._ids = {name: each.id for name, each in options.items()}
-        self._names.update({each.id: name for name, each in options.items()})
-        self._orders = {node: {checks.revision(each): each for each in own} for node, own in orders.items() if own}
-        self._by_name = {
-            node: {self._ids.get(each.name, each.name): key for key, each in own.items()}
-            for node, own in self._orders.items()
-        }
+        """Replace all checks, which are listed by their usual node. Until the first call, the nodes keep theirs."""
+        before, self._running = self._running, {}
+        for node, order in ((node, order) for node, own in orders.items() for order in own):
+            own = options.get(order.name) or CheckOptions(order.name)
+            target = checks.parse_target(order.target)
+            host = "" if isinstance(target, checks.InvalidCheck) else target.host
+            check = self._running[own.id] = RunningCheck(order, own, checks.revision(order), host, node, node)
+            if (old := before.get(own.id)) and (old.usual, old.host, old.options.pinned) == (node, host, own.pinned):
+                self._running[own.id] = replace(old, order=order, options=own, revision=check.revision)
+        self._ids = {check.order.name: key for key, check in self._running.items()}
+        self._names.update({key: name for name, key in self._ids.items()})
+        self._review_at, self._unwatched = 0.0, {}
+        self._distribute()
+        self._on_set()
+
+    @property
+    def muted_until(self) -> dict[str, float]:
+        """The Unix time at which each check's mute ends, by the check's ID."""
+        return {key: each.options.muted_until for key, each in self._running.items() if each.options.muted_until}
+
+    def _distribute(self) -> None:
+        self._revisions, self._orders = {}, {}
+        for key, check in self._running.items():
+            self._revisions.setdefault(check.node, {})[key] = check.revision
+        # A node runs only its first orders if it has too many, so its own come first.
+        own_first = sorted(self._running.values(), key=lambda check: check.node != check.usual)
+        seconds = ((check.second, check) for check in own_first if check.second)
+        for node, check in (*((check.node, check) for check in own_first), *seconds):
+            self._orders[node] = (*self._orders.get(node, ()), check.order)
         self._involved.update(self._orders)
         for node in sorted(self._involved):
             self._send(node)
 
+    def _review(self, now: float) -> None:
+        self._review_at = now + _REVIEW_S
+        if self._runners.update(self._running.values(), now):
+            self._distribute()
+        self._unwatched = {}
+        for key, check in self._running.items():
+            if self._state_of(key, check.node, self._result_of(check), now) in _UNWATCHED:
+                self._unwatched[check.usual] = (*self._unwatched.get(check.usual, ()), check.order.name)
+
+    def _can_run(self, node: str, _order: CheckOrder, now: float) -> bool:
+        return self.obstacle(node, now) is None
+
     def for_node(self, node: str) -> NodeChecks:
         if node in self._removed:
             return NodeChecks((), (), node in self._involved)
-        orders = None if self._orders is None else tuple(self._orders.get(node, {}).values())
+        orders = None if self._revisions is None else self._orders.get(node, ())
         trials = tuple(each.order for each in self._trials.values() if each.node == node and each.is_open)
         return NodeChecks(orders, trials, node in self._involved)
-
-    def revisions(self, node: str) -> Mapping[str, CheckOrder] | None:
-        """Return a node's orders by their revision, or None if they are not known yet."""
-        return None if self._orders is None else self._orders.get(node, {})
 
     def on_report(self, report: Report) -> None:
         node = report.node
@@ -114,6 +150,10 @@ class FleetChecks:
     def on_removed(self, node: str) -> None:
         if node in self._involved:
             self._send(node)
+
+    def heirs(self, now: float) -> dict[str, str]:
+        """Ask this before the restart that follows a removal, which forgets where the removed node was."""
+        return self._runners.heirs(self._running.values(), self._removed, now)
 
     def _send(self, node: str) -> None:
         if self._can_publish():
@@ -149,6 +189,8 @@ class FleetChecks:
         return trial.result
 
     def tick(self, now: float) -> None:
+        if self._running and now >= self._review_at:
+            self._review(now)
         for trial_id, trial in list(self._trials.items()):
             if trial.is_open and now - trial.started_at >= _TRIAL_S:
                 trial.is_open = False
@@ -169,57 +211,76 @@ class FleetChecks:
 
     def statuses(self, now: float) -> list[CheckStatus]:
         """Return the state of every check, including those from agent.toml."""
-        reporting = (name for name, state in self._fleet.nodes.items() if state.report and state.report.services)
-        nodes = sorted({*(self._orders or ()), *reporting})
-        return [self._with_cause(status) for node in nodes for status in self._of_node(node, now)]
+        found = [
+            self._status(key, check.node, check.order, self._result_of(check), now)
+            for key, check in self._running.items()
+        ]
+        for node, state in self._fleet.nodes.items():
+            own = state.report.services if state.report is not None and node not in self._removed else ()
+            found += (self._status(file_check_id(each.name), node, None, each, now) for each in own if not each.order)
+        return found
+
+    def down(self, now: float) -> list[str]:
+        """Return the names of the checks that are down."""
+        if not any(own.failed for own in self._results.by_node.values()):
+            return []
+        return sorted({status.name for status in self.statuses(now) if status.state is CheckState.DOWN})
 
     def host_of(self, target: str, source: str = "") -> str:
         """Return the node that has the address or name in `target`, or ""."""
         endpoint = checks.parse_target(target)
         return "" if isinstance(endpoint, checks.InvalidCheck) else find_host(self._fleet, endpoint.host, source)
 
-    def context(
-        self, report: Report, assessment: Assessment, is_in_cluster: Callable[[str], bool], now: float
-    ) -> CheckContext:
-        """Find the host and the cause of each failing check in a report."""
-        node, orders = report.node, self.revisions(report.node)
-        before, failures = self._failures.pop(node, {}), {}
-        for result in (each for each in report.services if not each.ok):
-            order = (orders or {}).get(result.order)
-            host = result.peer or find_host(self._fleet, result.address, node)
-            host = host or self.host_of(result.target if order is None else order.target, node)
-            since = before[result.name].since if result.name in before else now
-            cause = find_cause(result, host, since, report, assessment, is_in_cluster=is_in_cluster(host))
-            failures[result.name] = _FailingResult(since, host, cause)
-        if failures:
-            self._failures[node] = failures
-        presence = self._fleet.nodes[node].presence
-        ids = {each.name: CheckContext(ids=self._ids).id_of(each) for each in report.services}
-        return CheckContext(
-            orders=self._by_name,
+    def context(self, report: Report, now: float) -> CheckContext:
+        """Follow the results in a report, and return what the table of faults needs to know about them."""
+        node, presence = report.node, self._fleet.nodes[report.node].presence
+        context = CheckContext(
+            orders=self._revisions,
             ids=self._ids,
-            hosts={ids[name]: each.host for name, each in failures.items()},
-            explained=[ids[name] for name, each in failures.items() if each.cause],
             is_accepted=True if presence is None else presence.accepts_checks,
+            unwatched=self._unwatched,
+        )
+        if not (report.services or node in self._results.by_node):
+            return context
+        results = {context.id_of(each): each for each in context.counted(report)}
+        self._results.observe(report, results, self._running, now)
+        own = self._results.by_node.get(node) or NodeResults()
+        for key, result in results.items():
+            if result.order and (check := self._running.get(key)):
+                check.failing_since = own.failed[key].since if key in own.failed else None
+                check.passed_from.update([node] * result.ok)
+        current = [each for each in self._results.by_node if self.obstacle(each, now) not in _UNWATCHED]
+        return context._replace(
+            hosts={key: run.host for key, run in own.failed.items()},
+            unseen=own.blind.keys(),
+            notes=self._results.notes(report, self._running, current, now),
         )
 
-    def _with_cause(self, status: CheckStatus) -> CheckStatus:
-        failure = self._failures.get(status.node, {}).get(status.name) if status.state is CheckState.DOWN else None
-        return status if failure is None else status._replace(host=failure.host, cause=failure.cause)
-
-    def _of_node(self, node: str, now: float) -> Iterator[CheckStatus]:
-        state, obstacle = self._fleet.nodes.get(node), self.obstacle(node, now)
+    def _result_of(self, check: RunningCheck, node: str = "") -> Service | None:
+        state = self._fleet.nodes.get(node or check.node)
         results = state.report.services if state is not None and state.report is not None else ()
-        by_revision = {result.order: result for result in results if obstacle is None}
-        for revision, order in (self.revisions(node) or {}).items():
-            result = by_revision.get(revision)
-            yield CheckStatus(node, order.name, order.target, order, obstacle or _state_of(result), result)
-        for result in (each for each in results if not each.order and obstacle is not CheckState.NO_NODE):
-            if obstacle is CheckState.UNSEEN:
-                yield CheckStatus(node, result.name, result.target, None, obstacle, None)
-            else:
-                yield CheckStatus(node, result.name, result.target, None, _state_of(result), result)
+        return next((each for each in results if each.order == check.revision), None)
 
+    def _state_of(self, key: str, node: str, result: Service | None, now: float) -> CheckState:
+        obstacle = self.obstacle(node, now)
+        # An agent that accepts no orders still runs the checks from its agent.toml.
+        if obstacle and (obstacle in _UNWATCHED or result is None or result.order):
+            return obstacle
+        if result is None or result.ok:
+            return CheckState.PENDING if result is None else CheckState.UP
+        own = self._results.by_node.get(node)
+        return own.blind[key][0] if own is not None and key in own.blind else CheckState.DOWN
 
-def _state_of(result: Service | None) -> CheckState:
-    return CheckState.PENDING if result is None else CheckState.UP if result.ok else CheckState.DOWN
+    def _status(self, key: str, node: str, order: CheckOrder | None, result: Service | None, now: float) -> CheckStatus:
+        source, state = order or result, self._state_of(key, node, result, now)
+        assert source is not None
+        is_seen = state in (CheckState.UP, CheckState.DOWN)
+        status = CheckStatus(node, source.name, source.target, order, state, result if is_seen else None)
+        own = self._results.by_node.get(node)
+        if state is not CheckState.DOWN or own is None or key not in own.failed:
+            return status
+        check = self._running[key] if order else None
+        second = self._result_of(check, check.second) if check and check.second else None
+        return status._replace(
+            host=own.failed[key].host, passes_from=check.second if check and second and second.ok else ""
+        )

@@ -19,14 +19,10 @@ class CheckState(StrEnum):
     REFUSED = "refused"
     TOO_OLD = "too-old"
     NO_NODE = "no-node"
-
-
-class CheckCause(StrEnum):
-    """Another failure that explains a failing check."""
-
-    HOST_DOWN = "host-down"
-    CUT_OFF = "cut-off"
-    QUORUM_LOST = "quorum-lost"
+    # The check fails, but the node has no internet connection or no DNS, or is a stand-in that may have no route.
+    NO_LINE = "no-line"
+    NO_DNS = "no-dns"
+    OUT_OF_REACH = "out-of-reach"
 
 
 class CheckOptions(NamedTuple):
@@ -47,6 +43,6 @@ class CheckStatus(NamedTuple):
     order: CheckOrder | None
     state: CheckState
     result: Service | None
-    # For a check that is down: the target's node if it is known, and the failure that explains the result.
+    # For a check that is down: the target's node if it is known, and the second node if the check passes from there.
     host: str = ""
-    cause: CheckCause | None = None
+    passes_from: str = ""

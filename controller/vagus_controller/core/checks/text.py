@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Final
 
-from vagus_controller.core.checks.status import CheckCause, CheckState, CheckStatus
+from vagus_controller.core.checks.status import CheckState, CheckStatus
 from vagus_controller.models.labels import node_label
+from vagus_protocol.phrases import join_names
 
 STANDBY: Final = "This controller is not leading the fleet, so it cannot try a check"
 UNKNOWN_TRIAL: Final = "This trial has expired. Try the check again"
@@ -16,6 +18,9 @@ _STATES: Final = {
     CheckState.REFUSED: "{node} refuses checks. Choose another node, or set accept_checks = true in its agent.toml",
     CheckState.TOO_OLD: "The agent on {node} is too old for checks. Upgrade it to 0.9 or newer, or choose another node",
     CheckState.NO_NODE: "{node} is not in the fleet. Choose another node",
+    CheckState.NO_LINE: "{node} may have no internet connection, so the state of this site is unknown",
+    CheckState.NO_DNS: "DNS fails on {node}, so the state of this service is unknown",
+    CheckState.OUT_OF_REACH: "{node} stands in for the usual node, but cannot reach this target",
 }
 
 
@@ -24,15 +29,17 @@ def describe_state(state: CheckState, node: str) -> str:
     return _STATES.get(state, "").format(node=node_label(node))
 
 
-def describe_cause(status: CheckStatus) -> str:
-    """Return "" unless another failure explains the check's result."""
-    causes = {
-        None: "",
-        CheckCause.HOST_DOWN: f"{node_label(status.host)} is not reporting",
-        CheckCause.CUT_OFF: f"{node_label(status.node)} cannot reach {node_label(status.host)}",
-        CheckCause.QUORUM_LOST: "etcd has no quorum",
-    }
-    return causes[status.cause]
+def describe_failure(status: CheckStatus, *, is_host_silent: bool) -> str:
+    clauses = (
+        (status.result and status.result.reason) or "no answer",
+        f"{node_label(status.host)} is not reporting" * is_host_silent,
+        status.passes_from and f"it answers {node_label(status.passes_from)}",
+    )
+    return "; ".join(filter(None, clauses))
+
+
+def are_down(names: Sequence[str]) -> str:
+    return f"{join_names(names)} {'is' if len(names) == 1 else 'are'} down"
 
 
 def too_many_trials(node: str) -> str:

@@ -21,9 +21,10 @@ from typing import Final, NamedTuple
 from vagus_controller.core.assessment.problem import Key, nodes_of
 from vagus_controller.core.detect.verdict import QuorumFacts
 from vagus_controller.core.incidents import blame as places
-from vagus_controller.core.incidents import dependencies, machine_causes
+from vagus_controller.core.incidents import dependencies, machine_causes, service_causes
 from vagus_controller.core.incidents.scopes import Because, IncidentCause, Trouble, own_cause
 from vagus_controller.core.incidents.situation import Blame, FaultSituation
+from vagus_protocol.machine.check_results import FAILING_CHECK
 from vagus_protocol.machine.checks.kubernetes_services import UNREADY_SERVICE
 
 # Seconds before a new incident is announced. A higher value groups more consequences; a lower one alerts sooner.
@@ -112,7 +113,11 @@ class _Derivation:
     def _possible_parents(self, trouble: Trouble) -> list[tuple[Trouble, Because]]:
         """Return the troubles that can explain `trouble`, best first."""
         situation = self._situation
-        found = list(dependencies.explanations(situation, trouble, self._place_of))
+        found = [
+            *service_causes.explanations(situation, trouble),
+            *dependencies.explanations(situation, trouble, self._place_of),
+            *service_causes.companions(situation, trouble),
+        ]
         blame = situation.blame_of.get(trouble.key)
         if blame is None or situation.is_root(trouble) or not dependencies.can_follow(trouble):
             return found
@@ -192,6 +197,8 @@ def _after(blame: Blame) -> Because:
 def _grace_s(trouble: Trouble) -> float:
     if trouble.state == UNREADY_SERVICE:
         return _PODS_START_S
+    if trouble.state == FAILING_CHECK:
+        return service_causes.RECOVERY_S
     if trouble.state == "churning":
         return CHURN_S + _OUTLASTS_S
     if isinstance(trouble.facts, QuorumFacts):

@@ -26,6 +26,8 @@ class Holds:
     def __init__(self, windows: Windows, site_of: Callable[[str], str], sent: SentLog) -> None:
         self._windows = windows
         self.mutes: tuple[Mute, ...] = ()
+        # The Unix time at which each check's mute ends, by the check's ID.
+        self.muted_checks: dict[str, float] = {}
         self._site_of = site_of
         self._sent = sent
         self._quiet: dict[str, Windows] = {}
@@ -75,6 +77,7 @@ class Holds:
             quiet_hours=self._quiet[channel.name],
             maintenance=self._windows,
             mutes=active_mutes(self.mutes, wall),
+            muted_checks=[key for key, until in self.muted_checks.items() if wall is not None and wall < until],
             site_of=self._site_of,
             wall=wall,
         )

@@ -30,7 +30,7 @@ def describe(view: IncidentReport, changes: IncidentChanges, url: str, note: str
         first.detail,
         _labelled("Recovered", join_limited(fault_text.title_of(code, node, name) for node, code, name in ended)),
         *(_line(other) for other in others if other.is_cause),
-        _labelled("Probably as a result", _effects(others)),
+        _labelled("Probably as a result", _effects(others, first.title)),
         _labelled("To do", first.advice) * (not is_repairing),
         _labelled("If this is expected", _how_to_ignore(view, first)),
         _labelled("Note", note),
@@ -49,7 +49,7 @@ def summarise(views: Sequence[IncidentReport], url: str, *, is_over: bool) -> tu
         if is_over or not (ongoing := _ongoing(view)):
             lines.append(f"- {view.ending if is_over and view.ending else view.title + last_time(view)}.")
         else:
-            effects = _labelled(" Probably as a result", _effects(ongoing[1:]))
+            effects = _labelled(" Probably as a result", _effects(ongoing[1:], ongoing[0].title))
             lines.append(_line(ongoing[0]) + effects)
     rest = (
         printable(trouble.name) if trouble.state == views[0].cause.state else trouble.title or trouble.reason
@@ -87,8 +87,10 @@ def _line(fault: TroubleView) -> str:
     return " ".join(filter(None, (f"- {fault.title}.", fault.detail, fault.advice)))
 
 
-def _effects(troubles: Iterable[TroubleView]) -> str:
+def _effects(troubles: Iterable[TroubleView], cause: str) -> str:
+    """Checks that fail together share the title of their `cause`."""
     titles = [trouble.title or trouble.reason for trouble in troubles if not trouble.is_cause]
+    titles = [title for title in dict.fromkeys(titles) if title != cause]
     return f"{join_limited(titles, 8)}." if titles else ""
 
 

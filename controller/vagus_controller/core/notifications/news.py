@@ -28,6 +28,7 @@ from itertools import filterfalse
 from typing import Final
 
 from vagus_controller.config import Channel
+from vagus_controller.core.detect.machine.fault import parse_fault
 from vagus_controller.core.incidents.report import IncidentChanges, IncidentFault, IncidentReport, NotificationKind
 from vagus_controller.core.notifications import repeats, wait
 from vagus_controller.core.notifications.current import CurrentIncidents
@@ -41,6 +42,7 @@ from vagus_controller.core.notifications.sent import (
     reported_faults,
 )
 from vagus_controller.models.records import SEVERITY_ORDER, Severity
+from vagus_protocol.machine.check_names import CHECK_PREFIX
 
 # Seconds to delay a "worse" notification, so that pairs that fail one after another are reported together.
 _WORSE_DELAY_S: Final = 5.0
@@ -170,6 +172,9 @@ class ChannelNews:
         for key, fault in view.faults.items():
             sent_grade = reported.get(key)
             if sent_grade == fault.grade or fault.is_obvious or (sent_grade is None and not wanted):
+                continue
+            if not fault.is_cause and parse_fault(fault.subject)[2].startswith(CHECK_PREFIX):
+                # A check that fails with its cause is no news. If it outlasts the cause, it gets its own alert.
                 continue
             urgent = sent_grade in (None, "impaired") or (sent_grade != "lost" and not sent.updates)
             is_new_fault = sent_grade is None and fault.kind == "machine" and fault.is_cause

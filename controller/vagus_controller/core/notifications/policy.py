@@ -283,6 +283,9 @@ class NotificationPolicy:
     def mutes(self, mutes: tuple[Mute, ...]) -> None:
         self._holds.mutes = mutes
 
+    def mute_checks(self, until: dict[str, float]) -> None:
+        self._holds.muted_checks = until
+
     @property
     def epoch(self) -> int | None:
         return self._standby.epoch

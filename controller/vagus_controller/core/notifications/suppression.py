@@ -7,7 +7,7 @@ has become outdated by then.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from enum import StrEnum
 from typing import Final
 
@@ -15,12 +15,15 @@ from msgspec import Struct
 
 from vagus_controller import config
 from vagus_controller.core.assessment.problem import nodes_of
+from vagus_controller.core.detect.machine.fault import MachineFault, parse_fault
 from vagus_controller.core.failover.windows import Windows
 from vagus_controller.core.incidents.report import IncidentReport, NotificationKind
 from vagus_controller.core.notifications import wait
 from vagus_controller.core.notifications.mutes import is_muted
 from vagus_controller.core.notifications.routing import affected_nodes, critical_consequences
 from vagus_controller.models.records import Severity
+from vagus_protocol.machine.check_names import CHECK_PREFIX
+from vagus_protocol.machine.check_results import FailingCheck
 from vagus_protocol.messages import Mute
 
 
@@ -54,6 +57,8 @@ class DueNotification(Struct, frozen=True, kw_only=True):
     now: float = 0.0
     # The mutes that apply now.
     mutes: tuple[Mute, ...] = ()
+    # The IDs of the checks that are muted now.
+    muted_checks: Collection[str] = ()
 
 
 def _is_routine_spike(due: DueNotification) -> bool:
@@ -76,7 +81,7 @@ def _in_maintenance(due: DueNotification) -> bool:
         return bool(due.maintenance.covering("", "", due.wall))
     if _harms_others(due, lambda node: bool(due.maintenance.covering(node, due.site_of(node), due.wall))):
         return False
-    ends = [(node, due.site_of(node)) for node in affected_nodes(incident)]
+    ends = [(_concerned(incident, node), due.site_of(node)) for node in affected_nodes(incident)]
     site = incident.cause.target if incident.cause.scope == "site" else ""
     silent = [each.subject for each in incident.troubles if site and each.is_cause and each.kind == "liveness"]
     if silent and all(due.maintenance.covering(node, due.site_of(node), due.wall) for node in silent):
@@ -87,11 +92,13 @@ def _in_maintenance(due: DueNotification) -> bool:
 def _is_muted(due: DueNotification) -> bool:
     """Return whether the fleet is muted, or each of the incident's causes involves a muted node."""
     incident = due.incident
+    if due.muted_checks and _has_only_checks(incident, due.muted_checks):
+        return True
     if not due.mutes or is_muted(due.mutes) or incident.quorum_lost:
         return is_muted(due.mutes)
 
     def covers(node: str) -> bool:
-        return is_muted(due.mutes, node, due.site_of(node))
+        return is_muted(due.mutes, _concerned(incident, node), due.site_of(node))
 
     # A node's own failure is not excused because its links lead to a muted peer.
     if _harms_others(due, covers) or (incident.cause.scope == "node" and not covers(incident.cause.target)):
@@ -99,6 +106,20 @@ def _is_muted(due: DueNotification) -> bool:
     ongoing = [(fault.kind, fault.subject) for fault in incident.faults.values() if fault.is_cause]
     causes = ongoing or [(trouble.kind, trouble.subject) for trouble in incident.troubles if trouble.is_cause]
     return bool(causes) and all(any(map(covers, nodes_of(cause))) for cause in causes)
+
+
+def _has_only_checks(incident: IncidentReport, checks: Collection[str]) -> bool:
+    ongoing = [parse_fault(fault.subject)[2] for fault in incident.faults.values()]
+    subjects = ongoing or [trouble.name for trouble in incident.troubles]
+    return bool(subjects) and {CHECK_PREFIX + each for each in checks}.issuperset(subjects)
+
+
+def _concerned(incident: IncidentReport, node: str) -> str:
+    """Return `node`, unless it merely checks a service elsewhere. Return that service's node then, or ""."""
+    cause = next((fault.facts for fault in incident.faults.values() if fault.is_cause), None)
+    if isinstance(cause, MachineFault) and isinstance(cause.facts, FailingCheck) and cause.node == node:
+        return node if cause.facts.note.passes_second else cause.facts.host
+    return node
 
 
 def is_silenced(due: DueNotification) -> bool:

@@ -10,15 +10,14 @@ from vagus_protocol import health
 from vagus_protocol.labels import node_label
 from vagus_protocol.machine.check import AT_ONCE, Check, Timing
 from vagus_protocol.machine.check_names import CHECK_PREFIX, check_name
-from vagus_protocol.machine.check_results import FailingCheck
+from vagus_protocol.machine.check_results import EXPIRING_CERTIFICATE, FAILING_CHECK, NO_ANSWER, CheckNote, FailingCheck
 from vagus_protocol.machine.observation import Observation
 from vagus_protocol.messages import CheckFailure
-from vagus_protocol.phrases import count, join_limited
+from vagus_protocol.phrases import count, join_names
 
 # No check can have this name.
 ALL_CHECKS: Final = f"{CHECK_PREFIX}(all)"
-FAILING_CHECK: Final = "failing-check"
-_EXPIRING: Final = "expiring-https-certificate"
+_BLIND_SPOT: Final = "blind-spot"
 _DAY_S: Final = 86_400.0
 # Servers renew a short-lived certificate when a third of its lifetime is left. The warning comes only after that.
 _LIFETIME_LEFT: Final = 0.25
@@ -43,6 +42,7 @@ class ExpiringHttpsCertificate(NamedTuple):
     order: str
     target: str
     days_left: int
+    note: CheckNote = CheckNote()
 
 
 class UnrunChecks(NamedTuple):
@@ -52,6 +52,13 @@ class UnrunChecks(NamedTuple):
     is_accepted: bool | None
 
 
+class UnwatchedChecks(NamedTuple):
+    """The checks whose usual `node` is gone or silent, and that no other node can run."""
+
+    node: str
+    names: tuple[str, ...]
+
+
 def _failing(seen: Observation) -> Iterator[tuple[str, FailingCheck]]:
     """Report one fault for each service, even if several nodes check it."""
     return ((CHECK_PREFIX + check.name, check) for check in seen.witnesses.checks.failing(seen.node, seen.now))
@@ -59,7 +66,7 @@ def _failing(seen: Observation) -> Iterator[tuple[str, FailingCheck]]:
 
 def _may_still_fail(seen: Observation, subject: str) -> bool:
     check = seen.faults.get((FAILING_CHECK, subject))
-    return isinstance(check, FailingCheck) and seen.witnesses.checks.may_fail(check, seen.now)
+    return isinstance(check, FailingCheck) and seen.witnesses.checks.may_fail(check, seen.around.checks, seen.now)
 
 
 def _is_failing_check_gone(seen: Observation, subject: str) -> bool:
@@ -69,7 +76,28 @@ def _is_failing_check_gone(seen: Observation, subject: str) -> bool:
     )
 
 
+def _title(check: FailingCheck) -> str:
+    name, note = check_name(check.name), check.note
+    if note.passes_second:
+        return f"{join_names(note.together or (name,))} cannot be reached from {node_label(check.source)}"
+    return f"{join_names(note.together)} are down" if note.together else ""
+
+
+def _detail(check: FailingCheck) -> str:
+    note = check.note
+    sentences = [f"{node_label(check.source)} reports: {check.reason.rstrip('.') or 'no answer'}"]
+    if note.second:
+        sentences.append(f"It {'works' if note.passes_second else 'also fails'} from {node_label(note.second)}")
+    if note.together and note.address:
+        sentences.append(f"These {len(note.together)} checks all lead to {note.address}")
+    return ". ".join(sentences)
+
+
 def _remedy(check: FailingCheck) -> str:
+    if check.note.passes_second:
+        return f"check the network and the firewall between {node_label(check.source)} and the service"
+    if check.note.together and check.failure in NO_ANSWER and not check.host:
+        return "check that the device is on and connected"
     if check.failure in _REMEDIES:
         return _REMEDIES[check.failure]
     if not check.host:
@@ -78,25 +106,27 @@ def _remedy(check: FailingCheck) -> str:
 
 
 def _expiring(seen: Observation) -> Iterator[tuple[str, ExpiringHttpsCertificate]]:
-    """A node's clock can be wrong, so the controller's clock decides."""
-    clock, offset = seen.report.clock, seen.around.wall_offset
-    for each in seen.witnesses.checks.results(seen.node):
-        if each.certificate_expires_s is not None:
-            left_s = each.certificate_expires_s + (
-                0.0 if clock is None or offset is None else clock - seen.now - offset
+    for each, left_s, note in seen.witnesses.checks.certificates(seen.node, seen.now):
+        if left_s < min(health.CERTIFICATE_NOTICE_S, _LIFETIME_LEFT * (each.certificate_lifetime_s or math.inf)):
+            days_left, note = max(math.ceil(left_s / _DAY_S), 0), CheckNote(same_certificate=note.same_certificate)
+            yield (
+                CHECK_PREFIX + each.name,
+                ExpiringHttpsCertificate(each.name, each.order, each.target, days_left, note),
             )
-            if left_s < min(health.CERTIFICATE_NOTICE_S, _LIFETIME_LEFT * (each.certificate_lifetime_s or math.inf)):
-                facts = ExpiringHttpsCertificate(each.name, each.order, each.target, max(math.ceil(left_s / _DAY_S), 0))
-                yield CHECK_PREFIX + each.name, facts
+
+
+def _certificate_title(certificate: ExpiringHttpsCertificate) -> str:
+    names = certificate.note.same_certificate
+    return f"the certificate of {join_names(names)} needs renewal" if names else ""
 
 
 def _is_certificate_unseen(seen: Observation, subject: str) -> bool:
-    results = seen.witnesses.checks.results(seen.node)
-    return not any(CHECK_PREFIX + each.name == subject and each.certificate_expires_s is not None for each in results)
+    found = seen.witnesses.checks.certificates(seen.node, seen.now)
+    return not any(CHECK_PREFIX + each.result.name == subject for each in found)
 
 
 def _is_certificate_check_gone(seen: Observation, subject: str) -> bool:
-    check = seen.faults.get((_EXPIRING, subject))
+    check = seen.faults.get((EXPIRING_CERTIFICATE, subject))
     return isinstance(check, ExpiringHttpsCertificate) and seen.witnesses.checks.is_gone(
         seen.node, check.name, check.order, check.target, seen.around.checks
     )
@@ -109,9 +139,17 @@ def _unrun(seen: Observation) -> Iterator[tuple[str, UnrunChecks]]:
             yield ALL_CHECKS, UnrunChecks(names, seen.around.checks.is_accepted)
 
 
+def _unwatched(seen: Observation) -> Iterator[tuple[str, UnwatchedChecks]]:
+    """The checks' own node cannot report this, so one of the other nodes holds the fault."""
+    for node, names in seen.around.checks.unwatched.items():
+        subject = f"{CHECK_PREFIX}({node})"
+        if node != seen.node and seen.witnesses.checks.claims(seen.node, _BLIND_SPOT, subject, seen.now):
+            yield subject, UnwatchedChecks(node, names)
+
+
 def _explain_unrun(checks: UnrunChecks) -> str:
     causes = {None: "its agent is older than 0.9", False: "it refuses checks", True: "it reports no result"}
-    return f"{causes[checks.is_accepted]}, so nobody watches {join_limited(checks.names)}"
+    return f"{causes[checks.is_accepted]}, so nobody watches {join_names(checks.names)}"
 
 
 def _unrun_remedy(checks: UnrunChecks) -> str:
@@ -127,21 +165,24 @@ CHECKS: Final[tuple[Check[Any], ...]] = (
         is_hidden=_may_still_fail,
         is_removed=_is_failing_check_gone,
         comes_in_groups=True,
-        title="{subject} fails on {node}",
-        recovery="{subject} on {node} passes again",
-        detail=lambda check: f"{check.source} reports: {check.reason or 'no answer'}",
+        is_critical=lambda check: check.note.is_critical,
+        title="{subject} is down",
+        recovery="{subject} is up again",
+        exact_title=_title,
+        detail=_detail,
         remedy=_remedy,
         is_remedy_local=False,
     ),
     Check(
-        code=_EXPIRING,
+        code=EXPIRING_CERTIFICATE,
         find=_expiring,
         facts=ExpiringHttpsCertificate,
         is_hidden=_is_certificate_unseen,
         is_removed=_is_certificate_check_gone,
         timing=AT_ONCE,
-        title="{subject} on {node} finds a certificate that needs renewal",
-        recovery="{subject} on {node} finds a renewed certificate",
+        title="the certificate of {subject} needs renewal",
+        recovery="the certificate of {subject} has been renewed",
+        exact_title=_certificate_title,
         detail=lambda certificate: (
             f"it expires within {count(certificate.days_left, 'day')}" if certificate.days_left else "it has expired"
         ),
@@ -151,7 +192,7 @@ CHECKS: Final[tuple[Check[Any], ...]] = (
         can_be_harmless=True,
     ),
     Check(
-        code="blind-spot",
+        code=_BLIND_SPOT,
         find=_unrun,
         facts=UnrunChecks,
         is_hidden=lambda seen, _: seen.around.checks.orders is None,
@@ -162,6 +203,20 @@ CHECKS: Final[tuple[Check[Any], ...]] = (
         recovery="{node} runs its checks again",
         detail=_explain_unrun,
         remedy=_unrun_remedy,
+        is_remedy_local=False,
+        has_reminders=False,
+    ),
+    Check(
+        code=_BLIND_SPOT,
+        find=_unwatched,
+        facts=UnwatchedChecks,
+        is_hidden=lambda seen, _: seen.around.checks.orders is None,
+        # A reboot takes less.
+        timing=Timing(hold_s=300.0),
+        title="nobody runs the checks of {subject}",
+        recovery="no check of {subject} is left without a node",
+        detail=lambda checks: f"vagus cannot see the state of {join_names(checks.names)}",
+        remedy=lambda _: "give each check a node that can reach its target, or remove it",
         is_remedy_local=False,
         has_reminders=False,
     ),

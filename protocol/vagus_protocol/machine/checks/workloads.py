@@ -11,8 +11,8 @@ from msgspec.structs import replace
 from vagus_protocol import workloads
 from vagus_protocol.machine.check import AT_ONCE, LOOP_AFTER_BOOT_S, WARM_UP_S, Check, same_subject
 from vagus_protocol.machine.check_names import CHECK_PREFIX
+from vagus_protocol.machine.check_results import FAILING_CHECK
 from vagus_protocol.machine.checks.blind_spots import BLIND_SPOT_COLUMNS
-from vagus_protocol.machine.checks.service_checks import FAILING_CHECK
 from vagus_protocol.machine.observation import Observation
 from vagus_protocol.messages import RuntimeProblem, Workload
 from vagus_protocol.workloads import RuntimeCause, WorkloadState

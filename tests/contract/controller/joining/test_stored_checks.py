@@ -83,13 +83,15 @@ def test_checks_follow_a_replacement_and_outlast_a_removal(tmp_path: Path) -> No
     fleet.run(60)
     asyncio.run(profiles.editor.replace("pi-1", "pi-2", who="ann"))
     fleet.run(10)
-    assert [(view.node, view.state) for view in fleet.open_checks(tmp_path).listing.current()] == [("pi-2", "up")]
+    checks = fleet.open_checks(tmp_path)
+    assert [(view.node, view.state) for view in checks.listing.current()] == [("pi-2", "up")]
     engine.remove("pi-2")
     [view] = checks.listing.current()
     assert view.state == "unseen"
     assert "another node" in view.reason
-    [warning] = checks.store.describe_orphans(engine.removed)
-    assert "pi-2" in warning
+    checks.store.hand_over(engine.checks.heirs(fleet.controller.process.now))
+    asyncio.run(checks.store.flush())
+    assert open_store(tmp_path, []).checks["NAS"].node == "pi-3"
 
 
 def test_full_node_is_refused_and_not_suggested(tmp_path: Path) -> None:

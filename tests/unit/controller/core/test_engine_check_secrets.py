@@ -36,4 +36,4 @@ def test_upgraded_agent_can_report_a_recovery_but_a_changed_path_is_none(target:
     harness = HealthHarness()
     harness.live(180, check(URL, ok=False))
     [ending] = harness.live(400, check(target, ok=True))
-    assert ("passes again" in ending.title + ending.text) == is_recovery
+    assert ("is up again" in ending.title + ending.text) == is_recovery

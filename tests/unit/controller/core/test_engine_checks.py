@@ -9,7 +9,7 @@ from msgspec.structs import replace
 
 from unit.controller.core.engine_harness import NODES
 from unit.controller.core.health_harness import Fault, HealthHarness, on_a
-from vagus_controller.core.checks.status import CheckCause, CheckState
+from vagus_controller.core.checks.status import CheckState
 from vagus_controller.core.notifications.notification import Notification
 from vagus_controller.models.records import Refused
 from vagus_lab.offline import messages as build
@@ -67,7 +67,7 @@ def results(*services: Service, silent: str = "", **of_b: Any) -> Fault:
 
 
 def about_checks(sent: list[Notification]) -> list[Notification]:
-    return [each for each in sent if "check " in each.title or any("check:" in key for key in each.faults)]
+    return [each for each in sent if each.faults and all("check:" in key for key in each.faults)]
 
 
 # --- orders ----------------------------------------------------------------------------------------------------------
@@ -162,7 +162,7 @@ def test_owner_learns_that_a_node_does_not_run_its_checks(accepts: bool | None, 
 
 @pytest.mark.parametrize(
     ("order", "title", "advice"),
-    [(PHOTOS, "check Photos fails on b", "On b, run `sudo ss"), (ROUTER, "check Router fails on a", "device is on")],
+    [(PHOTOS, "warning: Photos is down", "On b, run `sudo ss"), (ROUTER, "warning: Router is down", "device is on")],
 )
 def test_failing_check_sends_one_alert_and_one_recovery(order: CheckOrder, title: str, advice: str) -> None:
     fleet = CheckFleet(order)
@@ -174,7 +174,7 @@ def test_failing_check_sends_one_alert_and_one_recovery(order: CheckOrder, title
     fleet.restart()
     assert {each.what for each in fleet.live(400, results(failing(order)))} <= {"summary"}
     [over] = fleet.live(200, results(passing(order)))
-    assert (over.incident, "passes again" in over.title) == (alert.incident, True)
+    assert (over.incident, "is up again" in over.title) == (alert.incident, True)
 
 
 @pytest.mark.parametrize("order", [PHOTOS, ROUTER])
@@ -199,7 +199,7 @@ def test_removing_or_changing_a_failing_check_is_no_recovery(after: tuple[CheckO
     [closed] = (each for each in fleet.live(300, results(*map(passing, after))) if each.what != "summary")
     assert (closed.what, closed.incident) == ("over", alert.incident)
     assert "closed" in closed.title
-    assert "check Photos on b was removed or changed" in closed.title
+    assert "check Photos was removed or changed" in closed.title
 
 
 def test_removed_check_closes_its_incident_although_its_node_is_silent() -> None:
@@ -228,12 +228,10 @@ def test_removing_a_failing_check_from_agent_toml_is_no_recovery() -> None:
 
 
 @pytest.mark.parametrize("from_file", [False, True])
-@pytest.mark.parametrize(
-    ("dead", "silent", "cause"), [(B_IS_DEAD, "b", CheckCause.HOST_DOWN), (CUT_OFF, "", CheckCause.CUT_OFF)]
-)
+@pytest.mark.parametrize(("dead", "silent"), [(B_IS_DEAD, "b"), (CUT_OFF, "")])
 @pytest.mark.parametrize("stays_dark", [False, True])
 def test_check_behind_a_dead_node_or_a_cut_off_pair_alerts_only_if_it_outlasts_that(
-    dead: set[tuple[str, str]], silent: str, cause: CheckCause, stays_dark: bool, from_file: bool
+    dead: set[tuple[str, str]], silent: str, stays_dark: bool, from_file: bool
 ) -> None:
     fleet = CheckFleet(*[PHOTOS] * (not from_file))
     origin = {"order": "", "target": PHOTOS.target} if from_file else {}
@@ -241,7 +239,8 @@ def test_check_behind_a_dead_node_or_a_cut_off_pair_alerts_only_if_it_outlasts_t
     sent = fleet.live(900, results(replace(failing(PHOTOS, CheckFailure.TIMEOUT), **origin), silent=silent))
     assert sent
     assert about_checks(sent) == []
-    assert [(each.state, each.cause) for each in fleet.engine.checks.statuses(fleet.now)] == [(CheckState.DOWN, cause)]
+    assert fleet.states == [CheckState.DOWN]
+    assert [each.what for each in sent] == ["began"]
     fleet.dead = set()
     sent = fleet.live(60, results(replace(failing(PHOTOS), **origin)))
     sent += fleet.live(400, results(replace((failing if stays_dark else passing)(PHOTOS), **origin)))
@@ -265,7 +264,7 @@ def test_failed_container_explains_a_check_until_it_runs_again(container: str, e
     assert container in alert.title
     running = Workloads(listed=(replace(workload, state="running"),), revision=2)
     sent = fleet.live(600, results(failing(PHOTOS), workloads=running))
-    assert any("check Photos fails on b" in each.title for each in sent)
+    assert any("Photos is down" in each.title for each in sent)
 
 
 def test_failed_container_does_not_explain_the_check_of_another_device() -> None:

@@ -92,8 +92,8 @@ CASES = (
     Case("mounts", "1 of 2 disks", on_a(degraded_raids=(DegradedRaid(device="/dev/md0", disks=2, working=1),))),
     Case("services", "journalctl -eu my-backup.service", on_a(units=FAILED)),
     Case("services", "k3s.service keeps restarting", on_a(units=Units(restarting=("k3s.service",)))),
-    Case("services", "the check web fails on a", lambda node, _: {} if node == "a" else {"services": REFUSED}),
-    Case("services", "the check db", on_a(services=(Service(name="db", ok=False),))),
+    Case("services", "web is down", lambda node, _: {} if node == "a" else {"services": REFUSED}),
+    Case("services", "db is down", on_a(services=(Service(name="db", ok=False),))),
     Case("CPU", "ffmpeg uses the most", BUSY, 3700),
     Case("Kubernetes", "MemoryPressure", on_all(kubernetes=cluster(pressures=("MemoryPressure",)))),
     Case("Kubernetes", "does not answer", on_all(kubernetes=Kubernetes(error="the API server does not answer")), 300),
@@ -226,7 +226,7 @@ def test_faults_that_a_node_already_has_arrive_in_one_notification() -> None:
     harness = HealthHarness()
     harness.live(30, on_a(units=None, disks=disk(0.93, errors=1)))
     [sent] = harness.live(600, on_a(units=FAILED, disks=disk(0.93, errors=1), services=REFUSED))
-    assert all(phrase in sent.text for phrase in ("93% full", "1 error", "my-backup.service", "check web"))
+    assert all(phrase in sent.text for phrase in ("93% full", "1 error", "my-backup.service", "web is down"))
     assert len(sent.faults) == len(harness.view.incidents) == 4
 
 

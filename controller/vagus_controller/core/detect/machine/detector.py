@@ -30,9 +30,8 @@ from vagus_controller.models.records import Severity, rank
 from vagus_protocol.json_text import from_json
 from vagus_protocol.machine.check import Check
 from vagus_protocol.machine.check_names import CHECK_PREFIX
-from vagus_protocol.machine.check_results import FailingCheck
-from vagus_protocol.machine.checks import CHECKS, hardware, network
-from vagus_protocol.machine.checks.service_checks import FAILING_CHECK
+from vagus_protocol.machine.check_results import EXPIRING_CERTIFICATE, FAILING_CHECK, FailingCheck
+from vagus_protocol.machine.checks import BY_CODE, CHECKS, hardware, network
 from vagus_protocol.machine.checks.tailscale import BROKEN_TAILSCALE
 from vagus_protocol.machine.observation import ClaimRefusal, Observation, RepairNote, Surroundings
 from vagus_protocol.machine.oom import SERVICE
@@ -42,6 +41,7 @@ from vagus_protocol.machine.witnesses import Witnesses
 from vagus_protocol.messages import ActiveServices, Report, System, Workload
 
 _NOTHING_KNOWN: Final = Surroundings()
+_OF_SERVICES: Final = (BY_CODE[FAILING_CHECK], BY_CODE[EXPIRING_CERTIFICATE])
 _POSITION: Final = {check: index for index, check in enumerate(CHECKS)}
 
 
@@ -71,7 +71,7 @@ class MachineDetector:
         self._thresholds = thresholds
         self._site_of = site_of
         self._machines: defaultdict[str, _Machine] = defaultdict(_Machine)
-        self._witnesses = Witnesses(self._is_reporting, self._holder_of_check)
+        self._witnesses = Witnesses(self._is_reporting, self._holders)
         self._refusals: Mapping[str, Sequence[ClaimRefusal]] = {}
         self._updates: list[Verdict] = []
         # The number of nodes that have joined the fleet since this process started.
@@ -143,11 +143,12 @@ class MachineDetector:
             self.joined += 1
         machine.trends.observe(report, now)
         self._witnesses.observe(report)
-        self._witnesses.checks.observe(report, around.checks, machine.trends.watched_s, now)
+        self._witnesses.checks.observe(report, around.checks, machine.trends.watched_s, now, around.wall_offset)
         for service in report.services:
             if service.peer in self._machines:
                 self._machines[service.peer].trends.oom.track(SERVICE + service.name, now, running=service.ok)
         self._run(CHECKS, report, around, machine.trends.step_s, now)
+        self._follow_checks_of_silent_nodes(node, around, machine.trends.step_s, now)
 
     def set_refusals(self, refusals: Mapping[str, Sequence[ClaimRefusal]], now: float) -> None:
         """Update the refused claims. This does not wait for a report, because a refused node may have no broker."""
@@ -163,12 +164,14 @@ class MachineDetector:
             self._machines[state.name].trends.oom.on_agent_stopped()
 
     def reword(self) -> None:
-        """Describe the present faults again, because a node's label has changed."""
+        """Describe the present faults again, because a node's label or a check's name has changed."""
         for node, machine in self._machines.items():
             for name, old in machine.verdicts.items():
                 if isinstance(fault := old.facts, MachineFault):
                     remedy = text.remedy(fault.check, node, fault.facts, fault.repair, fault.more_remedy)
-                    fault = replace(fault, brief=text.title(fault.check, node, fault.subject), remedy=remedy)
+                    fault = replace(
+                        fault, brief=text.title(fault.check, node, fault.subject, fault.facts), remedy=remedy
+                    )
                     if (reason := text.describe(fault)) != old.reason:
                         machine.verdicts[name] = replace(old, reason=reason, facts=fault)
                         self._updates.append(machine.verdicts[name])
@@ -176,13 +179,20 @@ class MachineDetector:
     def _is_reporting(self, node: str, now: float) -> bool:
         return node in self._machines and self._machines[node].trends.is_current(now)
 
-    def _holder_of_check(self, source: str, name: str, host: str) -> str:
-        key = FAILING_CHECK, CHECK_PREFIX + name
+    def _holders(self, code: str, subject: str) -> Iterator[tuple[str, object]]:
         for node, machine in self._machines.items():
-            record = machine.tracker.records.get(key) or machine.tracker.ignored.get(key)
-            if record and record.is_fault and (node == host or getattr(record.facts, "source", node) == source):
-                return node
-        return ""
+            record = machine.tracker.records.get((code, subject)) or machine.tracker.ignored.get((code, subject))
+            if record and record.is_fault:
+                yield node, record.facts
+
+    def _follow_checks_of_silent_nodes(self, source: str, around: Surroundings, step_s: float, now: float) -> None:
+        """A silent node keeps the open faults of its checks, so the node that runs them now must advance them."""
+        own = around.checks.ordered(source) or ()
+        for node, machine in self._machines.items() if own else ():
+            if machine.tracker.records and not machine.trends.is_current(now):
+                held = (subject.removeprefix(CHECK_PREFIX) for _, subject in machine.tracker.faults)
+                if any(around.checks.runner(each) == source for each in held):
+                    self._run(_OF_SERVICES, Report.empty(node), around, step_s, now)
 
     def _run(
         self, checks: Sequence[Check[Any]], report: Report, around: Surroundings, step_s: float, now: float
@@ -297,7 +307,7 @@ def _verdict(node: str, record: FaultRecord, previous: Verdict | None, repair: R
         at_joining=record.at_joining,
         is_hidden=record.is_hidden,
         risen_from=record.risen_from,
-        brief=text.title(check, node, subject),
+        brief=text.title(check, node, subject, record.facts),
         remedy=text.remedy(check, node, record.facts, repair, record.more_remedy),
         more_remedy=record.more_remedy,
         repair=repair,

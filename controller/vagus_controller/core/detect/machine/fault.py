@@ -9,6 +9,7 @@ from vagus_controller.core.detect.verdict import RepairableFacts
 from vagus_protocol.machine.check import LASTING, Check
 from vagus_protocol.machine.check_names import named
 from vagus_protocol.machine.check_results import FailingCheck
+from vagus_protocol.machine.checks.service_checks import ExpiringHttpsCertificate, UnwatchedChecks
 from vagus_protocol.machine.observation import RepairNote
 from vagus_protocol.metrics import SENSORS
 
@@ -64,6 +65,13 @@ class MachineFault(RepairableFacts, frozen=True, gc=False, kw_only=True):
         return super().outline, self.is_hidden
 
     @property
+    def is_elsewhere(self) -> bool:
+        """Whether the fault concerns a service that is not known to run on the node, which only holds the fault."""
+        if isinstance(self.facts, FailingCheck):
+            return self.facts.host != self.node
+        return isinstance(self.facts, ExpiringHttpsCertificate | UnwatchedChecks)
+
+    @property
     def variant(self) -> str:
         return variant_of(self.check.code, self.facts, has_risen=self.risen_from is not None)
 
@@ -87,6 +95,8 @@ def explains(cause: Check[Any], cause_subject: str, code: str, subject: str, fac
     """
     if cause.stops_a_server and isinstance(facts, FailingCheck) and facts.is_local and abs(later_s) <= _SAME_TIME_S:
         return True
+    if cause.code == "dns-failure" and isinstance(facts, FailingCheck) and facts.note.address:
+        return False
     is_related = cause.explains.get(code)
     is_in_time = -LASTING.hold_s <= later_s <= _EFFECT_WITHIN_S
     return is_related is not None and is_related(cause_subject, named(subject)) and is_in_time

@@ -24,8 +24,9 @@ from vagus_protocol.machine.text import fill
 _HIDDEN: Final = "vagus cannot check this at the moment"
 
 
-def title(check: Check[Any], node: str, subject: str) -> str:
-    return fill(check.title, node, subject)
+def title(check: Check[Any], node: str, subject: str, facts: object = None) -> str:
+    exact = check.exact_title(facts) if check.exact_title is not None and facts is not None else ""
+    return printable(exact) or fill(check.title, node, subject)
 
 
 def title_of(code: str, node: str, subject: str) -> str:
@@ -72,7 +73,7 @@ def removed(node: str, code: str, subject: str) -> str:
     if subject.startswith(SERVICE_PREFIX):
         return fill("{subject} was deleted or scaled to zero", node, subject)
     template = (
-        "{node} has no checks any more" if subject == ALL_CHECKS else "{subject} on {node} was removed or changed"
+        "{node} has no checks any more" if subject == ALL_CHECKS else "the check {subject} was removed or changed"
     )
     return fill(template, node, subject) if subject.startswith(CHECK_PREFIX) else ""
 
@@ -101,7 +102,7 @@ def detail(fault: MachineFault) -> str:
     if fault.risen_from is not None:
         measured += f", up from {fault.risen_from} when this fault was ignored"
     clauses = (_HIDDEN, check.impact) if fault.is_hidden else (measured, check.impact)
-    names = (fault.node, getattr(fault.facts, "source", ""))
+    names = (fault.node, node_label(getattr(fault.facts, "source", "")))
     return printable(" ".join(sentence(clause, names) for clause in clauses if clause))
 
 

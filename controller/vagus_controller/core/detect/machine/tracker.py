@@ -56,7 +56,8 @@ class FaultRecord:
     @property
     def severity(self) -> Severity:
         if self.is_fault:
-            return self.check.severity
+            is_critical = self.facts is not None and self.check.is_critical and self.check.is_critical(self.facts)
+            return Severity.CRITICAL if is_critical else self.check.severity
         notice_s = self.check.timing.notice_s
         return Severity.INFO if notice_s is not None and self.present_s >= notice_s else Severity.OK
 

@@ -227,6 +227,10 @@ SAMPLES = (
         healthy={"services": (Service(name=_ORDER.name, ok=True, order=revision(_ORDER)),)},
     ),
     Sample(
+        *("blind-spot", "UnwatchedChecks", "check:(gone)"),
+        prepare=lambda harness: harness.engine.checks.set({"gone": [_ORDER]}),
+    ),
+    Sample(
         *("unknown-service-state", "UnknownUnit", "k3s.service", {"units": Units(revision=7)}),
         prepare=_require("k3s.service"),
     ),

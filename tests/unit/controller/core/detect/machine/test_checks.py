@@ -48,6 +48,8 @@ EXCLUSIVE = (
         for sample in SAMPLES
         if "kubernetes" in (sample.fields(0.0) if callable(sample.fields) else sample.fields)
     ),
+    # Each of these samples replaces all checks.
+    {"blind-spot-UnrunChecks", "blind-spot-UnwatchedChecks"},
     {"dns-failure-DnsFailure", "magicdns-failure-NoMagicDns"},
     {"failed-workload-StoppedWorkload", "blind-spot-OldAgent"},
     {"io-stall-Thrashing", "io-stall-SlowDisk"},
@@ -119,9 +121,9 @@ def test_fault_is_short_exported_kept_across_a_restart_and_can_be_ignored(sample
 
     fault = all_of(sample, since_s=lasted_s)
     harness.restart()
-    if (
-        sample.code in ("refused-address", "left-out", "lost-upgrade", "failed-upgrade")
-        or sample.facts == "UnrunChecks"
+    if sample.code in ("refused-address", "left-out", "lost-upgrade", "failed-upgrade") or sample.facts in (
+        "UnrunChecks",
+        "UnwatchedChecks",
     ):
         sample.prepare(harness)
     assert {each.what for each in harness.live(600, fault)} <= {"summary"}

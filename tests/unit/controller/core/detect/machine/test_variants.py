@@ -91,6 +91,7 @@ def test_every_row_can_be_ignored_on_its_own_and_stays_visible() -> None:
             "UnwatchedServices",
             "UnreadCertificates",
             "UnrunChecks",
+            "UnwatchedChecks",
         },
     }
 
