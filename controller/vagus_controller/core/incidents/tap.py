@@ -19,7 +19,8 @@ class IncidentTap:
         self._on_action = on_action
 
     def __getattr__(self, name: str) -> Any:
-        return getattr(self._outbox, name)
+        # A copy of this object has no attributes at first.
+        return getattr(object.__getattribute__(self, "_outbox"), name)
 
     def decision(
         self, who: str, action: str, subject: str, reason: str, *, evidence: Sequence[str] = (), outcome: str = "done"
