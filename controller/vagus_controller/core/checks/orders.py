@@ -252,7 +252,7 @@ class FleetChecks:
         current = [each for each in self._results.by_node if self.obstacle(each, now) not in _UNWATCHED]
         return context._replace(
             hosts={key: run.host for key, run in own.failed.items()},
-            unseen=own.blind.keys(),
+            unseen=own.blind,
             notes=self._results.notes(report, self._running, current, now),
         )
 
