@@ -14,6 +14,7 @@ import pytest
 from seed_share import sixth
 from sim import storms
 from sim.layouts import ANY, FOUR_NODES
+from vagus_controller.views.faults import find_faults
 from vagus_lab.soak.judge import CHECKS, OUTAGE_S, FailedCheck, RunRecord, SentNotification, judge
 
 SEEDS = range(12)
@@ -266,6 +267,26 @@ def test_order_of_verdicts_changes_no_message(seed: int) -> None:
 @pytest.mark.parametrize("case", CASES)
 def test_notifications_are_true(case: str) -> None:
     assert_truthful(*CASES[case])
+
+
+@pytest.mark.parametrize(
+    ("faults", "kinds"),
+    [("uplink-down:c:30:40", ["liveness"]), ("etcd-stop:c:0:90 uplink-down:c:50:40", ["liveness", "quorum"])],
+)
+def test_page_blames_a_node_for_etcd_only_if_the_incidents_do(faults: str, kinds: list[str]) -> None:
+    storm, seen = prepare(1, faults), []
+    fleet = storms.StormFleet(storm.seed, storm.layout, is_fast=True)
+
+    def look() -> None:
+        engine, now = fleet.controller.engine, fleet.controller.process.now
+        seen.append([(line.kind, line.incident) for line in find_faults(engine, now)])
+        seen.append([(incident.cause.kind, incident.id) for incident in engine.incidents.tracker.open(now)])
+
+    fleet.scheduler.at(fleet.warm_up_s + storm.faults[-1].end - 1, look)
+    fleet.play(storm.faults)
+    page, incidents = seen
+    assert page == incidents
+    assert [kind for kind, _ in page] == kinds
 
 
 def test_successful_failover_reassures_and_is_resolved() -> None:

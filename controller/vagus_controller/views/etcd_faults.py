@@ -77,8 +77,10 @@ def _with_healthy_etcd(
 
 
 def _explains(engine: Engine, fault: FaultDraft, etcd: text.EtcdSummary) -> bool:
-    """Return whether `fault` accounts for all that is wrong with etcd."""
-    facts = engine.quorum_verdict.facts
+    """Return whether `fault` has the cause that the incidents found for etcd's problem, and says all about it."""
+    facts, cause_of = engine.quorum_verdict.facts, engine.incidents.tracker.cause_of
+    if cause_of(engine.quorum_verdict.key) not in (None, *(cause_of(each.key) for each in fault.problems)):
+        return False
     if isinstance(facts, QuorumFacts) and (facts.finding_leads or (facts.impact and facts.doubt != "majority")):
         return False
     if etcd.missing:
