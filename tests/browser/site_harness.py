@@ -257,6 +257,8 @@ class SiteHarness:
         self.checklist: Checklist | None = None
         # Extra `[http]` settings, applied at the next start.
         self.http: dict[str, Any] = {}
+        # Seconds by which the accounts' clock is ahead.
+        self.clock_ahead_s = 0.0
         self.operator = operator
         self.port = port or free_port()
         self.url = f"http://127.0.0.1:{self.port}"
@@ -279,7 +281,14 @@ class SiteHarness:
         self._loop = asyncio.get_running_loop()
         self._stopped = asyncio.Event()
         self._feed = ChangeFeed()
-        access, http = make_access(self._directory, TOKEN, host="127.0.0.1", port=self.port, **self.http)
+        access, http = make_access(
+            self._directory,
+            TOKEN,
+            clock=lambda: time.time() + self.clock_ahead_s,
+            host="127.0.0.1",
+            port=self.port,
+            **self.http,
+        )
         self._heartbeat = HeartbeatSender(time.time)
         self.settings = make_settings_store(self._directory, apply=self._apply_config)
         app = create_app(

@@ -54,6 +54,21 @@ def test_operator_can_add_promote_and_remove_users(page: Page, site: SiteHarness
     browser_errors.clear()
 
 
+def test_expired_token_is_marked_and_operator_can_become_a_viewer(page: Page, site: SiteHarness) -> None:
+    for path, body in (
+        ("tokens", {"name": "old", "role": "viewer", "expires_in_s": 60}),
+        ("users", {"name": "bob", "role": "operator", "password": "bobs own password"}),
+    ):
+        assert page.request.post(f"{site.url}/api/v1/{path}", data=body, headers={"X-Vagus-Request": "page"}).ok
+    site.clock_ahead_s = 61
+    site.open(page, "/account")
+    expect(page.locator("#token-list")).to_contain_text("Expired on")
+    page.get_by_role("button", name="Make viewer: operator").click()
+    page.get_by_role("dialog").get_by_role("button", name="Make viewer").click()
+    expect(page.get_by_role("heading", level=1)).to_have_text("Account of operator viewer")
+    expect(page.locator("#users")).to_be_hidden()
+
+
 def test_viewer_can_change_password_but_not_manage_users(context: BrowserContext, site: SiteHarness) -> None:
     page = context.new_page()
     page.goto(site.url + "/account")

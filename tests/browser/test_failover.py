@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import pytest
 from msgspec.structs import replace
 from playwright.sync_api import Page, expect
 
@@ -9,7 +10,9 @@ from accounts_under_test import VIEWER, VIEWER_PASSWORD
 from browser import samples
 from browser.samples import BERLIN, LISBON, OSAKA, VPS
 from browser.site_harness import FakeOperator, SiteHarness
+from unit.controller.core.engine_harness import ControllerHarness
 from vagus_controller.models.records import PlanRequest
+from vagus_controller.views.snapshot import EngineSnapshot
 
 
 def test_recommended_move_is_listed_and_can_be_approved(page: Page, site: SiteHarness, operator: FakeOperator) -> None:
@@ -82,6 +85,33 @@ def test_moving_many_pairs_shows_dry_run_before_confirmation(
     expect(form).not_to_contain_text("nothing was moved")
 
 
+def test_dry_run_offers_a_failback_only_while_tailscale_works(
+    page: Page, site: SiteHarness, operator: FakeOperator, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    harness = ControllerHarness()
+    harness.plan("ann", path="backup", scope="fleet")
+    for _ in range(5):
+        harness.answer()
+        harness.run(1)
+    monkeypatch.setattr(operator, "plan", lambda ask, who: harness.commands.plan(ask, harness.now, who=who))
+    operator.view = EngineSnapshot(harness.engine, harness.now).full_view()
+    page.set_viewport_size({"width": 320, "height": 740})
+    site.open(page, "/failover")
+    form = page.get_by_role("region", name="Move many pairs")
+    form.get_by_label("To").select_option("overlay")
+    form.get_by_role("button", name="Dry run").click()
+    form.get_by_role("button", name="Fail back 3 pairs").click()
+    expect(page.get_by_role("dialog")).to_contain_text("Automatic failover then covers these pairs again.")
+    page.keyboard.press("Escape")
+
+    harness.dead.add(("a--b", "overlay"))
+    harness.run(5)
+    form.get_by_role("button", name="Dry run").click()
+    expect(form).to_contain_text("would be refused")
+    expect(form.get_by_role("button", name="Fail back")).to_have_count(0)
+    assert page.evaluate("document.documentElement.scrollWidth") <= 320
+
+
 def test_page_shows_why_a_move_of_many_pairs_was_refused(
     page: Page, site: SiteHarness, operator: FakeOperator, browser_errors: list[str]
 ) -> None:
@@ -152,6 +182,13 @@ def test_operator_can_pause_and_resume_automatic_failover(
     )
     page.get_by_role("button", name="Resume").click()
     resume = page.get_by_role("dialog", name="Resume")
+    expect(resume).to_contain_text("Failover of site lisbon starts again at once.")
+    resume.get_by_role("button", name="Cancel").click()
+    (pause,) = samples.troubled().pauses
+    site.publish("fleet", replace(samples.troubled(), pauses=(pause, replace(pause, id=5, scope="fleet", target=""))))
+    expect(page.locator("#pauses li")).to_have_count(2)
+    page.get_by_role("button", name="Resume").first.click()
+    expect(resume).to_contain_text("stays off, because of another pause of the whole fleet.")
     resume.get_by_role("button", name="Resume").click()
     expect(resume).to_be_hidden()
     assert operator.calls == [("pause", "node", OSAKA, "a new disk", 14_400.0), ("resume", 4)]

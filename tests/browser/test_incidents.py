@@ -90,6 +90,19 @@ def test_incident_page_shows_how_many_packets_the_copies_carried(page: Page, sit
     expect(page.locator("#standing")).to_contain_text("Copies carried 46 packets that would have been lost.")
 
 
+def test_search_ignores_case_and_lists_only_what_matches(page: Page, site: SiteHarness) -> None:
+    spike = past_spike_incident()
+    site.operator.incident_views = [spike, replace(spike, id=3, subject="", troubles=(), troubles_total=0)]
+    site.open(page, "/incidents")
+    past = page.locator("#past").get_by_role("listitem")
+    expect(past).to_have_count(2)
+    for typed, found in ((BERLIN.title(), 1), ("nowhere", 0)):
+        page.get_by_label("Node or pair").fill(typed)
+        page.keyboard.press("Enter")
+        expect(past).to_have_count(found)
+    assert page.request.get(f"{site.url}/api/v1/incidents?show=all&subject=nowhere").json() == []
+
+
 def test_operator_can_acknowledge_annotate_and_resolve_incident(page: Page, site: SiteHarness) -> None:
     site.open(page, "/incidents/12")
     page.get_by_role("button", name="Acknowledge").click()

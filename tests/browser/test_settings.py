@@ -296,6 +296,11 @@ def test_viewer_can_see_settings_but_not_edit_them(anonymous_page: Page, site: S
     expect(anonymous_page.locator("#window-form")).to_be_hidden()
     anonymous_page.locator("[data-day] > svg").first.click(position={"x": 40, "y": 3})
     expect(anonymous_page.locator("#window-form")).to_be_hidden()
+    site.open(anonymous_page, "/nodes/pi-osaka")
+    field = anonymous_page.locator("input[name=disk_used]")
+    expect(field).to_have_attribute("readonly", "")
+    field.evaluate("field => field.form.requestSubmit()")
+    expect(anonymous_page.locator(".toast")).to_have_count(0)
 
 
 def test_settings_page_has_no_serious_accessibility_violations(page: Page, site: SiteHarness) -> None:

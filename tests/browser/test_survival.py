@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import re
+from itertools import combinations
 
 from playwright.sync_api import Browser, Page, expect
 
@@ -14,7 +15,7 @@ from browser.gallery.situations import SITUATIONS
 from browser.reference_fleet import ONE_HOME
 from browser.samples import HOSTILE
 from browser.site_harness import SET_TAB_HIDDEN, FakeOperator, SiteHarness
-from unit.controller.core.survival.survival_harness import SurvivalHarness
+from unit.controller.core.survival.survival_harness import SITES, SurvivalHarness
 from vagus_controller.models.survival import CLUSTER_NOTES
 from vagus_protocol.messages import KubernetesNode
 
@@ -41,6 +42,11 @@ def test_survival_page_lists_possible_failures_and_what_to_do_about_them(
     expect(page.locator("#answer")).to_contain_text("the remaining nodes would keep working")
     expect(page.locator("#cluster")).to_contain_text("<script>")
     assert page.locator("body img:not(.mark), body script").count() == 0
+
+    homes.cut("overlay", *map("--".join, combinations(sorted(SITES), 2)))
+    homes.run()
+    page.evaluate(SET_TAB_HIDDEN, False)
+    expect(page.locator("#answer .warning").first).to_contain_text("Tailscale is not working for any pair right now")
 
 
 def test_fleet_without_etcd_and_kubernetes_is_not_shown_either(browser: Browser) -> None:

@@ -425,7 +425,7 @@ class AccessManager:
         )
 
     def _effective_role(self, token: Token) -> Role | None:
-        if token.ends_at is not None and self._clock() >= token.ends_at:
+        if self.has_expired(token):
             return None
         if token.origin == "file":
             return token.role
@@ -676,6 +676,9 @@ class AccessManager:
         if self._password_file and name == model.FIRST_USER:
             raise Refused(f"{name} is defined by http.password_file: remove that setting first")
         await self._update_accounts(lambda accounts: model.remove_user(accounts, name), caller.actor)
+
+    def has_expired(self, token: Token) -> bool:
+        return token.ends_at is not None and self._clock() >= token.ends_at
 
     def tokens(self, caller: Identity) -> list[tuple[Token, float | None]]:
         """Return the tokens that the caller may see, each with the time of its last use.

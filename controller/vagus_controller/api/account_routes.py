@@ -81,6 +81,7 @@ class TokenView(View, frozen=True, kw_only=True):
     # When the token was last used, accurate to one minute.
     used_at: float | None
     needs_sign_in: bool = False
+    expired: bool = False
 
 
 class NewTokenView(View, frozen=True, kw_only=True):
@@ -176,7 +177,8 @@ def account_routes(access: AccessManager) -> tuple[HTTPRouteHandler, ...]:
 
     @get("/tokens", sync_to_thread=False, summary="Your API tokens; operators see all tokens", tags=["accounts"])
     def tokens(request: ApiRequest) -> list[TokenView]:
-        return [_token_view(token, used_at) for token, used_at in access.tokens(_require_account(request))]
+        listed = access.tokens(_require_account(request))
+        return [_token_view(token, used_at, expired=access.has_expired(token)) for token, used_at in listed]
 
     @post(
         "/tokens", opt={"viewer": True}, summary="Create an API token; its secret is shown only once", tags=["accounts"]
@@ -241,7 +243,7 @@ def _user_view(user: User) -> UserView:
     return UserView(name=user.name, role=user.role, made_at=user.made_at)
 
 
-def _token_view(token: Token, used_at: float | None) -> TokenView:
+def _token_view(token: Token, used_at: float | None, *, expired: bool = False) -> TokenView:
     return TokenView(
         id=token.id,
         name=token.name,
@@ -251,4 +253,5 @@ def _token_view(token: Token, used_at: float | None) -> TokenView:
         expires_at=token.ends_at,
         used_at=used_at,
         needs_sign_in=token.ends_at != token.expires_at,
+        expired=expired,
     )

@@ -19,7 +19,6 @@ from litestar.response import Response
 
 from vagus_controller.api.auth import ApiRequest
 from vagus_controller.history.timeline import TimelinePage
-from vagus_controller.models.names import normalize_subject
 from vagus_controller.models.views import HistoryQuery, TimelineEntry
 
 Limit = Annotated[int, QueryParameter(ge=1, le=1000, description="Maximum number of results, newest first.")]
@@ -38,7 +37,7 @@ Until = Annotated[float | None, QueryParameter(ge=0, description="Only entries b
 def _history_filter(
     limit: Limit = 100, before: Before = None, subject: Subject = None, since: Since = None, until: Until = None
 ) -> HistoryQuery:
-    return HistoryQuery(limit, before, subject if subject is None else normalize_subject(subject), since, until)
+    return HistoryQuery(limit, before, subject, since, until)
 
 
 # A history route gets its filters by declaring `wanted: HistoryFilterParam` and `dependencies=FILTER_DEPENDENCIES`.

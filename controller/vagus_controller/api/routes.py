@@ -244,7 +244,7 @@ def api_routes(operator: Operator, history: HistoryReader, changes: ChangeFeed) 
 
     @get("/events", dependencies=FILTER_DEPENDENCIES, response_headers=[LINK_HEADER], summary="Events, newest first")
     async def events(request: ApiRequest, wanted: HistoryFilterParam) -> Response[list[EventView]]:
-        rows = await asyncio.to_thread(history.events, wanted)
+        rows = await asyncio.to_thread(history.events, _resolved(operator, wanted))
         return paginate_history(request, [event_view(row) for row in rows], wanted.limit)
 
     @get(
@@ -254,7 +254,7 @@ def api_routes(operator: Operator, history: HistoryReader, changes: ChangeFeed) 
         summary="Decisions, including decisions not to act, newest first",
     )
     async def ledger(request: ApiRequest, wanted: HistoryFilterParam) -> Response[list[DecisionView]]:
-        wanted = wanted._replace(accounts=can_see_accounts(request))
+        wanted = _resolved(operator, wanted)._replace(accounts=can_see_accounts(request))
         rows = await asyncio.to_thread(history.ledger, wanted)
         return paginate_history(request, [decision_view(row) for row in rows], wanted.limit)
 
@@ -262,9 +262,7 @@ def api_routes(operator: Operator, history: HistoryReader, changes: ChangeFeed) 
     async def timeline(
         request: ApiRequest, limit: Limit = 50, subject: Subject = None, since: Since = None, until: Until = None
     ) -> Response[list[TimelineEntry]]:
-        wanted = HistoryQuery(
-            limit, None, subject and normalize_subject(subject), since, until, can_see_accounts(request)
-        )
+        wanted = _resolved(operator, HistoryQuery(limit, None, subject, since, until, can_see_accounts(request)))
         page = await asyncio.to_thread(read_timeline, history, wanted, set(operator.snapshot().names))
         return paginate_timeline(request, page._replace(entries=[with_summaries(entry) for entry in page.entries]))
 
@@ -366,7 +364,7 @@ def api_routes(operator: Operator, history: HistoryReader, changes: ChangeFeed) 
         show: IncidentSelection = "open",
         overlapping: Overlapping = False,
     ) -> Response[list[IncidentView]]:
-        wanted = wanted._replace(overlapping=overlapping)
+        wanted = _resolved(operator, wanted)._replace(overlapping=overlapping)
         live = {item.id: item for item in operator.incidents()}
         by_id = dict(live)
         if show == "all":
@@ -599,6 +597,19 @@ def find_target(snapshot: Snapshot, scope: str, typed: str) -> str:
     if scope == "node" and (labelled := _node_with_label(snapshot, typed)):
         return labelled
     raise not_found(scope, typed, candidates)
+
+
+def _resolved(operator: Operator, wanted: HistoryQuery) -> HistoryQuery:
+    """Spell the typed subject as the history stores it. A fleet-wide incident matches only names in the fleet."""
+    if not wanted.subject:
+        return wanted
+    snapshot, typed = operator.snapshot(), wanted.subject.strip()
+    subject = _node_with_label(snapshot, typed) or normalize_subject(typed.lower())
+    is_in_fleet = set(subject.partition("/")[0].split("--")) <= set(snapshot.names)
+    if not is_in_fleet:
+        with suppress(NotFoundException):
+            subject = find_target(snapshot, "site", typed)
+    return wanted._replace(subject=subject, fleet_wide=is_in_fleet)
 
 
 def _node_with_label(snapshot: Snapshot, typed: str) -> str:

@@ -67,7 +67,8 @@ class CheckEditor:
         name, check = self._validated(name, check)
         self._require_reporting(check.node)
         trial = self._engine.checks.start_trial(check.node, check.order(name), self._now())
-        self._audit(who, check.node, f"check of {safe_address(check.target)} tried from {node_label(check.node)}")
+        text = f"check of {safe_address(check.target)} tried from {node_label(check.node)}"
+        self._engine.outbox.decision(who, "trial", check.node, text)
         while (result := self._engine.checks.trial_result(trial, self._now())) is None:  # noqa: ASYNC110
             await sleep(_POLL_S)
         return CheckTrialView(

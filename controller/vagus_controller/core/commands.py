@@ -58,7 +58,7 @@ class Commands:
     def switchover(
         self, pair: str, path: str, now: float, *, who: str, reason: str, force: bool = False
     ) -> LedgerEntry:
-        """Move a pair to `path` and hold it there."""
+        """Move a pair to `path`, and hold it there unless that is its primary path."""
         self._require_leader()
         if force and not reason.strip():
             raise Refused(text.NEEDS_REASON)
@@ -193,10 +193,11 @@ class Commands:
         if not paths or (path and path not in paths):
             raise Refused(text.no_such_path(pair, path, paths))
         self._require_no_trial(pair)
-        current_path = engine.failover.intent(engine.fleet, pair).path
-        full_reason = reason or DEFAULT_REASON
-        if not path:
-            if current_path == paths[0]:
+        intent = engine.failover.intent(engine.fleet, pair)
+        current_path, full_reason = intent.path, reason or DEFAULT_REASON
+        if path in ("", paths[0]):
+            # A move to the primary path never holds the pair there. It also releases a pair that is held there.
+            if current_path == paths[0] and intent.origin != "operator":
                 raise _AlreadyOnPath(text.already_on_path(pair, current_path))
             return Decision(
                 kind="failback", pair=pair, path=paths[0], origin="default", reason=full_reason, was=current_path

@@ -42,6 +42,7 @@ class TokenRow(Struct):
     owner: str
     expires_at: float | None
     used_at: float | None
+    expired: bool = False
 
 
 class CreatedToken(Struct):
@@ -167,15 +168,16 @@ def _print_tokens(console: Console, entries: list[TokenRow]) -> None:
     rows = [
         (
             *(token.id, token.name, token.role, token.owner),
-            *("never" if at is None else _format_date(at) for at in (token.expires_at, token.used_at)),
+            "expired " * token.expired + _format_date(token.expires_at),
+            _format_date(token.used_at),
         )
         for token in entries
     ]
     table(console, columns, rows, "There are no tokens. To create one, run `sudo vagusctl tokens create NAME`.")
 
 
-def _format_date(at: float) -> str:
-    return time.strftime("%Y-%m-%d", time.gmtime(at))
+def _format_date(at: float | None) -> str:
+    return "never" if at is None else time.strftime("%Y-%m-%d", time.gmtime(at))
 
 
 def _prompt_new_password(name: str) -> str:

@@ -54,7 +54,7 @@ from vagus_controller.ctl.settings import (
     windows,
 )
 from vagus_controller.ctl.site_summary import ListAll, OnlySite, at_site, check_site_option
-from vagus_controller.ctl.status import print_guide, print_mute, print_pause, print_status
+from vagus_controller.ctl.status import URGENT, print_guide, print_mute, print_pause, print_status
 from vagus_controller.ctl.timeline import print_timeline
 from vagus_controller.ctl.upgrade import upgrade
 from vagus_controller.ctl.upgrade_steps import fetch_steps, print_steps
@@ -297,8 +297,8 @@ def status(
 
     def render(console: Console, fleet: FleetView) -> None:
         print_status(console, fleet, verbose=verbose)
-        print_guide(console, decode(client.request("GET", "/guide"), GuideView))
         print_steps(console, fetch_steps(client))
+        print_guide(console, decode(client.request("GET", "/guide"), GuideView), has_fault=fleet.severity in URGENT)
 
     show(json, client.request("GET", "/fleet"), FleetView, render)
 

@@ -19,7 +19,7 @@ from vagus_controller.models.records import PauseView, Severity
 from vagus_controller.models.views import FleetView, VerdictView, WindowView
 from vagus_protocol.messages import Mute
 
-_URGENT: Final = (Severity.WARNING, Severity.CRITICAL)
+URGENT: Final = (Severity.WARNING, Severity.CRITICAL)
 
 
 def print_status(console: Console, fleet: FleetView, *, verbose: bool = False) -> None:
@@ -93,12 +93,13 @@ def print_mute(console: Console, mute: Mute, now: float | None = None) -> None:
     )
 
 
-def print_guide(console: Console, guide: GuideView) -> None:
+def print_guide(console: Console, guide: GuideView, *, has_fault: bool = False) -> None:
     """Print the next step of setting up a new fleet, if there is one."""
     if guide.next is None:
         return
+    purpose = " of the setup, once this is fixed" * has_fault
     done = sum(step.done for step in guide.steps)
-    heading(console, f"Next step ({done} of {count(len(guide.steps), 'step')} done)")
+    heading(console, f"Next step{purpose} ({done} of {count(len(guide.steps), 'step')} done)")
     print_wrapped(console, guide.next.text)
     print_wrapped(console, guide.next.command, first="  ", rest="  ")
     print_wrapped(console, "To stop showing these steps, run `sudo vagusctl status --hide-guide`.")
@@ -113,7 +114,7 @@ def _print_evidence(console: Console, fleet: FleetView) -> None:
     for node in fleet.nodes:
         verdicts += (node.liveness,) if node.stale else node.verdicts
     verdicts += [replace(path.verdict, severity=path.severity) for pair in fleet.pairs for path in pair.paths]
-    if urgent := [verdict for verdict in verdicts if verdict.severity in _URGENT]:
+    if urgent := [verdict for verdict in verdicts if verdict.severity in URGENT]:
         heading(console, "Findings")
         print_verdicts(console, urgent, evidence=False)
     if moved := [pair for pair in fleet.pairs if pair.origin != "default" or pair.status != "settled"]:

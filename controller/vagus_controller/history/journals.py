@@ -86,7 +86,7 @@ def _concerns(subject: sa.ColumnElement[str], name: str) -> sa.ColumnElement[boo
     )
 
 
-def _is_about(table: sa.Table, name: str) -> sa.ColumnElement[bool]:
+def _is_about(table: sa.Table, name: str, *, fleet_wide: bool) -> sa.ColumnElement[bool]:
     """Return an SQL condition that matches the rows about the node or pair `name`, like `views.is_about`."""
     condition = _concerns(table.c.subject, name)
     if table is not incidents:
@@ -96,7 +96,9 @@ def _is_about(table: sa.Table, name: str) -> sa.ColumnElement[bool]:
     key = '"subject": "'
     parts = (f'{key}{name}"', f"{key}{name}/", f"{key}{name}--", f'--{name}"', f"--{name}/")
     body = sa.cast(table.c.body, sa.String)
-    return sa.or_(condition, table.c.subject == "", *(body.contains(part, autoescape=True) for part in parts))
+    if fleet_wide:
+        condition |= table.c.subject == ""
+    return sa.or_(condition, *(body.contains(part, autoescape=True) for part in parts))
 
 
 def _lasted_until(moment: float) -> sa.ColumnElement[bool]:
@@ -190,7 +192,7 @@ class Journal(Generic[E]):
         if wanted.before is not None:
             query = query.where(columns.id < wanted.before)
         if wanted.subject is not None:
-            query = query.where(_is_about(self.table, wanted.subject))
+            query = query.where(_is_about(self.table, wanted.subject, fleet_wide=wanted.fleet_wide))
         if not wanted.accounts and "action" in columns:
             query = query.where(columns.action.not_in(ACCOUNT_ACTIONS))
         if wanted.action is not None:

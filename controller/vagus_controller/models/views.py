@@ -740,15 +740,15 @@ def concerns(subject: str, target: str) -> bool:
     return target in (subject, pair) or pair.startswith(f"{target}--") or pair.endswith(f"--{target}")
 
 
-def is_about(entry: EventEntry | LedgerEntry | IncidentView, target: str) -> bool:
+def is_about(entry: EventEntry | LedgerEntry | IncidentView, target: str, *, fleet_wide: bool = True) -> bool:
     """Return whether a history entry is relevant to the subject `target`.
 
-    An incident is relevant if any of its problems concerns `target`. A fleet-wide incident is always relevant.
+    An incident is relevant if any of its problems concerns `target`. With `fleet_wide`, so is a fleet-wide one.
     """
     if not isinstance(entry, IncidentView):
         return concerns(entry.subject, target)
     subjects = (entry.subject, *(trouble.subject for trouble in entry.troubles))
-    return entry.subject == "" or any(concerns(subject, target) for subject in subjects)
+    return (fleet_wide and entry.subject == "") or any(concerns(subject, target) for subject in subjects)
 
 
 def is_about_accounts(entry: EventEntry | LedgerEntry | IncidentView) -> bool:
@@ -868,6 +868,8 @@ class HistoryQuery(NamedTuple):
     overlapping: bool = False
     # Selects only the ledger's entries with this action.
     action: str | None = None
+    # Whether a fleet-wide incident matches `subject` even if none of its listed problems does.
+    fleet_wide: bool = True
 
     def matches(self, entry: EventEntry | LedgerEntry | IncidentView) -> bool:
         """Return whether `entry` matches this query, ignoring `limit`."""
@@ -876,7 +878,7 @@ class HistoryQuery(NamedTuple):
             last_at = math.inf if entry.state == "open" else max(entry.at, entry.ended_at or 0.0)
         return (
             (self.before is None or entry.id < self.before)
-            and (self.subject is None or is_about(entry, self.subject))
+            and (self.subject is None or is_about(entry, self.subject, fleet_wide=self.fleet_wide))
             and (self.since is None or last_at >= self.since)
             and (self.until is None or entry.at < self.until)
             and (self.accounts or not is_about_accounts(entry))

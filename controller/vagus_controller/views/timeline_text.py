@@ -95,5 +95,8 @@ def decision(row: LedgerEntry) -> str:
         return "automatic moves resumed" if row.who == "vagus" else f"{row.who} resumed automatic moves"
     if row.action == "settings":
         return timeline_rows.settings_change(row.reason, row.facts)
-    text = row.reason if row.action == "accounts" else f"{_ACTIONS.get(row.action, f'{row.action}:')} {row.reason}"
+    if row.action in ("accounts", "trial"):
+        text = row.reason
+    else:
+        text = f"{_ACTIONS.get(row.action, f'{row.action}:')} {row.reason}"
     return text if row.outcome in ("", "done") else f"{text}. {sentence(row.outcome, row.subject.split('--'))}"

@@ -61,13 +61,18 @@ async function drawDevices() {
   replaceChildren(place('device-list'), table(['Device', 'User', 'Since', 'Last used', ''], sessions.map(row)));
 }
 
+function expiry({ expires_at: at, expired, needs_sign_in: needsSignIn }) {
+  if (expired) return h('strong.text-critical', {}, `Expired on ${day(at)}`);
+  return at === null ? 'never' : `${day(at)}${needsSignIn ? ', unless its creator signs in again' : ''}`;
+}
+
 async function drawTokens() {
   const tokens = await attempt(() => call('GET', '/tokens'));
   const row = (one) => [
     one.name,
     one.role,
     one.owner === '-' ? 'http.token_file' : one.owner,
-    one.expires_at === null ? 'never' : `${day(one.expires_at)}${one.needs_sign_in ? ', unless its creator signs in again' : ''}`,
+    expiry(one),
     used(one.used_at),
     button('revoke', one.id, 'Revoke', one.name),
   ];
@@ -95,7 +100,8 @@ async function drawUsers() {
 const sure = (title, words, confirm, act) => ask({ title, consequence: [words], confirm, act });
 
 const user = (name) => `/users/${encodeURIComponent(name)}`;
-const role = (name, to) => () => call('PUT', user(name), { role: to }).then(drawUsers);
+// After a change of one's own role, the whole page offers something else.
+const role = (name, to) => () => call('PUT', user(name), { role: to }).then(name === me.name ? () => location.reload() : drawUsers);
 const actions = {
   signOut: (id) => sure('Sign this device out', 'It loses access at once.', 'Sign out', () => call('DELETE', `/sessions/${encodeURIComponent(id)}`).then(drawDevices)),
   revoke: (id) => sure('Revoke this token', 'Programs that use it lose access immediately.', 'Revoke', () => call('DELETE', `/tokens/${encodeURIComponent(id)}`).then(drawTokens)),

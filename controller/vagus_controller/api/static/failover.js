@@ -7,12 +7,12 @@ import { h, icon, redraw, replaceChildren, withCode } from './dom.js';
 import { isLinkFault } from './faults.js';
 import { closed, known, plural, sentence, text, worst } from './format.js';
 import { asked, changedFields, choices, drawTargets, onSubmit, where } from './forms.js';
-import { aboutFleet, foldedLedger, merged } from './history.js';
+import { foldedLedger, isDecision, merged } from './history.js';
 import { labelOf, pairLabel } from './labels.js';
 import { moveButtons, onMoveClick } from './moves.js';
 import { moveWarnings } from './movewarnings.js';
 import { groupHeading, groupPairs, isFoldable } from './pairgroups.js';
-import { actualPath, isCutOff, matches, moved, pairUrl } from './pairs.js';
+import { actualPath, home, isCutOff, matches, moved, pairUrl } from './pairs.js';
 import { pathLabel, primaryLabel } from './pathlabels.js';
 import { covering, onPauseClick, pauseMeans, pausesBody } from './pauses.js';
 import { isBusy, progressBody, rehearsal } from './plans.js';
@@ -50,7 +50,7 @@ async function load() {
 
 async function loadLedger() {
   try {
-    ledger = merged(ledger, (await api.ledger({ limit: ENTRIES })).filter(aboutFleet), ENTRIES);
+    ledger = merged(ledger, (await api.ledger({ limit: ENTRIES })).filter(isDecision), ENTRIES);
   } catch (error) {
     trouble = error.message;
   }
@@ -58,7 +58,7 @@ async function loadLedger() {
 }
 
 listen('ledger', (entry) => {
-  if (!aboutFleet(entry)) return;
+  if (!isDecision(entry)) return;
   ledger = merged(ledger, [entry], ENTRIES);
   load();
 });
@@ -192,25 +192,33 @@ onSubmit(place('move'), async () => {
   forget();
   const plan = await api.plan({ ...wanted, dry_run: true });
   if (Object.keys(changedFields(wanted, wantedMove())).length) return;
-  replaceChildren(place('rehearsal'), plan.stages.length ? rehearsal(plan, wanted) : h('p', {}, 'Nothing has to move, because none of these pairs is on a backup.'));
+  replaceChildren(place('rehearsal'), plan.stages.length ? rehearsal(plan, actionOf(plan, wanted)) : h('p', {}, 'Nothing has to move, because none of these pairs is on a backup.'));
   place('rehearsal').querySelector('[data-action="carry-out"]')?.addEventListener('click', () => carryOut(plan, wanted));
   place('rehearsal').querySelector('[data-action="forget"]')?.addEventListener('click', forget);
 });
 
+const stepsOf = (plan) => plan.stages.flatMap((stage) => stage.steps);
+const isFailback = (plan) => stepsOf(plan).every(({ pair, path }) => path === home(named(store.fleet.pairs, pair) ?? { paths: [] }));
+
+function actionOf(plan, { path }) {
+  const pairs = plural(stepsOf(plan).length, 'pair');
+  return path && !isFailback(plan) ? `Move ${pairs} to ${pathLabel(path)}` : `Fail back ${pairs}`;
+}
+
 function carryOut(plan, wanted) {
-  const count = plan.stages.reduce((sum, stage) => sum + stage.steps.length, 0);
-  const moving = new Set(plan.stages.flatMap((stage) => stage.steps.map((step) => step.pair)));
+  const count = stepsOf(plan).length;
+  const moving = new Set(stepsOf(plan).map((step) => step.pair));
   const warnings = moveWarnings((store.fleet?.pairs ?? []).filter((pair) => moving.has(pair.name)));
   ask({
     title: sentence(plan.what),
     consequence: [
       `Traffic of ${plural(count, 'pair')} moves in ${plural(plan.stages.length, 'stage')}. Both nodes of each pair test the new path with real packets, and go back if it fails. Open connections stay open${warnings.length ? ', except those named below' : ''}.`,
-      wanted.path ? 'These pairs stay there until an operator fails them back.' : 'Automatic failover then covers these pairs again.',
+      wanted.path && !isFailback(plan) ? 'These pairs stay there until an operator fails them back.' : 'Automatic failover then covers these pairs again.',
       ...warnings,
       ...(wanted.force ? ['This includes paths that are not proven, so traffic may be lost.'] : []),
     ],
     warn: wanted.force,
-    confirm: wanted.path ? `Move ${plural(count, 'pair')} to ${pathLabel(wanted.path)}` : `Fail back ${plural(count, 'pair')}`,
+    confirm: actionOf(plan, wanted),
     async act() {
       await api.plan({ ...wanted, dry_run: false });
       forget();

@@ -3,12 +3,13 @@
 import { offer } from './addnode.js';
 import * as api from './api.js';
 import { CheckList } from './checks.js';
+import { phone } from './commands.js';
 import { h, redraw, replaceChildren } from './dom.js';
-import { loadGuide } from './guide.js';
+import { loadGuide, placeGuide } from './guide.js';
 import { loadUpgradeSteps } from './upgradesteps.js';
 import { drawHeadline } from './headline.js';
 import { onRuleClick } from './health.js';
-import { aboutFleet, foldedLedger, merged } from './history.js';
+import { foldedLedger, isDecision, merged } from './history.js';
 import { drawLinks, MANY_PAIRS } from './links.js';
 import { Nodes } from './nodes.js';
 import { drawVitals, incidentsBody, unlistedIncidents } from './overview.js';
@@ -24,7 +25,7 @@ import { drawNow, drawSoon, listen } from './store.js';
 import { Strip } from './strip.js';
 import { unreportedNodes } from './unreported.js';
 
-const LATEST = 8;
+const [LATEST, LATEST_ON_PHONE] = [8, 3];
 // Enough for one fault of all pairs of 20 nodes.
 const ENTRIES = 200;
 const MOST_ENTRIES = 1000;
@@ -65,8 +66,8 @@ async function loadHistory() {
   try {
     let found = await api.ledger({ limit: ENTRIES });
     // A quiet fleet's newest entries are all of people who signed in.
-    if (found.length === ENTRIES && !found.some(aboutFleet)) found = await api.ledger({ limit: MOST_ENTRIES });
-    ledger = merged(ledger, found.filter(aboutFleet), ENTRIES);
+    if (found.length === ENTRIES && !found.some(isDecision)) found = await api.ledger({ limit: MOST_ENTRIES });
+    ledger = merged(ledger, found.filter(isDecision), ENTRIES);
     trouble.textContent = '';
   } catch (error) {
     trouble.textContent = error.message;
@@ -90,7 +91,7 @@ async function loadSparks() {
 setInterval(() => !document.hidden && loadSparks(), SPARKS_EVERY_MS);
 
 listen('ledger', (entry) => {
-  if (aboutFleet(entry)) ledger = merged(ledger, [entry], ENTRIES);
+  if (isDecision(entry)) ledger = merged(ledger, [entry], ENTRIES);
 });
 
 function hideEmptyCards(fleet) {
@@ -105,6 +106,7 @@ function hideEmptyCards(fleet) {
 
 function draw(fleet) {
   hideEmptyCards(fleet);
+  placeGuide(fleet);
   place('tools').hidden = fleet.nodes.length < TOOLS_FROM;
   place('add-node').classList.toggle('primary', !fleet.nodes.length);
   place('only-attention').hidden = fleet.pairs.length <= MANY_PAIRS;
@@ -119,7 +121,7 @@ function draw(fleet) {
   const held = [heldList(fleet), blockedList(fleet), muteList(fleet.mutes ?? [])].flat().filter(Boolean);
   place('pauses').hidden = !held.length;
   replaceChildren(place('pauses'), ...held);
-  redraw(place('ledger'), [ledger], () => [foldedLedger(ledger, LATEST)]);
+  redraw(place('ledger'), [ledger, phone.matches], () => [foldedLedger(ledger, phone.matches ? LATEST_ON_PHONE : LATEST)]);
   place('chosen-site').hidden = ui.site === null;
   redraw(place('chosen-site'), [ui.site], () => [h('span.grow', {}, 'Only ', h('strong', {}, ui.site), '.'), h('button.small', { type: 'button', 'data-action': 'site' }, 'Show all nodes')]);
   nodes.draw(fleet, ui);

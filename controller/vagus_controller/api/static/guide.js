@@ -25,6 +25,12 @@ export async function loadGuide() {
   if (guide.active) timer = window.setTimeout(loadGuide, POLL_MS);
 }
 
+/** Put the guide last during a fault, and otherwise below the nodes. @param {Api.FleetView} fleet */
+export function placeGuide({ severity }) {
+  const previous = document.getElementById(severity === 'warning' || severity === 'critical' ? 'ledger-card' : 'nodes-card');
+  if (section.previousElementSibling !== previous) previous?.after(section);
+}
+
 /** @param {Api.GuideView} guide */
 function draw({ active, steps, next }) {
   section.hidden = !active;

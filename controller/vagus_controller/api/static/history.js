@@ -12,7 +12,10 @@ export function merged(entries, more, most = Infinity) {
 }
 
 // A decision about the fleet; the ledger also says who came and went, and what became of users and tokens.
-export const aboutFleet = (entry) => !['sign-in', 'sign-out', 'accounts'].includes(entry.action);
+const aboutFleet = (entry) => !['sign-in', 'sign-out', 'accounts'].includes(entry.action);
+
+// Trying out a check or a channel decides nothing.
+export const isDecision = (entry) => aboutFleet(entry) && !['test', 'trial'].includes(entry.action);
 
 export const emptyText = (kind, about, period) => `No ${kind}${about ? ` about ${subjectWords(about)}${period}` : period || ' yet'}.`;
 

@@ -1,7 +1,7 @@
 // The table of nodes: state, load, memory, disk and temperature; on request, all that a machine reports.
 
 import { since } from './ages.js';
-import { withAdvice } from './commands.js';
+import { phone, withAdvice } from './commands.js';
 import { h, icon } from './dom.js';
 import { ABSENT, bytes, celsius, closed, known, number, plural, rank, sentence, share, text } from './format.js';
 import { labelOf } from './labels.js';
@@ -12,7 +12,7 @@ import { Table } from './table.js';
 import { unreportedNodes } from './unreported.js';
 
 // The rows that the table shows at first: of a fleet that is shown by site, and of a smaller fleet or a selection.
-const [FEW_ROWS, MANY_ROWS] = [12, 40];
+const [PHONE_ROWS, FEW_ROWS, MANY_ROWS] = [6, 12, 40];
 // The table names this many faults of a machine. Its page lists them all.
 const MOST_FAULTS = 3;
 
@@ -86,7 +86,9 @@ export class Nodes {
     const places = placesOf(all);
     found.sort((a, b) => rank(b.severity) - rank(a.severity) || places.get(a.name) - places.get(b.name));
     this.#table.none = (filter || sites) && fleet.nodes.length ? 'No node or site matches the filter.' : 'No node has reported yet.';
-    this.#table.first = isShownBySite(fleet) && !sites ? FEW_ROWS : MANY_ROWS;
+    // A phone leaves out healthy nodes first.
+    const rowsOnPhone = Math.max(PHONE_ROWS, found.filter(({ severity }) => rank(severity) > rank('info')).length);
+    this.#table.first = Math.min(isShownBySite(fleet) && !sites ? FEW_ROWS : MANY_ROWS, phone.matches && !sites ? rowsOnPhone : Infinity);
     this.#table.show(found);
     const marks = JSON.stringify([fleet.quorum.leader, fleet.quorum.members.map(({ node }) => node)]);
     if (marks !== this.#marks) this.#table.again();

@@ -3,9 +3,9 @@
 import * as api from './api.js';
 import { ask } from './dialog.js';
 import { h, icon } from './dom.js';
-import { closed, duration, sentence } from './format.js';
+import { closed, duration, joinAnd, sentence } from './format.js';
 import { where } from './forms.js';
-import { labelOf, placeLabel } from './labels.js';
+import { labelOf } from './labels.js';
 import { elapsed, named, store } from './store.js';
 import { toast } from './toast.js';
 import { withZone } from './zones.js';
@@ -84,11 +84,25 @@ export function onPauseClick(event) {
   else if (action === 'pause' && named(store.fleet.nodes, node)) askPause(node);
 }
 
+// Say what ending the pause changes. Another pause or a window may cover the same pairs.
+function describeResume(pause, fleet) {
+  const isCovered = (held, pair) => pair.nodes.some((name) => covering(held, named(fleet.nodes, name) ?? { name }).length > 0);
+  const pairs = fleet.pairs.filter((pair) => isCovered([pause], pair));
+  const others = [...fleet.pauses, ...(fleet.windows ?? [])].filter((one) => one !== pause && pairs.some((pair) => isCovered([one], pair)));
+  const names = joinAnd([...new Set(others.map((one) => `${fleet.pauses.includes(one) ? 'another pause' : 'a maintenance window'} of ${where(one)}`))]);
+  const freed = pairs.filter((pair) => !isCovered(others, pair)).length;
+  const effect = fleet.mode === 'recommend' ? 'Each move still waits for approval.' : 'Traffic may move within seconds.';
+  if (!others.length) return `Failover of ${where(pause)} starts again at once. ${effect}`;
+  if (!freed) return `This pause ends, but automatic failover of ${where(pause)} stays off, because of ${names}.`;
+  return `Failover starts again for ${freed} of ${pairs.length} pairs. ${effect} It stays off for the rest, because of ${names}.`;
+}
+
 function askResume(id) {
   const pause = store.fleet.pauses.find((one) => one.id === id);
+  if (!pause) return;
   ask({
     title: 'Resume',
-    consequence: [`Automatic failover of ${placeLabel(pause?.scope, pause?.target) || 'the whole fleet'} starts again at once, so traffic may move within seconds.`],
+    consequence: [describeResume(pause, store.fleet)],
     confirm: 'Resume',
     async act() {
       await api.resume(id);

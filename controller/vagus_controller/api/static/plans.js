@@ -121,8 +121,10 @@ function drillBody(drill) {
 }
 
 // What a rehearsed plan would do, what would stop it, and the button that does it.
-export function rehearsal(plan, wanted) {
-  const count = plan.stages.reduce((sum, stage) => sum + stage.steps.length, 0);
+export function rehearsal(plan, action) {
+  const steps = plan.stages.flatMap((stage) => stage.steps);
+  const count = steps.length;
+  const canRun = count > 0 && steps.every((step) => step.state !== 'refused');
   const list = (title, lines) => (lines.length ? [h('h3', {}, title), h('ul.evidence', {}, lines.map((line) => h('li', {}, closed(sentence(line)))))] : []);
   return [
     h(
@@ -137,8 +139,8 @@ export function rehearsal(plan, wanted) {
       h(
         'div.actions',
         {},
-        count > 0 && h('button.primary', { type: 'button', 'data-action': 'carry-out' }, wanted.path ? `Move ${plural(count, 'pair')} to ${pathLabel(wanted.path)}…` : `Fail back ${plural(count, 'pair')}…`),
-        h('button.quiet', { type: 'button', 'data-action': 'forget' }, count > 0 ? 'Cancel' : 'Close'),
+        canRun && h('button.primary', { type: 'button', 'data-action': 'carry-out' }, `${action}…`),
+        h('button.quiet', { type: 'button', 'data-action': 'forget' }, canRun ? 'Cancel' : 'Close'),
       ),
     ),
   ];

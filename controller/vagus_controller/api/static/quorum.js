@@ -1,7 +1,7 @@
 // The quorum card: is etcd able to decide, and how far is it from not being able to.
 
 import { since } from './ages.js';
-import { withAdvice } from './commands.js';
+import { phone, withAdvice } from './commands.js';
 import { h, icon, redraw } from './dom.js';
 import { isGone } from './faults.js';
 import { closed, duration, known, number, plural, sentence, text } from './format.js';
@@ -21,7 +21,7 @@ export function drawQuorum(target, fleet) {
   const members = quorum.members.map(({ node, etcd, age_s: age, severity }) => [node, severity, named(fleet.nodes, node)?.liveness.state, etcd?.answering, duration(etcd?.read_s), etcd?.read_error, etcd?.alarms, etcd?.reason, age === null ? null : Math.round(quorum.heard / 1000 - age)]);
   const { since_s: _, ...verdict } = quorum.verdict;
   const slow = slowDisks(fleet);
-  redraw(target, [JSON.stringify([verdict, members, slow, quorum.severity, quorum.margin_severity, quorum.leader, quorum.term, quorum.answering, quorum.voters, quorum.margin, quorum.leader_changes_1h])], () => card(fleet, slow));
+  redraw(target, [JSON.stringify([phone.matches, verdict, members, slow, quorum.severity, quorum.margin_severity, quorum.leader, quorum.term, quorum.answering, quorum.voters, quorum.margin, quorum.leader_changes_1h])], () => card(fleet, slow));
 }
 
 function card(fleet, slow) {
@@ -30,8 +30,8 @@ function card(fleet, slow) {
     return [h('p.state-line', {}, icon('unknown', 'unknown', 20), 'Unknown'), h('p.muted', {}, withAdvice(closed(sentence(quorum.verdict.reason))))];
   }
   const severity = known(quorum.severity);
-  return [
-    h('p.state-line', {}, icon(severity, severity, 22), h('span', {}, sentence(quorum.verdict.state.replaceAll('-', ' ')))),
+  const state = h('p.state-line', {}, icon(severity, severity, 22), h('span', {}, sentence(quorum.verdict.state.replaceAll('-', ' '))));
+  const details = [
     h('p', {}, withAdvice(closed(sentence(quorum.verdict.reason)))),
     h(`p.note.${known(quorum.margin_severity)}`, {}, margin(quorum)),
     h(
@@ -46,6 +46,8 @@ function card(fleet, slow) {
     slow.map((words) => h('p.note.warning', {}, words)),
     evidence(quorum.verdict) && h('details', { 'data-key': 'evidence' }, h('summary', {}, 'Evidence'), evidence(quorum.verdict)),
   ];
+  const isFolded = phone.matches && severity === 'ok' && !slow.length;
+  return [state, ...(isFolded ? [h('details', { 'data-key': 'folded' }, h('summary', {}, 'Details'), h('div.stack', {}, details))] : details)];
 }
 
 // What says that a member waits for its disk.

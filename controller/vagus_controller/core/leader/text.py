@@ -12,7 +12,7 @@ from vagus_protocol.durations import seconds
 PLAN_TOO_LARGE: Final = "it had too many pairs to hand over"
 
 _GROUNDS: Final = {
-    RoleCause.STARTING: "starting",
+    RoleCause.STARTING: "it is still starting",
     RoleCause.OTHER_LEADS: "{who} is the leader in epoch {theirs}",
     RoleCause.OUTRANKED: "{who} is the leader in epoch {theirs}; this controller had epoch {ours}",
     RoleCause.FENCED: "agents follow epoch {theirs}; this controller had epoch {ours}",

@@ -79,13 +79,27 @@ class Forecast:
         worst = [text.subject(each.failure) for each, own in zip(outcomes, ratings, strict=True) if own == rating]
         summary = text.NO_QUORUM if self._quorum_lost and answer == "no" else text.summary(rating, worst)
         is_by_choice = rating == "yes" != answer
+        severity = Severity.INFO if is_by_choice else _SEVERITY[rating]
+        outages = list(self._present_outages())
         return SurvivalView(
             answer=answer,
-            severity=Severity.INFO if is_by_choice else _SEVERITY[rating],
-            summary=text.ONLY_MONITORED_LOST if is_by_choice else summary,
+            severity=Severity.WARNING if outages and rating == "yes" else severity,
+            summary=" ".join((*outages, text.ONLY_MONITORED_LOST if is_by_choice else summary)),
             scenarios=tuple(map(self._scenario, outcomes)),
             notes=tuple(self._notes()),
         )
+
+    def _present_outages(self) -> Iterator[str]:
+        """Describe each primary path that is unusable between nodes that report."""
+        snapshot = self._evidence
+        primaries = {
+            pair: connection.links[0]
+            for pair, connection in snapshot.pairs.items()
+            if connection.links and all(snapshot.nodes[name].reports for name in pair)
+        }
+        for path in sorted({link.path for link in primaries.values() if link.unusable}):
+            down = [pair for pair, link in primaries.items() if link.unusable and link.path == path]
+            yield text.already_down(path, down, len(primaries))
 
     def _lost_by_choice(self, outcome: Prediction) -> set[Pair]:
         """Return the pairs that would be cut off because one of their nodes is only monitored."""

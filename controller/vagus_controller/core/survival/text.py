@@ -75,6 +75,12 @@ def summary(answer: Answer, subjects: Sequence[str]) -> str:
     }[answer]
 
 
+def already_down(path: str, pairs: Sequence[Pair], total: int) -> str:
+    """Say that the primary path of `pairs` does not work now, out of `total` pairs."""
+    where = "for any pair" if len(pairs) == total else f"for {_names(pairs)}"
+    return sentence(f"{path_name(path)} is not working {where} right now, so this forecast starts from that failure")
+
+
 def remaining(left: int, total: int) -> str:
     return f"{left} of {total}" if total else "-"
 

@@ -6,6 +6,7 @@ from typing import Any
 
 import msgspec
 import pytest
+from msgspec.structs import replace
 
 import wording
 from browser.incident_samples import brief, past_spike_incident
@@ -396,6 +397,24 @@ def test_fleet_plan_runs_in_the_stages_that_its_dry_run_shows() -> None:
     harness.run(2)
     assert harness.pair("a--b").assigned == harness.pair("a--c").assigned == "overlay"
     assert harness.pair("b--c").assigned == "backup"
+
+
+def test_move_to_the_primary_path_holds_no_pair_and_releases_a_held_one() -> None:
+    harness = ControllerHarness()
+    intents = harness.engine.failover.intents
+
+    def move_fleet(path: str) -> set[tuple[str, str]]:
+        harness.plan("ann", path=path, scope="fleet")
+        for _ in range(5):
+            harness.answer()
+            harness.run(1)
+        return {(intent.path, intent.origin) for intent in intents.values()}
+
+    assert move_fleet("backup") == {("backup", "operator")}
+    assert move_fleet("overlay") == {("overlay", "default")}
+    # Release 0.9 saved such a hold.
+    intents["a", "b"] = replace(intents["a", "b"], origin="operator")
+    assert move_fleet("") == {("overlay", "default")}
 
 
 def test_plan_moves_the_pairs_on_a_dead_path_first() -> None:

@@ -124,6 +124,7 @@ def test_guide_shows_the_next_step_until_there_is_none() -> None:
     step = GuideStep(code="drill", title="Drill", text="Run a drill.", command="vagusctl drill --fleet", page="/")
     guide = GuideView(active=True, steps=(replace(step, done=True), step), next=step)
     assert shown(print_guide, guide)[1:4] == ["Next step (1 of 2 steps done)", step.text, f"  {step.command}"]
+    assert "once this is fixed" in shown(partial(print_guide, has_fault=True), guide)[1]
     assert shown(print_guide, replace(guide, next=None)) == []
 
 

@@ -169,7 +169,8 @@ def first_symptom(link: LinkStatus) -> str:
         if seen is None:
             return f"{node_label(node)} is not reporting"
         if seen.link.state is LinkState.DOWN:
-            return f"{path_name(link.path)} is down at {node_label(node)}"
+            # The end that notices first need not be the faulty one.
+            return f"{path_name(link.path)} is down between {join_and(map(node_label, link.pair))}"
     return f"{headline(link)}: {unproven(link)}"
 
 

@@ -8,7 +8,7 @@ from vagus_controller.core.leader import text
 from vagus_controller.core.leader.facts import RoleCause, RoleReason
 
 REASONS = {
-    RoleCause.STARTING: "starting",
+    RoleCause.STARTING: "it is still starting",
     RoleCause.OTHER_LEADS: "c is the leader in epoch 8",
     RoleCause.OUTRANKED: "c is the leader in epoch 8; this controller had epoch 7",
     RoleCause.FENCED: "agents follow epoch 8; this controller had epoch 7",

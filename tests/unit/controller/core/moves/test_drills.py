@@ -181,7 +181,7 @@ def test_drill_rolls_back_immediately_when_the_backup_dies(harness: DrillHarness
     assert not harness.assignment("a", "b").trial
     [pair] = harness.latest_drill().pairs
     assert pair.state == "aborted"
-    assert "backup is down at a" in pair.reason
+    assert "backup is down between a and b" in pair.reason
     assert harness.engine.drills.unfit() == {}, "the link verdict reports this fault"
 
 
