@@ -156,3 +156,21 @@ groups:
         annotations:
           summary: "{{ $labels.node }} has relayed more than 1 MB/s on {{ $labels.path }} for an hour"
           description: "This may use up its traffic allowance. sudo vagusctl links shows the pairs that it relays."
+
+  - name: vagus-checks
+    rules:
+      - alert: VagusCheckDown
+        # Without the label "node", the alert continues when another node takes over the check.
+        expr: max by (check) (vagus_check_state{state="down"}) == 1
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.check }} is down"
+          description: "sudo vagusctl checks shows the reason."
+      - alert: VagusCheckUnseen
+        expr: max by (check) (vagus_check_state{state="unseen"}) == 1
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "vagus cannot see the state of {{ $labels.check }}"
+          description: "sudo vagusctl checks shows the reason."

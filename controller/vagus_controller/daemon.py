@@ -211,7 +211,9 @@ class Controller:
         )
         self.state = StatePersistence(self._store, self._engine, self._availability)
         self._guide = self.state.guide
-        self._check_listing = CheckListing(self._engine, self._checks, self.state.check_uptime, monotonic, self.clock)
+        self._check_listing = CheckListing(
+            self._engine, self._checks, self.state.check_uptime, monotonic, self.clock, self._archive.collect_checks
+        )
         self._checklist = Checklist(
             self._engine,
             lambda state: self._store.save_state("upgrade-steps", state),

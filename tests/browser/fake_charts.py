@@ -8,8 +8,8 @@ import zlib
 from collections.abc import Callable, Collection
 
 from vagus_controller.history import charts
-from vagus_controller.history.figures import LINK_METRICS, ROUTE_METRICS
-from vagus_controller.history.rollup import Chunk
+from vagus_controller.history.figures import LINK_METRICS, ROUTE_METRICS, response_values
+from vagus_controller.history.rollup import Chunk, Sampler, build_chunk
 from vagus_controller.models.chart_views import NodeHistory, PairHistory, Sparklines
 from vagus_controller.models.views import FleetView
 from vagus_protocol.metrics import METRICS, SENSORS
@@ -62,6 +62,11 @@ class FakeCharts:
     ) -> NodeHistory:
         chunks = [self._chunk(node, start, end, step_s)]
         return charts.node_history(chunks, node, start, end, step_s, links=links, peers=peers)
+
+    def check_history(self, check_id: str, start: int, end: int, step_s: int) -> NodeHistory:
+        values = response_values({check_id: 0.02})
+        samples = [Sampler().create_sample("", at, values) for at in range(start, end, step_s)]
+        return charts.check_history([build_chunk(samples)], check_id, start, end, step_s)
 
     def pair_history(self, a: str, b: str, start: int, end: int, step_s: int) -> PairHistory:
         ends = [(node, [self._chunk(node, start, end, step_s)]) for node in (a, b)]

@@ -197,3 +197,39 @@ def test_vagusctl_tries_a_check_before_it_saves(home: GallerySite) -> None:
         'check "Router" changed: renamed to "Main router", put on the public status page',
     ]
     assert all(entry.who for entry in entries)
+
+
+def test_check_has_a_page_and_commands_with_its_outages_and_its_mute(
+    context: BrowserContext, home: GallerySite, api: httpx2.Client
+) -> None:
+    def ctl(command: str) -> str:
+        return " ".join(run_vagusctl(command, home.url).split())
+
+    for name, target in (("Files", "nas:445"), ("Mail", "nas:25"), ("Router", "192.168.1.1:53")):
+        assert api.post("/checks", json={"name": name, "target": target}).status_code == 201
+    home.advance(20)
+    home.fleet.controller.failures["nas:445"] = REFUSED
+    home.advance(30)
+    page = open_fleet(context, home)
+    expect(page.locator("#headline")).to_contain_text("Files is down")
+    expect(page.locator(".overview + #checks h3")).to_have_text(["nas", "Other hosts"])
+    page.get_by_role("link", name="Files").click()
+    expect(page.locator(".outages li")).to_have_text([re.compile("so far.*refused the connection")])
+    expect(page.locator("#charts")).to_contain_text("20")
+    page.get_by_role("button", name="Mute for an hour").click()
+    expect(page.locator("#state")).to_contain_text("muted until")
+    page.get_by_role("button", name="Make it critical").click()
+    expect(page.locator("#state")).to_contain_text("critical")
+    assert serious_violations(page) == []
+
+    assert re.search("Files is down.*refused.*critical.*muted until.*so far", ctl("why files"))
+    assert ctl("checks unmute Files") == "Files is not muted"
+    del home.fleet.controller.failures["nas:445"]
+    home.advance(10)
+    assert ctl("checks change Files --name Shares --no-critical") == "Shares changed"
+    expect(page.get_by_role("heading", level=1)).to_have_text("Shares", timeout=20_000)
+    events = ctl("events Shares")
+    assert re.search("Files is up again.*Files is down", events)
+    assert "Mail" not in events
+    [outage] = api.get("/checks/Files").json()["outages"]
+    assert (outage["ongoing"], 25 <= outage["lasted_s"] <= 40) == (False, True)

@@ -113,7 +113,7 @@ def create_app(
                 "/api/v1",
                 route_handlers=with_error_responses(
                     api_routes(operator, history, changes),
-                    history_routes(operator, charts, availability, clock),
+                    history_routes(operator, charts, availability, clock, checks),
                     account_routes(access),
                     settings_routes(operator, settings),
                     channel_routes(operator, settings),
@@ -121,7 +121,7 @@ def create_app(
                     guide_routes(guide or Guide()),
                     joining_routes(enrolment or DisabledEnrolment(), operator, profiles),
                     profile_routes(profiles),
-                    check_routes(checks, check_editor),
+                    check_routes(checks, check_editor, history),
                     shared_line_routes(shared_lines, profiles),
                     upgrade_routes(upgrades or Upgrades(), rollout or RolloutProcess(http), checklist),
                 ),

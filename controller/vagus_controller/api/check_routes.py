@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
-from typing import Annotated
+import asyncio
+from typing import Annotated, Final
 
 from litestar import delete, get, patch, post
 from litestar.handlers import HTTPRouteHandler
 from litestar.params import FromPath, QueryParameter, RequestBody
-from msgspec import UNSET, UnsetType
-from msgspec.structs import asdict
+from msgspec import UNSET, Meta, UnsetType
+from msgspec.structs import asdict, replace
 
 from vagus_controller.api.auth import ApiRequest, get_identity
 from vagus_controller.api.routes import RequestModel, not_found
@@ -18,7 +19,18 @@ from vagus_controller.joining.naming import holder_of
 from vagus_controller.models.labels import node_label
 from vagus_controller.models.names import fold
 from vagus_controller.models.records import Refused
-from vagus_controller.models.service_checks import CheckTrialView, ServiceCheckView, StoredCheck, UptimeRange
+from vagus_controller.models.service_checks import (
+    CheckDetailView,
+    CheckTrialView,
+    ServiceCheckView,
+    StoredCheck,
+    UptimeRange,
+)
+from vagus_controller.models.views import HistoryQuery, HistoryReader
+
+_MAX_MUTE_S: Final = 30 * 86_400
+# The number of events from which the outages are read. Each has two.
+_EVENTS: Final = 100
 
 Period = Annotated[UptimeRange, QueryParameter(name="range", description="The period of `uptime` and `slots`.")]
 
@@ -41,6 +53,7 @@ class CheckAsk(CheckTrialAsk, frozen=True, kw_only=True):
 
     name: str
     public: bool = False
+    critical: bool = False
 
 
 class CheckChangeAsk(RequestModel, frozen=True, kw_only=True):
@@ -52,9 +65,20 @@ class CheckChangeAsk(RequestModel, frozen=True, kw_only=True):
     accept_self_signed: bool | UnsetType = UNSET
     status: int | UnsetType | None = UNSET
     public: bool | UnsetType = UNSET
+    critical: bool | UnsetType = UNSET
+    # Hold back the check's notifications for this many seconds. 0 ends a mute.
+    mute_s: Annotated[float, Meta(ge=0, le=_MAX_MUTE_S)] | UnsetType = UNSET
 
 
-def check_routes(listing: CheckListing | None, editor: CheckEditor | None) -> tuple[HTTPRouteHandler, ...]:
+def find_check(listing: CheckListing | None, typed: str) -> ServiceCheckView:
+    if view := listing and listing.find(typed):
+        return view
+    raise not_found("check", typed, [each.name for each in listing.current()] if listing else [])
+
+
+def check_routes(
+    listing: CheckListing | None, editor: CheckEditor | None, history: HistoryReader
+) -> tuple[HTTPRouteHandler, ...]:
     def enabled() -> CheckEditor:
         if editor is None:
             raise Refused("changing checks is not enabled on this controller")
@@ -96,13 +120,22 @@ def check_routes(listing: CheckListing | None, editor: CheckEditor | None) -> tu
     def list_checks(request: ApiRequest, period: Period = "24h") -> list[ServiceCheckView]:
         return views(period, shows_targets=get_identity(request).role == "operator")
 
+    @get("/checks/{name:str}", summary="One check by its name or ID, with its incident and its outages")
+    async def show_check(request: ApiRequest, name: FromPath[str], period: Period = "24h") -> CheckDetailView:
+        found = find_check(listing, name)
+        assert listing is not None
+        [view] = listing.with_history(period, shows_targets=get_identity(request).role == "operator", only=found.id)
+        events = await asyncio.to_thread(history.events, HistoryQuery(_EVENTS, subject=view.subject))
+        return listing.detail(view, events)
+
     @post("/check-trials", status_code=200, summary="Run a check once without saving it, and wait for the result")
     async def try_check(request: ApiRequest, data: RequestBody[CheckTrialAsk]) -> CheckTrialView:
         return await enabled().try_once(data.name, stored(data), who=request.state.who)
 
     @post("/checks", summary="Add a check")
     async def add_check(request: ApiRequest, data: RequestBody[CheckAsk]) -> ServiceCheckView:
-        return view_of(await enabled().add(data.name, stored(data, public=data.public), who=request.state.who))
+        check = replace(stored(data, public=data.public), critical=data.critical)
+        return view_of(await enabled().add(data.name, check, who=request.state.who))
 
     @patch("/checks/{name:str}", summary="Change a check")
     async def change_check(
@@ -111,6 +144,8 @@ def check_routes(listing: CheckListing | None, editor: CheckEditor | None) -> tu
         name = find(name)
         fields = {field: value for field, value in asdict(data).items() if value is not UNSET}
         before = enabled().checks[name]
+        if (mute_s := fields.pop("mute_s", None)) is not None:
+            fields["muted_until"] = listing.time_in(mute_s) if listing and mute_s else 0.0
         if data.node is not UNSET:
             fields["pinned"] = bool(data.node)
             # A check may stay on a node that has been removed, and keeps a node that vagus has chosen for its target.
@@ -122,4 +157,4 @@ def check_routes(listing: CheckListing | None, editor: CheckEditor | None) -> tu
     async def remove_check(request: ApiRequest, name: FromPath[str]) -> None:
         await enabled().remove(find(name), who=request.state.who)
 
-    return list_checks, try_check, add_check, change_check, remove_check
+    return list_checks, show_check, try_check, add_check, change_check, remove_check

@@ -14,7 +14,9 @@ from litestar.params import FromPath, QueryParameter
 from msgspec import Meta
 
 from vagus_controller.api import chart_csv
+from vagus_controller.api.check_routes import find_check
 from vagus_controller.api.routes import find_pair, not_found
+from vagus_controller.checks.listing import CheckListing
 from vagus_controller.history.availability import Availability
 from vagus_controller.models.chart_views import ChartSource, NodeHistory, PairHistory, Sparklines
 from vagus_controller.models.views import AvailabilityView, Operator
@@ -50,7 +52,11 @@ Peers = Annotated[
 
 
 def history_routes(
-    operator: Operator, charts: ChartSource, availability: Availability, clock: Callable[[], float]
+    operator: Operator,
+    charts: ChartSource,
+    availability: Availability,
+    clock: Callable[[], float],
+    checks: CheckListing | None,
 ) -> tuple[HTTPRouteHandler, ...]:
     def resolve_period(
         range: str | None, since: float | None, until: float | None, step: int | None
@@ -135,6 +141,21 @@ def history_routes(
     ) -> str:
         return chart_csv.pair_csv(await load_pair_history(pair, resolve_period(range, since, until, step)))
 
+    async def load_check_history(name: str, period: tuple[int, int, int]) -> NodeHistory:
+        return await asyncio.to_thread(charts.check_history, find_check(checks, name).id, *period)
+
+    @get("/checks/{name:str}/history", summary="A check's response time over time")
+    async def check_history(
+        name: FromPath[str], range: Range = None, since: Since = None, until: Until = None, step: Step = None
+    ) -> NodeHistory:
+        return await load_check_history(name, resolve_period(range, since, until, step))
+
+    @get("/checks/{name:str}/history.csv", media_type=CSV_MEDIA_TYPE, summary="The same data as CSV")
+    async def check_table(
+        name: FromPath[str], range: Range = None, since: Since = None, until: Until = None, step: Step = None
+    ) -> str:
+        return chart_csv.node_csv(await load_check_history(name, resolve_period(range, since, until, step)))
+
     @get("/sparklines", summary="Load per core of every node in the last hour")
     async def sparklines() -> Sparklines:
         return await asyncio.to_thread(charts.sparklines)
@@ -145,4 +166,4 @@ def history_routes(
     ) -> AvailabilityView:
         return rate_availability(availability.view(range, clock()))
 
-    return (node_history, node_table, pair_history, pair_table, sparklines, outages)
+    return (node_history, node_table, pair_history, pair_table, check_history, check_table, sparklines, outages)

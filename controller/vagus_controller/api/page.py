@@ -47,6 +47,7 @@ PAGES: Final = {
     "fleet": WebPage("Fleet", ("/",)),
     "node": WebPage("Node", ("/nodes/{name:str}",)),
     "pair": WebPage("Pair", ("/pairs/{pair:str}",)),
+    "check": WebPage("Check", ("/checks/{name:str}",)),
     "failover": WebPage("Failover", ("/failover",)),
     "survival": WebPage("Survival", ("/survival",)),
     "incidents": WebPage("Incidents", ("/incidents",)),

@@ -217,6 +217,8 @@ def _describe_changes(before: StoredCheck, after: StoredCheck, new_name: str) ->
         "pinned": "stays on its node" if after.pinned else "any suitable node may run it",
         "accept_self_signed": f"{'accepts' if after.accept_self_signed else 'rejects'} a self-signed certificate",
         "status": f"expects status {after.status}" if after.status else "expects any status below 400",
+        "critical": "is critical" if after.critical else "is not critical",
+        "muted_until": "muted" if after.muted_until else "unmuted",
         "public": f"{'put on' if after.public else 'taken off'} the public status page",
     }
     changed = [text for field, text in texts.items() if getattr(before, field) != getattr(after, field)]

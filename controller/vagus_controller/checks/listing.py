@@ -3,19 +3,27 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from typing import Final, NamedTuple
 from urllib.parse import urlsplit
 
-from msgspec.structs import replace
+from msgspec.structs import asdict, replace
 
+from vagus_controller.checks.outages import CheckEvents, outages
 from vagus_controller.checks.store import REMOVED, CheckStore
+from vagus_controller.core.checks.hosts import find_host
 from vagus_controller.core.checks.status import CheckState, CheckStatus
 from vagus_controller.core.checks.text import describe_failure, describe_state
+from vagus_controller.core.detect.machine.fault import parse_fault
 from vagus_controller.core.engine import Engine
 from vagus_controller.history.uptime import DAY_S, HALF_HOUR_S, Uptime, UptimeSummary
+from vagus_controller.models.check_subjects import subject_of
+from vagus_controller.models.names import fold
 from vagus_controller.models.records import Severity
-from vagus_controller.models.service_checks import ServiceCheckView, UptimeRange
+from vagus_controller.models.service_checks import CheckDetailView, ServiceCheckView, UptimeRange
+from vagus_controller.models.views import EventEntry
+from vagus_protocol.checks import CheckTarget, parse_target
+from vagus_protocol.machine.check_names import CHECK_PREFIX, file_check_id
 
 # For each period that a client can request: the seconds per slot, and the number of slots.
 _RANGES: Final = {"24h": (HALF_HOUR_S, 48), "30d": (DAY_S, 30)}
@@ -49,7 +57,7 @@ def safe_address(target: str) -> str:
 
 
 class CheckListing:
-    """`now` returns the engine's monotonic time, and `clock` the Unix time."""
+    """`now` returns the engine's monotonic time, and `clock` the Unix time. `chart` stores the response times."""
 
     def __init__(
         self,
@@ -58,7 +66,10 @@ class CheckListing:
         uptime: Uptime,
         now: Callable[[], float],
         clock: Callable[[], float],
+        chart: Callable[[Mapping[str, float], float], None] = lambda _response_s, _at: None,
     ) -> None:
+        self._chart = chart
+        self._events = CheckEvents()
         self._engine = engine
         self._store = store
         self._uptime = uptime
@@ -78,8 +89,11 @@ class CheckListing:
             statuses, elapsed_s, at = self._engine.checks.statuses(now), now - self._sampled_at, self._clock()
             self._sampled_at, self._has_checks = now, bool(statuses)
             ids, before, self._down = self._store.ids, self._down, {}
-            for status in statuses:
-                key, start = _id_of(status, ids), at - elapsed_s
+            views = [self._view(status, ids) for status in statuses]
+            self._events.record(views, self._engine.outbox)
+            self._chart({view.id: view.response_s for view in views if view.response_s is not None}, at)
+            for status, view in zip(statuses, views, strict=True):
+                key, start = _uptime_key(view), at - elapsed_s
                 if status.state in (CheckState.UP, CheckState.DOWN) and elapsed_s <= _MAX_GAP_S:
                     self._uptime.record(key, start, at, is_up=status.state is CheckState.UP)
                     if status.state is CheckState.DOWN:
@@ -93,15 +107,33 @@ class CheckListing:
         views = (self._view(status, ids) for status in self._engine.checks.statuses(self._now()))
         return sorted(views, key=lambda view: (view.name.casefold(), view.node))
 
-    def with_history(self, period: UptimeRange, *, shows_targets: bool) -> list[ServiceCheckView]:
+    def with_history(self, period: UptimeRange, *, shows_targets: bool, only: str = "") -> list[ServiceCheckView]:
         (step_s, count), at, views = _RANGES[period], self._clock(), []
-        for view in self.current():
-            slots = self._uptime.slots(view.id, step_s, count, at)
+        for view in (each for each in self.current() if only in ("", each.id)):
+            slots = self._uptime.slots(_uptime_key(view), step_s, count, at)
             target = self._store.get(view.name).target if shows_targets and not view.in_file else ""
-            total = self._uptime.summary([view.id], step_s, count, at)
+            total = self._uptime.summary([_uptime_key(view)], step_s, count, at)
             share, seen_s = (total.share, round(total.seen_s, 1)) if total else (None, 0.0)
             views.append(replace(view, target=target, step_s=step_s, slots=slots, uptime=share, observed_s=seen_s))
         return views
+
+    def find(self, typed: str) -> ServiceCheckView | None:
+        """Return the check that has this name, or else this ID."""
+        views = sorted(self.current(), key=lambda view: view.in_file)
+        named = (view for view in views if fold(view.name) == fold(typed))
+        return next(named, None) or next((view for view in views if view.id == typed), None)
+
+    def detail(self, view: ServiceCheckView, events: Sequence[EventEntry]) -> CheckDetailView:
+        """Add the check's incident, and the outages in its `events`."""
+        subject = CHECK_PREFIX + (file_check_id(view.name) if view.in_file else view.id)
+        faults = (each.key for each in self._engine.assessment.of_kind("machine"))
+        own = (key for key in faults if parse_fault(key[1])[2] == subject)
+        incident = next(filter(None, map(self._engine.incidents.tracker.incident_of, own)), None)
+        past = outages(events, self._clock(), is_down=view.state == "down")
+        return CheckDetailView(**asdict(view) | {"incident": incident, "outages": past})
+
+    def time_in(self, seconds: float) -> float:
+        return self._clock() + seconds
 
     @property
     def has_public(self) -> bool:
@@ -117,8 +149,15 @@ class CheckListing:
 
     def _view(self, status: CheckStatus, ids: Mapping[str, str]) -> ServiceCheckView:
         stored = REMOVED if status.order is None else self._store.get(status.name)
+        check_id = f"{status.name}@{status.node}" if status.order is None else ids[status.name]
+        target = parse_target(status.target)
+        host = target.host if isinstance(target, CheckTarget) else ""
         view = ServiceCheckView(
-            id=_id_of(status, ids),
+            id=check_id,
+            subject=subject_of(check_id),
+            host=status.host or find_host(self._engine.fleet, host, status.node) or host,
+            critical=stored.critical,
+            muted_until=stored.muted_until if stored.muted_until > self._clock() else None,
             name=status.name,
             node=status.node,
             pinned=status.order is None or stored.pinned,
@@ -141,6 +180,6 @@ class CheckListing:
         )
 
 
-def _id_of(status: CheckStatus, ids: Mapping[str, str]) -> str:
+def _uptime_key(view: ServiceCheckView) -> str:
     """A stored check keeps its history when it moves to another node. Its ID cannot contain a slash."""
-    return f"{status.node}/{status.name}" if status.order is None else ids[status.name]
+    return f"{view.node}/{view.name}" if view.in_file else view.id

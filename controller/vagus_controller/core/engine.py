@@ -592,7 +592,8 @@ class Engine:
         """
         state = next((link.state for link in event.links if link.path == event.path), None)
         if state is None:
-            return True
+            # The controller records the changes of a check under the check's own subject.
+            return event.kind is not EventKind.SERVICE or bool(event.peer)
         link, current = (event.node, event.peer, event.path), (event.session, state)
         previous, self._recorded_link_states[link] = self._recorded_link_states.get(link), current
         return current != previous

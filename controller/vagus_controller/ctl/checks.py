@@ -9,9 +9,10 @@ import typer
 from rich.console import Console
 
 from vagus_controller.ctl import tables
+from vagus_controller.ctl.check_why import describe_mute
 from vagus_controller.ctl.client import ApiClient, CtlError, decode
 from vagus_controller.ctl.grid import TableColumn
-from vagus_controller.ctl.output import Json, api_client, new_console, show
+from vagus_controller.ctl.output import Json, api_client, new_console, parse_duration, show
 from vagus_controller.ctl.prose import print_wrapped
 from vagus_controller.ctl.styles import text
 from vagus_controller.models.names import fold
@@ -39,6 +40,7 @@ SelfSigned = Annotated[
 Public = Annotated[
     bool | None, typer.Option("--public/--no-public", help="Show its name and state on the public status page.")
 ]
+Critical = Annotated[bool | None, typer.Option("--critical/--no-critical", help="Make its alert critical.")]
 Force = Annotated[bool, typer.Option("--force", help="Save the check without trying it.")]
 
 checks = typer.Typer(rich_markup_mode=None, context_settings={"help_option_names": ["-h", "--help"]})
@@ -63,6 +65,7 @@ def checks_add(
     status: Status = None,
     self_signed: SelfSigned = None,
     public: Public = None,
+    critical: Critical = None,
     force: Force = False,
 ) -> None:
     """Try a check, and add it if it passes.
@@ -70,6 +73,7 @@ def checks_add(
     Without --node, vagus chooses the node that runs the check.
     """
     client, body = api_client(context), _body(name, target, node, status, self_signed, public)
+    body |= {} if critical is None else {"critical": critical}
     if not force:
         _try(client, body)
     check = decode(client.request("POST", "/checks", body), ServiceCheckView)
@@ -86,6 +90,7 @@ def checks_change(
     status: Status = None,
     self_signed: SelfSigned = None,
     public: Public = None,
+    critical: Critical = None,
     force: Force = False,
 ) -> None:
     """Change a check. Options that you omit keep their values.
@@ -93,6 +98,7 @@ def checks_change(
     A change that can affect the result is tried first.
     """
     client, body = api_client(context), _body(new_name, target, node, status, self_signed, public)
+    body |= {} if critical is None else {"critical": critical}
     if not body:
         raise typer.BadParameter("give at least one option, such as --target or --node")
     if not force and not body.keys().isdisjoint(_TRIED):
@@ -101,6 +107,27 @@ def checks_change(
                 _try(client, {field: getattr(check, field) for field in _TRIED} | body)
     check = decode(client.request("PATCH", _path(name), body), ServiceCheckView)
     print_wrapped(new_console(), f"{check.name} changed")
+
+
+@checks.command("mute")
+def checks_mute(
+    context: typer.Context,
+    name: Name,
+    for_: Annotated[str, typer.Option("--for", metavar="DURATION", help="How long, such as 30m, 2h or 1d.")] = "1h",
+) -> None:
+    """Hold back the notifications about a check for a while.
+
+    The check keeps running. When the mute ends, you are notified if it is still down.
+    """
+    body = {"mute_s": parse_duration(for_, "--for")}
+    check = decode(api_client(context).request("PATCH", _path(name), body), ServiceCheckView)
+    print_wrapped(new_console(), f"{check.name} is {describe_mute(check) or 'not muted'}")
+
+
+@checks.command("unmute")
+def checks_unmute(context: typer.Context, name: Name) -> None:
+    """End the mute of a check early."""
+    checks_mute(context, name, "0s")
 
 
 @checks.command("remove")
@@ -131,7 +158,7 @@ def _body(
 
 def _try(client: ApiClient, body: dict[str, Any]) -> None:
     """Run the check once. Raise `CtlError` if the check fails."""
-    ask = {field: value for field, value in body.items() if field != "public"}
+    ask = {field: value for field, value in body.items() if field not in ("public", "critical")}
     client.set_timeout(_TRIAL_TIMEOUT_S)
     trial = decode(client.request("POST", "/check-trials", ask), CheckTrialView)
     if trial.ok:
@@ -149,6 +176,11 @@ def _try(client: ApiClient, body: dict[str, Any]) -> None:
 def _uptime(share: float, observed_s: float) -> str:
     # A controller of release 0.9 does not send the observed time.
     return uptime_percent(share) + (f" over {tables.duration(observed_s)}" if observed_s else "")
+
+
+def _notes(view: ServiceCheckView) -> tuple[str, ...]:
+    flags = {"in agent.toml": view.in_file, "public": view.public, "critical": view.critical}
+    return (*(flag for flag, is_set in flags.items() if is_set), describe_mute(view), view.reason)
 
 
 def _print_checks(console: Console, views: tuple[ServiceCheckView, ...]) -> None:
@@ -169,7 +201,7 @@ def _print_checks(console: Console, views: tuple[ServiceCheckView, ...]) -> None
             tables.ABSENT if view.uptime is None else _uptime(view.uptime, view.observed_s),
             view.node,
             view.address or tables.ABSENT,
-            "; ".join(filter(None, ("in agent.toml" * view.in_file, "public" * view.public, view.reason))),
+            "; ".join(filter(None, _notes(view))),
         )
         for view in views
     ]

@@ -27,8 +27,9 @@ from vagus_controller.ctl import (
 )
 from vagus_controller.ctl import watch as watching
 from vagus_controller.ctl.accounts import read_secret, tokens, users
+from vagus_controller.ctl.check_why import fetch_check, history_subject, print_check
 from vagus_controller.ctl.checks import checks
-from vagus_controller.ctl.client import EXIT_FORBIDDEN, ApiClient, CtlError, decode
+from vagus_controller.ctl.client import EXIT_FAILED, EXIT_FORBIDDEN, ApiClient, CtlError, decode
 from vagus_controller.ctl.health import health
 from vagus_controller.ctl.heartbeat import heartbeat
 from vagus_controller.ctl.invocation import DEFAULT_TOKEN_FILE, DEFAULT_URL, adapt_hints, invoked_with
@@ -72,6 +73,7 @@ from vagus_controller.models.records import (
     PlanView,
     RestartView,
 )
+from vagus_controller.models.service_checks import CheckDetailView
 from vagus_controller.models.survival import KubernetesView, SurvivalView
 from vagus_controller.models.views import (
     ChannelView,
@@ -390,15 +392,16 @@ def events(
     """List what has happened, newest first.
 
     A failover is one entry, however many pairs it moved. --verbose expands each entry into its events and decisions.
-    --json prints the individual events.
+    --json prints the individual events. The subject may also be a check.
     """
     period = parse_period(since, until, datetime.now(UTC))
     client = api_client(context)
+    about = subject and history_subject(client, subject)
     if json:
-        typer.echo(client.request("GET", "/events", None, limit=limit, subject=subject, **period).decode())
+        typer.echo(client.request("GET", "/events", None, limit=limit, subject=about, **period).decode())
         return
     entries = decode(
-        client.request("GET", "/timeline", None, limit=limit, subject=subject, **period), list[TimelineEntry]
+        client.request("GET", "/timeline", None, limit=limit, subject=about, **period), list[TimelineEntry]
     )
     if entries or not period:
         print_timeline(new_console(), entries, subject, verbose=verbose)
@@ -413,7 +416,7 @@ def why(
         str,
         typer.Argument(
             metavar="SUBJECT",
-            help="A node, a pair (berlin--tokyo), a link (berlin--tokyo/overlay), 'quorum' or 'fleet'.",
+            help="A node, a check, a pair (berlin--tokyo), a link (berlin--tokyo/overlay), 'quorum' or 'fleet'.",
             callback=_check_not_empty,
             autocompletion=_completions.why_subjects,
         ),
@@ -421,8 +424,14 @@ def why(
     verbose: Verbose = False,
     json: Json = False,
 ) -> None:
-    """Explain the state of a node or pair, and what happens next."""
-    data = api_client(context).request("GET", f"/why/{quote(subject, safe='/')}")
+    """Explain the state of a node, check or pair, and what happens next."""
+    try:
+        data = api_client(context).request("GET", f"/why/{quote(subject, safe='/')}")
+    except CtlError as error:
+        if error.code != EXIT_FAILED or (check := fetch_check(api_client(context), subject)) is None:
+            raise
+        show(json, check, CheckDetailView, print_check)
+        return
     show(json, data, WhyView, lambda console, view: print_why(console, view, _fleet(context), verbose=verbose))
 
 

@@ -41,7 +41,7 @@ from vagus_controller.config import HistoryConfig
 from vagus_controller.core.fleet.node import NodeState
 from vagus_controller.history import charts, rollup
 from vagus_controller.history.database import Database
-from vagus_controller.history.figures import scaled_values, unscale
+from vagus_controller.history.figures import response_values, scaled_values, unscale
 from vagus_controller.history.rollup import HOUR, LEVELS, MINUTE, RAW, Chunk, Level, MetricSample, Sampler
 from vagus_controller.models.chart_views import NodeHistory, PairHistory, Sparklines
 from vagus_protocol.messages import Observed, Report
@@ -56,6 +56,8 @@ MAX_SLOTS: Final = 1500
 # back, so rows for a repeated time get new IDs.
 _PASS_BITS: Final = 3
 _NODE_BITS: Final = 34 + _PASS_BITS
+# The response times of all checks share the rows of this name, which no node can have.
+_CHECKS: Final = "(checks)"
 _SAMPLE_GROUPS: Final = RAW.record_s
 # At most `_MAX_QUEUED` reports wait for the writer thread. While the disk fails, at most `_MAX_WAITING` samples (15
 # minutes) per node stay in memory.
@@ -120,6 +122,12 @@ class _QueuedReport(NamedTuple):
     observed: Observed | None
 
 
+class _QueuedValues(NamedTuple):
+    node: str
+    at: int
+    values: dict[str, int]
+
+
 class _SampleShift(NamedTuple):
     """A clock correction: shift the samples taken from `since` to `until` by `by_s` seconds."""
 
@@ -146,14 +154,14 @@ class Archive:
         self._groups: list[list[str]] = [[] for _ in range(_SAMPLE_GROUPS)]
         self._group_of: dict[str, int] = {}
         self._reported: dict[str, float] = {}
-        self._second = 0
+        self._second = self._check_slot = 0
         # How often the wall clock was set back.
         self._clock_setbacks = 0
         # The wall clock minus the monotonic clock, and the monotonic time at which the wall clock last jumped.
         self._clock_offset = 0.0
         self._steady_since = 0.0
         # Shared between the event loop and the writer thread.
-        self._queue: deque[_QueuedReport | _SampleShift] = deque(maxlen=_MAX_QUEUED)
+        self._queue: deque[_QueuedReport | _QueuedValues | _SampleShift] = deque(maxlen=_MAX_QUEUED)
         self._clock = (0.0, 0.0)
         self._stopping = threading.Event()
         self._wake = threading.Event()
@@ -211,6 +219,12 @@ class Archive:
                 self._rolled_until = {level: until.get(level.name, 0) for level in self._rolled_until}
 
     # --- called from the event loop ----------------------------------------------------------------------------------
+
+    def collect_checks(self, response_s: Mapping[str, float], wall: float) -> None:
+        """Queue the checks' response times by their IDs. Only the first call for each sample counts."""
+        if response_s and (slot := int(wall) // RAW.record_s) != self._check_slot:
+            self._check_slot = slot
+            self._queue.append(_QueuedValues(_CHECKS, max(int(wall), 0), response_values(response_s)))
 
     def collect(self, nodes: Mapping[str, NodeState], now: float, wall: float) -> None:
         """Queue new reports for the writer. Call this at least once a second.
@@ -304,7 +318,7 @@ class Archive:
                     self._sparks.clear()
                 self._restored = False
                 continue
-            values = scaled_values(item.report, item.observed)
+            values = item.values if isinstance(item, _QueuedValues) else scaled_values(item.report, item.observed)
             sample = self._sampler.create_sample(item.node, item.at, values)
             with self._lock:
                 waiting = self._waiting.setdefault(item.node, [])
@@ -528,6 +542,9 @@ class Archive:
     ) -> NodeHistory:
         chunks = self._load_chunks(node, start, end, step_s)
         return charts.node_history(chunks, node, start, end, step_s, links=links, peers=peers)
+
+    def check_history(self, check_id: str, start: int, end: int, step_s: int) -> NodeHistory:
+        return charts.check_history(self._load_chunks(_CHECKS, start, end, step_s), check_id, start, end, step_s)
 
     def pair_history(self, a: str, b: str, start: int, end: int, step_s: int) -> PairHistory:
         ends = [(node, self._load_chunks(node, start, end, step_s)) for node in (a, b)]

@@ -6,7 +6,7 @@ from array import array
 from collections.abc import Callable, Collection, Iterable, Sequence
 from typing import Final
 
-from vagus_controller.history.figures import LINK_METRICS, ROUTE_METRICS
+from vagus_controller.history.figures import LINK_METRICS, ROUTE_METRICS, response_key
 from vagus_controller.history.rollup import Cells, Chunk, aggregate
 from vagus_controller.models.chart_views import (
     Band,
@@ -61,6 +61,15 @@ def node_history(
         columns=columns,
         links=_link_bands(cells, first, last),
     )
+
+
+def check_history(chunks: Iterable[Chunk], check_id: str, start: int, end: int, step_s: int) -> NodeHistory:
+    """Build the chart data for a check. Its only column is the response time."""
+    key = response_key(check_id)
+    cells = aggregate(chunks, start, end, step_s, key.__eq__)[0].get(key) or Cells(0)
+    first, last = _used_range(cells.counts)
+    column = Column(metric="response", of="", unit="s", **_band_values(key, cells, first, last))
+    return NodeHistory(node="", step_s=step_s, at=_slot_times(start, step_s, first, last), columns=[column], links=[])
 
 
 def pair_history(ends: Sequence[tuple[str, Iterable[Chunk]]], start: int, end: int, step_s: int) -> PairHistory:

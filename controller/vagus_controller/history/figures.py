@@ -11,6 +11,7 @@ If a machine does not provide a metric, the key is left out. A missing value mus
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from itertools import islice
 from typing import Final
 
@@ -62,6 +63,15 @@ def scaled_values(report: Report, observed: Observed | None) -> dict[str, int]:
     if max(map(abs, values.values()), default=0) > _MAX_VALUE:
         return {key: min(max(value, -_MAX_VALUE), _MAX_VALUE) for key, value in values.items()}
     return values
+
+
+def response_key(check_id: str) -> str:
+    """A check's response time is stored in the unit of a round trip."""
+    return f"rtt:{check_id}"
+
+
+def response_values(response_s: Mapping[str, float]) -> dict[str, int]:
+    return {response_key(key): min(round(each * _SCALE["rtt"]), _MAX_VALUE) for key, each in response_s.items()}
 
 
 def unscale(key: str, figure: float) -> float:

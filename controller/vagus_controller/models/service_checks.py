@@ -43,10 +43,19 @@ class UptimeSlot(View, frozen=True, kw_only=True):
     severity: Severity
 
 
+class CheckOutage(View, frozen=True, kw_only=True):
+    """A period in which a check was down. `lasted_s` is null if vagus did not see its end."""
+
+    at: float
+    lasted_s: float | None
+    ongoing: bool
+    reason: str
+
+
 class ServiceCheckView(View, frozen=True, kw_only=True):
     """A check and its latest result. `uptime` is the share of `observed_s` in which it was up."""
 
-    # The ID outlasts a rename. For a check from agent.toml, it is "NODE/NAME".
+    # The ID outlasts a rename. For a check from agent.toml, it is "NAME@NODE".
     id: str = ""
     name: str
     # The node that runs the check now, and whether the owner has chosen it.
@@ -62,6 +71,13 @@ class ServiceCheckView(View, frozen=True, kw_only=True):
     # The expected HTTP status. Without one, any status below 400 passes.
     status: int | None = None
     public: bool = False
+    critical: bool = False
+    # The Unix time until which the check sends no notifications, if it is muted.
+    muted_until: float | None = None
+    # The node that has the target's address or name, or else the target's host.
+    host: str = ""
+    # The `subject` of the check's events.
+    subject: str = ""
     state: Literal["up", "down", "unseen"]
     severity: Severity
     # Why the check is down or unseen.
@@ -72,6 +88,13 @@ class ServiceCheckView(View, frozen=True, kw_only=True):
     observed_s: float = 0.0
     step_s: int = 0
     slots: tuple[UptimeSlot, ...] = ()
+
+
+class CheckDetailView(ServiceCheckView, frozen=True, kw_only=True):
+    """A check with its open incident, and its latest outages, newest first."""
+
+    incident: int | None = None
+    outages: tuple[CheckOutage, ...] = ()
 
 
 class CheckTrialView(View, frozen=True, kw_only=True):

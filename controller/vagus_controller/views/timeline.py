@@ -16,6 +16,7 @@ from __future__ import annotations
 from collections.abc import Collection, Container, Hashable, Iterable, Sequence
 from typing import Final
 
+from vagus_controller.models.check_subjects import name_in
 from vagus_controller.models.labels import node_label
 from vagus_controller.models.phrases import pair_name, sentence
 from vagus_controller.models.records import LedgerEntry, Severity
@@ -251,7 +252,7 @@ def _common_node(pairs: Sequence[str]) -> str:
 
 def _title(subject: str, pairs: Sequence[str]) -> str:
     if not pairs:
-        return node_label(subject)
+        return name_in(subject) or node_label(subject)
     if len(pairs) == 1:
         return pair_name(pairs[0].split("--"))
     return f"{len(pairs)} pairs" if subject == "fleet" else pair_name((subject, f"{len(pairs)} peers"))

@@ -118,8 +118,10 @@ def add_checks(api: ApiRecorder) -> None:
     fields = {"target": "https://nas.example/?key=1", "node": "a", "accept_self_signed": True, "status": 401}
     assert api.send("POST", "/check-trials", name="NAS", **fields)["ok"]
     for name in ("NAS", "changed", "removed"):
-        api.send("POST", "/checks", name=name, public=True, **fields)
-    api.send("PATCH", "/checks/changed", name="Küche", public=False, **fields | {"node": "b"})
+        api.send("POST", "/checks", name=name, public=True, critical=True, **fields)
+    api.send(
+        "PATCH", "/checks/changed", name="Küche", public=False, critical=False, mute_s=_DAY_S, **fields | {"node": "b"}
+    )
     api.send("DELETE", "/checks/removed")
 
 

@@ -39,7 +39,7 @@ export async function call(method, path, body) {
 }
 
 // A list is given item by item.
-const query = (words) => {
+export const query = (words) => {
   const pairs = Object.entries(words).flatMap(([name, value]) => (Array.isArray(value) ? value.map((item) => [name, item]) : [[name, value]]));
   const given = pairs.filter(([, value]) => value !== undefined && value !== null && value !== '');
   return given.length ? `?${new URLSearchParams(given)}` : '';

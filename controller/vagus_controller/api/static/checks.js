@@ -4,7 +4,7 @@ import { call } from './api.js';
 import { openCheckForm } from './checkform.js';
 import { withAdvice } from './commands.js';
 import { h, icon, redraw } from './dom.js';
-import { ABSENT, closed, duration, known } from './format.js';
+import { ABSENT, clock, closed, duration, known } from './format.js';
 import { labelOf } from './labels.js';
 import { listen } from './store.js';
 
@@ -27,7 +27,7 @@ const DAY = new Intl.DateTimeFormat('en-GB', { day: 'numeric', month: 'short', t
 
 export class CheckList {
   #card;
-  #list = h('ul.checks');
+  #list = h('div');
   #summary = h('span.muted.grow');
   #trouble = h('p.trouble', { role: 'alert', hidden: true });
   #more = h('button.older', { type: 'button', hidden: true });
@@ -91,32 +91,54 @@ export class CheckList {
     const checks = this.#checks;
     this.#card.hidden = !checks.length;
     this.#trouble.hidden = !this.#trouble.textContent;
+    // While a check is down, the card stands right below the headline.
+    const before = document.querySelector(checks.some((check) => check.state === 'down') ? '.overview' : '.first-screen');
+    if (before?.nextElementSibling !== this.#card) before?.after(this.#card);
     redraw(this.#list, [checks, this.#showsAll], () => {
       const count = (/** @type {string} */ state) => checks.filter((check) => check.state === state).length;
       const shown = this.#showsAll ? checks : checks.slice(0, Math.max(FIRST, checks.length - count('up')));
       this.#summary.textContent = ORDER.filter(count).map((state) => `${count(state)} ${state}`).join(', ');
       this.#more.hidden = shown.length === checks.length;
       this.#more.textContent = `Show all ${checks.length} checks`;
-      return shown.map(row);
+      return byHost(shown);
     });
   }
 }
 
-/** @param {Api.ServiceCheckView} check */
-function row(check) {
+/** Hosts with several checks get a heading each. The groups keep the order of their first checks. @param {Api.ServiceCheckView[]} checks */
+function byHost(checks) {
+  /** @type {Map<string, Api.ServiceCheckView[]>} */
+  const groups = new Map();
+  for (const check of checks) {
+    const host = (checks.some((other) => other !== check && other.host === check.host) && check.host) || '';
+    groups.set(host, [...(groups.get(host) ?? []), check]);
+  }
+  return [...groups].map(([host, own]) =>
+    h('div', { 'data-key': `host ${host}` }, (host || groups.size > 1) && h('h3.check-host', {}, host ? labelOf(host) : 'Other hosts'), h('ul.checks', {}, own.map((check) => row(check)))),
+  );
+}
+
+/** `isAlone` is true on the check's own page. @param {Api.ServiceCheckView} check */
+export function row(check, { isAlone = false } = {}) {
   const [shape, word] = STATES[check.state];
   const severity = known(check.severity);
   const node = h('a', { href: `/nodes/${encodeURIComponent(check.node)}` }, labelOf(check.node));
   const source = [check.address, ' from ', node, check.in_file && ', set in agent.toml'];
+  const name = isAlone ? check.name : h('a', { href: `/checks/${encodeURIComponent((check.in_file && check.id) || check.name)}` }, check.name);
+  const tags = [
+    check.public && h('a.tag', { href: '/status' }, 'public'),
+    check.critical && h('span.tag', {}, 'critical'),
+    check.muted_until && h('span.tag', {}, `muted until ${clock(check.muted_until)}`),
+  ];
   return h(
     'li',
     { 'data-key': `${check.in_file ? check.node : ''} ${check.name}`, 'data-state': check.state },
     h(`span.check-state.status-line.text-${severity}`, {}, icon(shape, severity, 16), word),
-    h('div.check-name', {}, h('strong', {}, check.name), check.public && [' ', h('a.tag', { href: '/status' }, 'public')], h('span.muted.below', {}, source)),
+    h('div.check-name', {}, h('strong', {}, name), tags.filter(Boolean).map((tag) => [' ', tag]), h('span.muted.below', {}, source)),
     uptimeBar(check),
     h('span.check-figure.check-uptime', {}, percent(check.uptime), h('span.muted.below', {}, check.observed_s ? `up over ${duration(check.observed_s)}` : 'uptime')),
     h('span.check-figure.check-response', {}, duration(check.response_s), h('span.muted.below', {}, 'response')),
-    !check.in_file && h('button.small.quiet', { type: 'button', 'data-command': true, 'data-check': check.name, 'aria-label': `Change ${check.name}` }, 'Change'),
+    !(check.in_file || isAlone) && h('button.small.quiet', { type: 'button', 'data-command': true, 'data-check': check.name, 'aria-label': `Change ${check.name}` }, 'Change'),
     check.reason ? h(`p.check-reason.text-${severity}`, {}, withAdvice(closed(check.reason))) : null,
   );
 }

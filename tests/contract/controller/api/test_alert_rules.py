@@ -16,8 +16,10 @@ from sources import REPOSITORY
 from vagus_agent.uplink.report import stopped_presence
 from vagus_controller.api.metrics import render_metrics
 from vagus_controller.core.detect.liveness.evidence import OFFLINE_S
+from vagus_controller.models.service_checks import StoredCheck
 from vagus_protocol import topics
 from vagus_protocol.codec import encode
+from vagus_protocol.messages import Service
 
 RULES = REPOSITORY / "docs" / "alert-rules.yaml"
 
@@ -28,7 +30,8 @@ def promtool(*arguments: str | Path, stdin: str = "") -> None:
 
 
 def scrape(fleet: SimulatedFleet) -> list[Sample]:
-    text = render_metrics(fleet.view(), 0, 0).decode()
+    checks = fleet.checks.listing.current() if fleet.checks else ()
+    text = render_metrics(fleet.view(), 0, 0, checks=checks).decode()
     return [sample for family in text_string_to_metric_families(text) for sample in family.samples]
 
 
@@ -104,6 +107,14 @@ def test_lost_quorum_fires_its_alerts(tmp_path: Path) -> None:
     fleet.etcd_stops("berlin-1")
     fleet.run(60)
     assert_alerts(fleet, {"VagusQuorumLost", "VagusQuorumAtRisk"}, tmp_path)
+
+
+def test_check_that_is_down_or_unseen_fires_its_alert(tmp_path: Path) -> None:
+    fleet = SimulatedFleet(ONE_HOME)
+    fleet.controller.failures["nas:22"] = Service(name="", ok=False)
+    fleet.load_checks({"NAS": StoredCheck(target="nas:22", node="pi-1"), "TV": StoredCheck(target="tv:80", node="old")})
+    fleet.run(10)
+    assert_alerts(fleet, {"VagusCheckDown", "VagusCheckUnseen"}, tmp_path)
 
 
 def test_dead_node_exports_no_measurements() -> None:

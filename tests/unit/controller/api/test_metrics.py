@@ -31,10 +31,11 @@ _STATES = {
     "vagus_links": set(judgement.Condition),
     "vagus_quorum_state": set(quorum._SEVERITY),
     "vagus_controller_state": {"connected", *liveness._NO_CONTACT},
+    "vagus_check_state": {"up", "down", "unseen"},
     "vagus_pairs": {"settled", "moving", "waiting", "recommended", "held"},
 }
 _SCRAPED = {"up": ("job", "instance")}
-_PROMQL_KEYWORDS = {"sum", "by", "on", "and", "or", "vector", "label_values", "node", "pair"}
+_PROMQL_KEYWORDS = {"sum", "max", "by", "on", "and", "or", "vector", "label_values", "node", "pair", "check"}
 
 
 def promql_errors(expression: str) -> list[str]:

@@ -2,12 +2,18 @@
 
 from __future__ import annotations
 
+import asyncio
+from pathlib import Path
+
 import pytest
 from msgspec.structs import replace
 
+from checks_under_test import CheckParts
 from unit.controller.core.service_harness import LAN, ServiceFleet
+from vagus_controller.core.fleet.line import LineTest
 from vagus_controller.core.notifications.notification import Notification
 from vagus_controller.models.records import Severity
+from vagus_controller.models.service_checks import StoredCheck
 from vagus_protocol.messages import CheckFailure, Mute
 
 NAS = {"Nextcloud": "http://192.168.1.20/"}
@@ -188,6 +194,23 @@ def test_failing_dns_is_one_alert_and_leaves_the_sites_unseen() -> None:
     assert [state for _, state in fleet.states] == ["no-dns", "no-dns", "down"]
     fleet.reports = {"dns": True}
     assert [each.what for each in recover(fleet)] == ["over"]
+
+
+def test_failing_line_blames_no_site_and_costs_no_uptime(tmp_path: Path) -> None:
+    sites = {f"Site {number}": f"https://203.0.113.{number}/" for number in (1, 2, 3)}
+    fleet = ServiceFleet(sites)
+    checks = CheckParts(tmp_path, fleet.engine, lambda: fleet.now, lambda: fleet.wall)
+    asyncio.run(checks.store.commit(lambda: {name: StoredCheck(target=url, node="a") for name, url in sites.items()}))
+    sent = []
+    # The controller notices the failure of its line a minute after the checks.
+    for is_failing, is_online, steps in ((False, True, 30), (True, True, 6), (True, False, 60), (False, True, 40)):
+        fleet.failures = dict.fromkeys(sites, CheckFailure.TIMEOUT) if is_failing else {}
+        for _ in range(steps):
+            fleet.engine.fleet.line.on_test(LineTest(is_online, fleet.now, servers=2))
+            sent += fleet.wait(10)
+            checks.listing.tick()
+    assert not any("Site" in each.title for each in sent)
+    assert [each.uptime for each in checks.listing.with_history("24h", shows_targets=False)] == [1.0] * 3
 
 
 def test_shared_certificate_is_one_warning_and_one_recovery() -> None:

@@ -33,6 +33,17 @@ def test_ten_second_samples_are_readable_before_and_after_being_written(make_har
     assert harness.loads(START, START + 70, 10) == [1.0] * 7, "a minute on disk, the next in memory"
 
 
+def test_response_times_of_checks_outlast_a_restart_and_have_gaps_while_down(make_harness: HarnessFactory) -> None:
+    harness = make_harness("a")
+    for response_s in ({"NAS": 0.02, "TV": 1.0}, {"TV": 1.0}, {"NAS": 0.04}):
+        harness.run(60)
+        harness.archive.collect_checks(response_s, harness.wall)
+    harness.restart()
+    history = harness.archive.check_history("NAS", START, START + 600, 60)
+    assert history.columns[0].mean == [0.02, None, 0.04]
+    assert harness.archive.check_history("new", START, START + 600, 60).at == []
+
+
 def test_archive_does_not_sample_the_same_report_twice(make_harness: HarnessFactory) -> None:
     harness = make_harness()
     harness.run(120, every=30)

@@ -1,0 +1,101 @@
+// The page of one check: its state, its response time over time, and its outages.
+
+import { call, query } from './api.js';
+import { Chart } from './chart.js';
+import { openCheckForm } from './checkform.js';
+import { row } from './checks.js';
+import { h, replaceChildren } from './dom.js';
+import { clock, closed, duration } from './format.js';
+import { OverTime, ofNode } from './overtime.js';
+import { page, subject } from './shell.js';
+import { drawSoon } from './store.js';
+import { toast } from './toast.js';
+
+const EVERY_MS = 5000;
+const MUTE_S = 3600;
+
+const place = (/** @type {string} */ id) => /** @type {HTMLElement} */ (document.getElementById(id));
+/** @type {Api.CheckDetailView | null} */
+let check = null;
+let trouble = '';
+let requests = 0;
+
+const path = () => `/checks/${encodeURIComponent(check && !check.in_file ? check.name : subject())}`;
+const time = new OverTime(place('range'), {
+  load: async (/** @type {object} */ words) => ofNode(await call('GET', `${path()}/history${query(words)}`)),
+  subject: () => check?.subject,
+  file: (/** @type {object} */ words) => `/api/v1${path()}/history.csv${query(words)}`,
+});
+const chart = new Chart({ title: 'Response time', unit: 's', format: duration, absent: 'The check did not pass in this period.', chosen: /** @type {any} */ (time.zoom) });
+place('charts').append(chart.element);
+
+async function load() {
+  const request = (requests += 1);
+  try {
+    // The name may have changed since the last request, but the ID has not.
+    const all = /** @type {Api.ServiceCheckView[]} */ (check ? await call('GET', '/checks') : []);
+    const name = all.find((each) => each.id === check?.id && !each.in_file)?.name ?? subject();
+    const loaded = await call('GET', `/checks/${encodeURIComponent(name)}?range=30d`);
+    if (request !== requests) return;
+    const isFirst = !check;
+    [check, trouble] = [loaded, ''];
+    if (name !== subject()) history.replaceState(null, '', path() + location.search);
+    if (isFirst) time.refresh();
+  } catch (error) {
+    trouble = closed(/** @type {Error} */ (error).message);
+  }
+  drawSoon();
+}
+
+/** @param {object} fields @param {string} done */
+async function change(fields, done) {
+  try {
+    await call('PATCH', path(), fields);
+    toast(done);
+  } catch (error) {
+    toast(closed(/** @type {Error} */ (error).message), 'warning');
+  }
+  load();
+}
+
+/** @type {Record<string, (check: Api.CheckDetailView) => unknown>} */
+const ACTIONS = {
+  mute: ({ muted_until: until }) => change({ mute_s: until ? 0 : MUTE_S }, until ? 'The mute has ended.' : 'Muted for an hour.'),
+  critical: ({ critical }) => change({ critical: !critical }, `Its alert is now ${critical ? 'a warning' : 'critical'}.`),
+  change: (shown) => openCheckForm({ check: shown, onSaved: load }),
+};
+
+/** @param {Api.CheckOutage} outage */
+function outageLine({ at, lasted_s: lasted, ongoing, reason }) {
+  const length = lasted === null ? 'its end was not seen' : `${duration(lasted)}${ongoing ? ' so far' : ''}`;
+  return h('li', {}, h('strong', {}, `${clock(at)}, ${length}`), h('span.muted.below', {}, closed(reason)));
+}
+
+function draw() {
+  place('name').textContent = check?.name ?? subject();
+  place('trouble').textContent = trouble || time.trouble;
+  place('trouble').hidden = !place('trouble').textContent;
+  place('known').hidden = !check;
+  if (!check) return;
+  const labels = { mute: check.muted_until ? 'Unmute' : 'Mute for an hour', critical: check.critical ? 'Make it a warning' : 'Make it critical', change: 'Change' };
+  const offered = check.in_file ? [] : Object.entries(labels);
+  replaceChildren(place('actions'), offered.map(([action, label]) => h('button', { type: 'button', 'data-command': true, 'data-key': action }, label)));
+  replaceChildren(place('state'), row(check, { isAlone: true }));
+  const outages = check.outages ?? [];
+  replaceChildren(place('outages'), outages.length ? h('ol.outages', {}, outages.map(outageLine)) : h('p.empty', {}, 'No outage is recorded.'));
+  place('incident').hidden = !check.incident;
+  place('incident').setAttribute('href', `/incidents/${check.incident}`);
+  const data = /** @type {ReturnType<typeof ofNode> | null} */ (time.data);
+  if (!data) return;
+  const [from, until] = time.span;
+  const spans = outages.map(({ at, lasted_s: lasted, ongoing }) => ({ from: at, until: ongoing ? null : at + (lasted ?? 0), severity: 'warning', words: 'down' }));
+  const series = [...data.columns.values()].map((column) => ({ ...column, name: check?.name, colour: 0, dash: 0 }));
+  chart.show({ at: data.at, step: data.step, from, until, marks: [], spans: spans.filter((span) => (span.until ?? until) > from), series });
+}
+
+place('actions').addEventListener('click', (event) => {
+  const action = /** @type {Element} */ (event.target).closest('button')?.dataset.key;
+  if (check && action) ACTIONS[action](check);
+});
+setInterval(() => document.hidden || document.body.classList.contains('stale') || load(), EVERY_MS);
+page({ draw, opened: load, title: () => check?.name ?? subject() });

@@ -1,0 +1,65 @@
+"""Lets `vagusctl why` and `vagusctl events` take the name of a check."""
+
+from __future__ import annotations
+
+from typing import Final
+from urllib.parse import quote
+
+from rich.console import Console
+
+from vagus_controller.ctl import tables
+from vagus_controller.ctl.client import ApiClient, CtlError, decode
+from vagus_controller.ctl.grid import TableColumn
+from vagus_controller.ctl.prose import explain, heading, hint, with_stop
+from vagus_controller.models.phrases import uptime_percent
+from vagus_controller.models.service_checks import CheckDetailView, CheckOutage, ServiceCheckView
+from vagus_protocol.machine.check_names import CHECK_PREFIX
+
+_OUTAGES: Final = 5
+
+
+def fetch_check(client: ApiClient, subject: str) -> bytes | None:
+    """Return the check with this name as JSON, or None if there is none."""
+    try:
+        return client.request("GET", f"/checks/{quote(subject.removeprefix(CHECK_PREFIX), safe='')}")
+    except CtlError:
+        return None
+
+
+def history_subject(client: ApiClient, subject: str) -> str:
+    """Return the subject of a check's events. A node of the same name comes first, unless "check:" is in front."""
+    if "--" in subject or (data := fetch_check(client, subject)) is None:
+        return subject
+    try:
+        client.request("GET", f"/nodes/{quote(subject, safe='')}")
+    except CtlError:
+        return decode(data, CheckDetailView).subject
+    return subject
+
+
+def describe_mute(check: ServiceCheckView) -> str:
+    return "" if check.muted_until is None else f"muted until {tables.format_time(check.muted_until)} UTC"
+
+
+def print_check(console: Console, check: CheckDetailView) -> None:
+    details = (
+        check.reason,
+        f"{check.node} checks {check.address}" + ("" if check.pinned else ", and another node can take over"),
+        check.response_s is not None and f"It answers in {tables.duration(check.response_s)}",
+        check.uptime is not None
+        and f"Its uptime is {uptime_percent(check.uptime)} over {tables.duration(check.observed_s)}",
+        check.critical and "Its alert is critical",
+        check.muted_until is not None and f"It is {describe_mute(check)}",
+    )
+    explain(console, f"{check.name} is {check.state}.", check.severity, *(with_stop(each) for each in details if each))
+    if check.outages:
+        heading(console, "Latest outages")
+        columns = (TableColumn("began (UTC)"), TableColumn("lasted"), TableColumn("what happened", wraps=True))
+        rows = [(tables.format_time(each.at), _length(each), each.reason) for each in check.outages[:_OUTAGES]]
+        tables.table(console, columns, rows, "")
+    if check.incident is not None:
+        hint(console, f"For its incident, run `sudo vagusctl incident {check.incident}`.")
+
+
+def _length(outage: CheckOutage) -> str:
+    return "unknown" if outage.lasted_s is None else tables.duration(outage.lasted_s) + " so far" * outage.ongoing
