@@ -37,6 +37,7 @@ from vagus_controller.models.views import (
     SummaryView,
     VerdictView,
 )
+from vagus_controller.views.fault_draft import with_ids
 from vagus_controller.views.severity import faults_by_node, rate_failover, rate_node, rate_pair, rate_quorum
 from vagus_protocol.messages import (
     Disk,
@@ -353,7 +354,8 @@ def rated(fleet: FleetView) -> FleetView:
 
     nodes, pairs = tuple(map(rate, fleet.nodes)), tuple(map(rated_pair, fleet.pairs))
     quorum_view = rate_quorum(fleet.quorum, {node.name: node for node in nodes})
-    return rate_failover(replace(fleet, nodes=nodes, pairs=pairs, quorum=quorum_view))
+    identified = tuple(with_ids(fleet.faults))
+    return rate_failover(replace(fleet, nodes=nodes, pairs=pairs, quorum=quorum_view, faults=identified))
 
 
 def aged(fleet: FleetView, by_s: float) -> FleetView:

@@ -535,7 +535,8 @@ class FaultView(View, frozen=True, kw_only=True):
     incident, once there is one. If several nodes share the fault, `advice_by_node` has each node's own advice.
 
     `dormant` is true for a recurring fault between two occurrences. Its `nodes` are then empty, because they work now.
-    `health_ids` has the `id` of each entry in the nodes' `health` that this fault stands for.
+    `health_ids` has the `id` of each entry in the nodes' `health` that this fault stands for. `id` identifies the fault
+    within the fleet, and stays the same when only its wording changes.
     """
 
     kind: FaultKind
@@ -554,6 +555,7 @@ class FaultView(View, frozen=True, kw_only=True):
     advice_by_node: dict[str, str] = field(default_factory=dict)
     dormant: bool = False
     health_ids: tuple[str, ...] = ()
+    id: str = ""
 
 
 class AvailabilitySlot(View, frozen=True, kw_only=True):

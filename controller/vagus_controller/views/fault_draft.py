@@ -2,15 +2,18 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections import Counter
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import NamedTuple
+
+from msgspec.structs import replace
 
 from vagus_controller.core.assessment.problem import FleetProblem
 from vagus_controller.core.detect.liveness.facts import LivenessState
 from vagus_controller.core.engine import Engine
 from vagus_controller.core.fleet.fleet import Pair
 from vagus_controller.models.records import FaultScope, IncidentBrief, Severity, worst
-from vagus_controller.models.views import FaultKind
+from vagus_controller.models.views import FaultKind, FaultView
 from vagus_controller.views import faults_text as text
 
 
@@ -44,6 +47,16 @@ class FaultDraft(NamedTuple):
         if self.incident is not None:
             return self.incident.severity
         return worst((Severity.INFO, *(problem.severity for problem in self.problems)))
+
+
+def with_ids(faults: Iterable[FaultView]) -> Iterator[FaultView]:
+    """Identify each fault by its kind and its first subject. Faults that share both are numbered."""
+    seen: Counter[str] = Counter()
+    for fault in faults:
+        subject = next(iter((*fault.health_ids, *fault.targets)), "")
+        name = ":".join((fault.kind, fault.scope, subject, fault.path))
+        seen[name] += 1
+        yield replace(fault, id=f"{name}:{seen[name]}")
 
 
 def gone_nodes(engine: Engine) -> set[str]:

@@ -47,6 +47,7 @@ from vagus_controller.models.views import (
 from vagus_controller.views.copies import copies_view
 from vagus_controller.views.delivery import with_delivery_faults
 from vagus_controller.views.dormant_faults import dormant_by_node
+from vagus_controller.views.fault_draft import with_ids
 from vagus_controller.views.faults import find_faults, headline, is_silent
 from vagus_controller.views.pair_summary import summarize
 from vagus_controller.views.service_faults import is_elsewhere
@@ -82,7 +83,7 @@ class EngineSnapshot:
 
     @cached_property
     def _faults(self) -> tuple[FaultView, ...]:
-        return find_faults(self._engine, self._now, self._at, self._incidents)
+        return tuple(with_ids(find_faults(self._engine, self._now, self._at, self._incidents)))
 
     @cached_property
     def _faults_by_node(self) -> dict[str, list[FaultView]]:

@@ -79,7 +79,7 @@ export function nodeRows(fleet, node, own, related) {
   });
   const ofFleet = (/** @type {Api.FaultView} */ fault) => ({
     ...fault,
-    key: `${fault.kind} ${fault.title}`,
+    key: fault.id,
     title: isLastKnown(fleet, fault) ? `Last known: ${fault.text}` : fault.text,
     detail: fault.kind === 'liveness' && own.includes(fault) ? sentence(node.liveness.reason) : '',
     advice: isLastKnown(fleet, fault) ? '' : adviceFor(node.name, fault),

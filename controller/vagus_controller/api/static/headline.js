@@ -100,6 +100,6 @@ function otherRows(fleet, faults) {
     }
     const facts = remarks(faultFacts(fleet, fault, fleet.heard, details(fault)));
     const advice = isLastKnown(fleet, fault) ? '' : fault.advice;
-    return [h('li', { 'data-key': `${fault.kind} ${fault.title}` }, sign, h('p', {}, h('strong', {}, withCode(closed(fault.text))), ' ', facts, ' ', ruleButtonOf(fleet, fault), ' ', foldedAdvice(advice, true)))];
+    return [h('li', { 'data-key': fault.id }, sign, h('p', {}, h('strong', {}, withCode(closed(fault.text))), ' ', facts, ' ', ruleButtonOf(fleet, fault), ' ', foldedAdvice(advice, true)))];
   });
 }

@@ -81,7 +81,7 @@ export function machineRows(incident, fleet) {
     const isOver = one.over || incident.state === 'over';
     const detail = one.title ? one.detail : sentence(one.reason, one.subject);
     // A rule with a pattern, or one for the whole subject, may ignore the fault too.
-    const rule = node?.ignored_faults.find(({ title, code }) => title === one.title && code === one.state && isOver)?.rule || (node?.ignored.includes(one.name) ? one.name : one.rule);
+    const rule = node?.ignored_faults.find(({ code, subject }) => code === one.state && subject === one.name && isOver)?.rule || (node?.ignored.includes(one.name) ? one.name : one.rule);
     const isIgnored = node?.ignored.includes(rule);
     return {
       key: `${one.subject} ${one.state} ${one.name}`,

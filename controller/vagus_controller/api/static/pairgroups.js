@@ -43,7 +43,7 @@ export function groupPairs(fleet, pairs) {
   const groups = new Map();
   for (const pair of pairs) {
     const fault = isAtRest(pair) ? undefined : causeOf(fleet, pair);
-    const key = [standing(pair)[2], isAtRest(pair), fault?.title, situationOf(pair)].join('|');
+    const key = [standing(pair)[2], isAtRest(pair), fault?.id, situationOf(pair)].join('|');
     const group = groups.get(key) ?? { key, fault, pairs: [] };
     group.pairs.push(pair);
     groups.set(key, group);

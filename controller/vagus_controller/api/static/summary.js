@@ -34,7 +34,7 @@ export function faultLink(fault) {
 export function faultLines(faults) {
   const shown = faults.slice(0, MAX_FAULTS);
   if (shown.length === 1) return [h('p', {}, withCode(closed(shown[0].text)), faultLink(shown[0])), whatToDo(shown[0].advice)];
-  return shown.map((fault) => h('p', { 'data-key': fault.title }, withCode(closed(fault.text)), faultLink(fault), ' ', foldedAdvice(fault.advice, true)));
+  return shown.map((fault) => h('p', { 'data-key': fault.id }, withCode(closed(fault.text)), faultLink(fault), ' ', foldedAdvice(fault.advice, true)));
 }
 
 /**

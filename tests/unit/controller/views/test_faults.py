@@ -13,6 +13,7 @@ from browser.scenes import run_scene
 from unit.controller.core.survival.survival_harness import SurvivalHarness
 from vagus_controller.history.availability import SLOT_S, Availability, AvailabilitySample
 from vagus_controller.models.records import Severity
+from vagus_controller.views.fault_draft import with_ids
 from vagus_controller.views.faults import find_faults
 from vagus_controller.views.pair_groups import Grouping
 
@@ -53,6 +54,14 @@ def test_pair_without_tailscale_is_only_partly_cut_off_by_a_blocked_port(backup:
     harness.run()
     [fault] = find_faults(harness.engine, harness.now)
     assert (fault.severity, fault.label) == (Severity.CRITICAL, label)
+
+
+def test_fault_keeps_its_id_when_its_wording_changes() -> None:
+    fleet = run_scene(scenes.node_cut)
+    [fault] = fleet.view().faults
+    first, second = with_ids([replace(fault, title="Tailscale on the router is down"), fault])
+    assert first.id == fault.id == "link:node:tokyo-1:overlay:1"
+    assert second.id != first.id
 
 
 def test_site_power_loss_is_one_fault_and_not_an_overlay_outage() -> None:
