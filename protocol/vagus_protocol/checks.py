@@ -112,9 +112,13 @@ def validate(order: CheckOrder) -> InvalidCheck | None:
         return InvalidCheck("status", "The expected status must be between 200 and 599")
     if order.timeout_s is not None and not MIN_TIMEOUT_S <= order.timeout_s <= MAX_TIMEOUT_S:
         return InvalidCheck("timeout_s", f"The timeout must be between {MIN_TIMEOUT_S:g} and {MAX_TIMEOUT_S:g} seconds")
-    if order.certificate and not _FINGERPRINT.fullmatch(order.certificate):
+    if order.certificate and not is_fingerprint(order.certificate):
         return InvalidCheck("certificate", "The certificate must be a fingerprint of 64 hexadecimal digits")
     return None
+
+
+def is_fingerprint(text: str) -> bool:
+    return bool(_FINGERPRINT.fullmatch(text))
 
 
 def _check_name(name: str) -> InvalidCheck | None:
@@ -170,6 +174,12 @@ def parse_target(target: str) -> CheckTarget | InvalidCheck:
     path = f"{url.path or '/'}{'?' if url.query else ''}{url.query}" if is_url else ""
     parsed = CheckTarget(url.scheme, host, port or _PORTS[url.scheme], path, text)
     return _check_host(host) or _check_kind(parsed) or parsed
+
+
+def is_same_server(one: str, other: str) -> bool:
+    """Return whether two targets are valid, and have the same host and port."""
+    targets = parse_target(one), parse_target(other)
+    return all(isinstance(each, CheckTarget) for each in targets) and str(targets[0]) == str(targets[1])
 
 
 def _check_kind(target: CheckTarget) -> InvalidCheck | None:

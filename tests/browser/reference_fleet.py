@@ -107,6 +107,8 @@ class MetricsController(SimController):
         self.failed_units: dict[str, tuple[str, ...]] = {}
         self.disk_used: dict[str, float] = {}
         self.failures: dict[str, Service] = {}
+        # The fingerprint of every self-signed certificate.
+        self.certificate = "a" * 64
         self.own_checks: dict[str, tuple[Service, ...]] = {}
 
     def received(self, topic: str, payload: bytes, retained: bool) -> None:
@@ -133,13 +135,18 @@ class MetricsController(SimController):
 
     def _run_check(self, order: CheckOrder, order_id: str) -> Service:
         failure = self.failures.get(order.target)
+        if failure is not None and failure.ok:
+            return replace(failure, name=order.name, order=order_id)
+        certificate = self.certificate if order.accept_self_signed else ""
+        if order.certificate not in ("", certificate):
+            failure = Service(name="", ok=False, failure=CheckFailure.CHANGED_CERTIFICATE, reason="another certificate")
         if (
             failure is None
             or (failure.failure == CheckFailure.UNTRUSTED_CERTIFICATE and order.accept_self_signed)
             or (order.status is not None and failure.status == order.status)
         ):
             latency_s = 0.002 + zlib.crc32(order.target.encode()) % 60 / 1000
-            return Service(name=order.name, order=order_id, ok=True, latency_s=latency_s)
+            return Service(name=order.name, order=order_id, ok=True, latency_s=latency_s, certificate=certificate)
         return replace(failure, name=order.name, order=order_id)
 
 

@@ -22,7 +22,7 @@ from browser.reference_fleet import ONE_HOME
 from vagus_controller.api import status_page
 from vagus_controller.api.app import create_app
 from vagus_controller.models.views import HistoryQuery
-from vagus_protocol.messages import CheckFailure, Service
+from vagus_protocol.messages import CheckFailure, CheckHint, Service
 
 SECRET_URL = "https://photos.example/s3cret-path?token=s3cret"
 ROUTER = "https://192.168.1.1"
@@ -86,10 +86,10 @@ def test_owner_adds_changes_and_removes_checks_on_a_phone(context: BrowserContex
     expect(page.locator("#checks")).to_be_hidden()
     page.get_by_role("button", name="Add check").click()
     fill("Router", "192.168.1.1")
-    expect(dialog.get_by_role("alert")).to_contain_text("The target must be a URL or host:port")
+    expect(dialog.get_by_role("alert")).to_have_text(re.compile(r"^The target must be a URL or host:port.*\.org\.$"))
     expect(dialog.get_by_label("Accept a self-signed")).to_be_hidden()
     fill("Router", ROUTER)
-    expect(dialog.get_by_role("status")).to_have_text("Down from pi-1: self-signed <b>cert</b>.")
+    expect(dialog.get_by_role("status")).to_contain_text("Down from pi-1: self-signed <b>cert</b>. If the device")
     expect(dialog.get_by_label("Run from")).to_have_value("pi-1")
     assert serious_violations(page) == []
     dialog.get_by_label("Accept a self-signed").check()
@@ -233,3 +233,75 @@ def test_check_has_a_page_and_commands_with_its_outages_and_its_mute(
     assert "Mail" not in events
     [outage] = api.get("/checks/Files").json()["outages"]
     assert (outage["ongoing"], 25 <= outage["lasted_s"] <= 40) == (False, True)
+
+
+def test_form_warns_about_a_portal_and_saves_only_what_was_changed(
+    context: BrowserContext, home: GallerySite, api: httpx2.Client
+) -> None:
+    home.fleet.controller.failures["http://sonarr"] = Service(name="", ok=True, hint=CheckHint.OTHER_SERVER)
+    page = open_fleet(context, home)
+    dialog = page.get_by_role("dialog")
+    page.get_by_role("button", name="Add check").click()
+    dialog.get_by_label("Name", exact=True).fill("Mum's TV (Sonarr)")
+    dialog.get_by_label("URL or host:port").fill("http://sonarr")
+    dialog.get_by_role("button", name="Try and add").click()
+    expect(dialog.get_by_role("status")).to_contain_text("stays up when the service dies")
+    expect(dialog.get_by_role("button", name="Add anyway")).to_be_visible()
+    dialog.get_by_label("Text that the page must contain").fill("Séries #1")
+    assert serious_violations(page) == []
+    dialog.get_by_role("button", name="Try and add").click()
+    dialog.get_by_role("button", name="Done").click()
+
+    page.get_by_role("button", name="Change Mum's TV").click()
+    expect(dialog.get_by_label("Text that the page must contain")).to_have_value("Séries #1")
+    assert api.patch("/checks/Mum's TV (Sonarr)", json={"public": True, "target": "http://tv"}).is_success
+    dialog.get_by_label("Timeout in seconds").fill("20")
+    dialog.get_by_role("button", name="Save").click()
+    expect(dialog.get_by_role("status")).to_contain_text("The check is saved")
+    [saved] = api.get("/checks").json()
+    fields = ("target", "text", "timeout_s", "public", "pinned")
+    assert [saved[field] for field in fields] == ["http://tv", "Séries #1", 20, True, False]
+
+
+def test_owner_accepts_a_changed_certificate(context: BrowserContext, home: GallerySite, api: httpx2.Client) -> None:
+    def change_certificate(digit: str) -> None:
+        home.fleet.controller.certificate = digit * 64
+        home.advance(20)
+        assert api.get("/checks/Router").json()["state"] == "down"
+
+    def pinned() -> str:
+        home.advance(20)
+        check = api.get("/checks/Router").json()
+        assert check["state"] == "up"
+        return check["certificate"][:1]
+
+    assert api.post("/checks", json={"name": "Router", "target": ROUTER, "accept_self_signed": True}).is_success
+    assert pinned() == "a"
+    change_certificate("b")
+    refusal = " ".join(run_vagusctl("checks change Router --timeout 20", home.url).split())
+    assert "accept its new certificate with --self-signed" in refusal
+    assert "Router changed" in run_vagusctl("checks change Router --self-signed", home.url)
+    assert pinned() == "b"
+    change_certificate("c")
+    page = open_fleet(context, home)
+    page.get_by_role("button", name="Change Router").click()
+    page.get_by_label("Accept a changed certificate").check()
+    page.get_by_role("button", name="Save", exact=True).click()
+    expect(page.get_by_role("dialog").get_by_role("status")).to_contain_text("The check is saved")
+    assert pinned() == "c"
+
+
+def test_vagusctl_adds_each_kind_and_keeps_a_text_from_viewers(
+    context: BrowserContext, home: GallerySite, api: httpx2.Client
+) -> None:
+    for arguments in ("'Pi-hole (DNS)' dns://nas/küche.lan", "प्रिंटर ping://nas", "Photos http://photos --text s3cret"):
+        assert "added" in run_vagusctl(f"checks add {arguments}", home.url)
+    assert "warning: If a proxy sends this 401" in run_vagusctl("checks add NAS http://nas --status 401", home.url)
+    assert "between 1 and 30" in run_vagusctl("checks change NAS --timeout 60", home.url)
+    home.advance(20)
+    assert {each["state"] for each in api.get("/checks").json()} == {"up"}
+    assert api.get("/checks/Photos").json()["text"] == "s3cret"
+    context.request.post(f"{home.url}/login", form={"user": VIEWER, "password": VIEWER_PASSWORD})
+    for path in ("checks", "checks/Photos", "ledger", "events"):
+        response = context.request.get(f"{home.url}/api/v1/{path}")
+        assert (response.ok, "s3cret" in response.text()) == (True, False), path

@@ -202,6 +202,7 @@ def test_rollback_and_second_upgrade_keep_everything(
         assert api.send("PATCH", "/nodes/invited", site=SITES["c"])["label"] == "Küche"
         checks = [(each["name"], each["node"], each["public"], each["status"]) for each in api.get("/checks")]
         assert checks == [("Küche", "b", False, 401), ("NAS", "a", True, 401)]
+        assert {(each["text"], each["timeout_s"]) for each in api.get("/checks")} == {("Sign in", 20)}
         assert not list(controller.folder.glob("*.damaged"))
         assert api.get("/join-lines") == join_lines
         assert_fleet_is_kept(controller, api, history, secrets)

@@ -27,6 +27,7 @@ from vagus_controller.models.service_checks import (
     UptimeRange,
 )
 from vagus_controller.models.views import HistoryQuery, HistoryReader
+from vagus_protocol.checks import split_text, with_text
 
 _MAX_MUTE_S: Final = 30 * 86_400
 # The number of events from which the outages are read. Each has two.
@@ -36,16 +37,21 @@ Period = Annotated[UptimeRange, QueryParameter(name="range", description="The pe
 
 
 class CheckTrialAsk(RequestModel, frozen=True, kw_only=True):
-    """A check to run once. `target` is a URL or HOST:PORT. Without a `node`, vagus chooses one.
+    """A check to run once. `target` is a URL, HOST:PORT, ping://HOST or dns://SERVER/NAME.
 
-    Without an expected HTTP `status`, redirects are followed, and any status below 400 passes.
+    Without a `node`, vagus chooses one. Without an expected HTTP `status`, redirects are followed, and any status below
+    400 passes. The page must contain `text`. `certificate` is the fingerprint of the self-signed certificate to accept,
+    as a trial returns it. Without it, the first certificate that the check sees is accepted.
     """
 
     name: str = "trial"
     target: str
     node: str = ""
     accept_self_signed: bool = False
+    certificate: str = ""
     status: int | None = None
+    text: str = ""
+    timeout_s: float | None = None
 
 
 class CheckAsk(CheckTrialAsk, frozen=True, kw_only=True):
@@ -63,7 +69,10 @@ class CheckChangeAsk(RequestModel, frozen=True, kw_only=True):
     target: str | UnsetType = UNSET
     node: str | UnsetType = UNSET
     accept_self_signed: bool | UnsetType = UNSET
+    certificate: str | UnsetType = UNSET
     status: int | UnsetType | None = UNSET
+    text: str | UnsetType = UNSET
+    timeout_s: float | UnsetType | None = UNSET
     public: bool | UnsetType = UNSET
     critical: bool | UnsetType = UNSET
     # Hold back the check's notifications for this many seconds. 0 ends a mute.
@@ -108,11 +117,13 @@ def check_routes(
 
     def stored(data: CheckTrialAsk, *, public: bool = False) -> StoredCheck:
         return StoredCheck(
-            target=data.target,
+            target=with_text(data.target.strip(), data.text),
             node=find_node(data.node),
             pinned=bool(data.node),
             accept_self_signed=data.accept_self_signed,
+            certificate=data.certificate if data.accept_self_signed else "",
             status=data.status,
+            timeout_s=data.timeout_s,
             public=public,
         )
 
@@ -149,7 +160,7 @@ def check_routes(
         if data.node is not UNSET:
             fields["pinned"] = bool(data.node)
             # A check may stay on a node that has been removed, and keeps a node that vagus has chosen for its target.
-            is_same = not (data.node or before.pinned) and data.target in (UNSET, before.target)
+            is_same = not (data.node or before.pinned) and data.target in (UNSET, split_text(before.target)[0])
             fields["node"] = before.node if is_same or data.node == before.node else find_node(data.node)
         return view_of(await enabled().change(name, fields.pop("name", name), fields, who=request.state.who))
 

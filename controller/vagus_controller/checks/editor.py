@@ -2,20 +2,20 @@
 
 from __future__ import annotations
 
-import re
 import unicodedata
 from asyncio import Lock, sleep
 from collections import Counter, defaultdict
 from collections.abc import Callable
-from contextlib import suppress
 from typing import Final
 
 from msgspec.structs import replace
 
+from vagus_controller.checks.definition import ascii_target, with_changes
 from vagus_controller.checks.listing import safe_address
 from vagus_controller.checks.rules import copy_rules, remove_rules
 from vagus_controller.checks.store import REMOVED, CheckStore
 from vagus_controller.checks.suggestion import CheckRunner, is_loopback, suggest_node
+from vagus_controller.core.checks.advice_text import advise
 from vagus_controller.core.checks.status import CheckState
 from vagus_controller.core.checks.text import describe_state
 from vagus_controller.core.engine import Engine
@@ -25,15 +25,24 @@ from vagus_controller.models.names import fold
 from vagus_controller.models.records import Refused
 from vagus_controller.models.service_checks import CheckTrialView, StoredCheck
 from vagus_controller.settings.store import SettingsStore
-from vagus_protocol.checks import MAX_CHECKS, MAX_CHECKS_PER_NODE, CheckTarget, parse_target, validate
+from vagus_protocol.checks import (
+    MAX_CHECKS,
+    MAX_CHECKS_PER_NODE,
+    TIMEOUT_S,
+    CheckTarget,
+    level_of,
+    parse_target,
+    split_text,
+    validate,
+)
+from vagus_protocol.messages import CheckOrder
 
-_INTERNATIONAL_HOST: Final = re.compile(r"^(\w+://|)([^/:?#]*[^\0-\x7f][^/:?#]*)")
 # Seconds between two looks for the result of a trial.
 _POLL_S: Final = 0.1
 
 
 class InvalidCheckError(Exception):
-    """The name, the target or the status breaks a rule. The message says which."""
+    """The name, the target or an option breaks a rule. The message says which."""
 
 
 class CheckEditor:
@@ -71,6 +80,8 @@ class CheckEditor:
         self._engine.outbox.decision(who, "trial", check.node, text)
         while (result := self._engine.checks.trial_result(trial, self._now())) is None:  # noqa: ASYNC110
             await sleep(_POLL_S)
+        homes = {self._engine.fleet.homes.of(node) for node in self.labels()} - {""}
+        advice = advise(check.order(name), result, has_other_homes=len(homes) > 1)
         return CheckTrialView(
             node=check.node,
             ok=result.ok,
@@ -78,6 +89,9 @@ class CheckEditor:
             reason=result.reason,
             failure=result.failure,
             status=result.status,
+            certificate=result.certificate,
+            advice=advice.text,
+            offer=advice.offer,
         )
 
     async def add(self, name: str, check: StoredCheck, *, who: str) -> str:
@@ -87,7 +101,7 @@ class CheckEditor:
             if len(self.checks) >= MAX_CHECKS:
                 raise Refused(f"the fleet has {MAX_CHECKS} checks, which is the limit: remove one first")
             self._require_free_name(name, check.node)
-            self._require_usable(check.node)
+            self._require_usable(check.node, check.order(name))
             await self._store.commit(lambda: {name: replace(check, id=self._store.new_id(name))})
         public = ", on the public status page" if check.public else ""
         text = f'check "{name}" added: {safe_address(check.target)} from {node_label(check.node)}{public}'
@@ -99,11 +113,15 @@ class CheckEditor:
         async with self._lock:
             if (before := self.checks.get(old_name)) is None:
                 raise Refused(f'the check "{old_name}" has just been removed or renamed')
-            name, check = self._validated(name, replace(before, **fields))
+            name, check = self._validated(name, with_changes(before, fields))
             if (name, check.node) != (old_name, before.node):
                 self._require_free_name(name, check.node, old_name)
+            order = check.order(name)
+            is_too_new = self._engine.checks.obstacle(check.node, self._now(), order) is CheckState.TOO_OLD
             if check.node != before.node:
-                self._require_usable(check.node)
+                self._require_usable(check.node, order)
+            elif is_too_new and level_of(order) > level_of(before.order(old_name)):
+                raise Refused(describe_state(CheckState.TOO_OLD, check.node))
             if name != old_name:
                 check = replace(check, id=self._store.ids[old_name])
                 await copy_rules(self._settings, old_name, name, who=who)
@@ -136,10 +154,10 @@ class CheckEditor:
 
     def _validated(self, name: str, check: StoredCheck) -> tuple[str, StoredCheck]:
         name = " ".join(unicodedata.normalize("NFC", name).split())
-        check = replace(check, target=_ascii_host(check.target.strip()))
+        check = replace(check, target=ascii_target(check.target))
         if problem := validate(check.order(name)):
             raise InvalidCheckError(problem.message[0].lower() + problem.message[1:])
-        return name, check if check.node else replace(check, node=self._suggest(check.target))
+        return name, check if check.node else replace(check, node=self._suggest(check.order(name)))
 
     def _require_free_name(self, name: str, node: str, old_name: str = "") -> None:
         for other in self.checks:
@@ -153,14 +171,14 @@ class CheckEditor:
         if self._engine.checks.obstacle(node, self._now()) is CheckState.UNSEEN:
             raise Refused(f"{node_label(node)} is not reporting: wait until it is back, or choose another node")
 
-    def _require_usable(self, node: str) -> None:
+    def _require_usable(self, node: str, order: CheckOrder) -> None:
         self._require_reporting(node)
-        if obstacle := self._find_obstacle(node, self._counts()):
+        if obstacle := self._find_obstacle(node, order, self._counts()):
             raise Refused(obstacle)
 
-    def _find_obstacle(self, node: str, counts: Counter[str]) -> str:
+    def _find_obstacle(self, node: str, order: CheckOrder, counts: Counter[str]) -> str:
         """Return why the node cannot run another check, or ""."""
-        if (state := self._engine.checks.obstacle(node, self._now())) is not None:
+        if (state := self._engine.checks.obstacle(node, self._now(), order)) is not None:
             return describe_state(state, node)
         if counts[node] >= MAX_CHECKS_PER_NODE:
             return f"{node_label(node)} runs {MAX_CHECKS_PER_NODE} checks, which is the limit: choose another node"
@@ -169,9 +187,9 @@ class CheckEditor:
     def _counts(self) -> Counter[str]:
         return Counter(check.node for check in self._store.checks.values())
 
-    def _suggest(self, target: str) -> str:
-        engine, counts = self._engine, self._counts()
-        obstacles = {node: self._find_obstacle(node, counts) for node in sorted(self.labels())}
+    def _suggest(self, order: CheckOrder) -> str:
+        engine, counts, target = self._engine, self._counts(), order.target
+        obstacles = {node: self._find_obstacle(node, order, counts) for node in sorted(self.labels())}
         if not obstacles:
             raise Refused("a check runs on a node, and the fleet has none: add a node first")
         if all(obstacles.values()):
@@ -195,31 +213,24 @@ class CheckEditor:
         self._engine.outbox.decision(who, "settings", node, text)
 
 
-def _ascii_host(target: str) -> str:
-    """Return `target` with an international host name in the form xn--…, which agents expect."""
-    import idna
-
-    # Python's own codec follows an older standard, and would turn faß.example into another host, fass.example.
-    with suppress(UnicodeError):
-        return _INTERNATIONAL_HOST.sub(lambda found: found[1] + idna.encode(found[2], uts46=True).decode(), target)
-    return target
-
-
 def _host(target: str) -> str:
     parsed = parse_target(target)
     return parsed.host if isinstance(parsed, CheckTarget) else ""
 
 
 def _describe_changes(before: StoredCheck, after: StoredCheck, new_name: str) -> str:
+    is_same_url = split_text(before.target)[0] == split_text(after.target)[0]
     texts = {
-        "target": f"new target {safe_address(after.target)}",
+        "target": "new expected text" if is_same_url else f"new target {safe_address(after.target)}",
         "node": f"runs from {node_label(after.node)}",
         "pinned": "stays on its node" if after.pinned else "any suitable node may run it",
         "accept_self_signed": f"{'accepts' if after.accept_self_signed else 'rejects'} a self-signed certificate",
+        "certificate": "accepts another certificate" if after.accept_self_signed and before.accept_self_signed else "",
+        "timeout_s": f"waits up to {after.timeout_s or TIMEOUT_S:g} s",
         "status": f"expects status {after.status}" if after.status else "expects any status below 400",
         "critical": "is critical" if after.critical else "is not critical",
         "muted_until": "muted" if after.muted_until else "unmuted",
         "public": f"{'put on' if after.public else 'taken off'} the public status page",
     }
-    changed = [text for field, text in texts.items() if getattr(before, field) != getattr(after, field)]
+    changed = [text for field, text in texts.items() if text and getattr(before, field) != getattr(after, field)]
     return ", ".join([f'renamed to "{new_name}"', *changed] if new_name else changed)

@@ -22,7 +22,7 @@ from vagus_controller.models.names import fold
 from vagus_controller.models.records import Severity
 from vagus_controller.models.service_checks import CheckDetailView, ServiceCheckView, UptimeRange
 from vagus_controller.models.views import EventEntry
-from vagus_protocol.checks import CheckTarget, parse_target
+from vagus_protocol.checks import CheckTarget, is_fingerprint, parse_target, split_text
 from vagus_protocol.machine.check_names import CHECK_PREFIX, file_check_id
 
 # For each period that a client can request: the seconds per slot, and the number of slots.
@@ -48,6 +48,7 @@ class PublicCheck(NamedTuple):
 
 def safe_address(target: str) -> str:
     """Return a target without the parts that may be secret: the username, the password, the path and the query."""
+    target = split_text(target)[0]
     try:
         url = urlsplit(target if "://" in target else f"//{target}")
     except ValueError:
@@ -81,7 +82,7 @@ class CheckListing:
         self._down: dict[str, float] = {}
 
     def tick(self) -> None:
-        """Add the checks' present states to their uptime."""
+        """Add the checks' present states to their uptime, and pin the self-signed certificates that are new."""
         now = self._now()
         if now - self._sampled_at < _SAMPLE_INTERVAL_S:
             return
@@ -100,6 +101,9 @@ class CheckListing:
                         self._down[key] = before.get(key, start)
                 elif status.state in _OWN_FAILURES and start - before.get(key, -math.inf) <= _DIAGNOSIS_S:
                     self._uptime.retract(key, before[key], start)
+            passing = {each.name: each.result for each in statuses if each.order and each.result and each.result.ok}
+            seen = {name: each.certificate for name, each in passing.items() if is_fingerprint(each.certificate)}
+            self._store.pin_certificates(seen)
 
     def current(self) -> list[ServiceCheckView]:
         """Return the checks by name, without their uptime and their whole target."""
@@ -112,9 +116,12 @@ class CheckListing:
         for view in (each for each in self.current() if only in ("", each.id)):
             slots = self._uptime.slots(_uptime_key(view), step_s, count, at)
             target = self._store.get(view.name).target if shows_targets and not view.in_file else ""
+            target, text = split_text(target)
             total = self._uptime.summary([_uptime_key(view)], step_s, count, at)
             share, seen_s = (total.share, round(total.seen_s, 1)) if total else (None, 0.0)
-            views.append(replace(view, target=target, step_s=step_s, slots=slots, uptime=share, observed_s=seen_s))
+            views.append(
+                replace(view, target=target, text=text, step_s=step_s, slots=slots, uptime=share, observed_s=seen_s)
+            )
         return views
 
     def find(self, typed: str) -> ServiceCheckView | None:
@@ -130,7 +137,7 @@ class CheckListing:
         own = (key for key in faults if parse_fault(key[1])[2] == subject)
         incident = next(filter(None, map(self._engine.incidents.tracker.incident_of, own)), None)
         past = outages(events, self._clock(), is_down=view.state == "down")
-        return CheckDetailView(**asdict(view) | {"incident": incident, "outages": past})
+        return CheckDetailView(**asdict(view), incident=incident, outages=past)
 
     def time_in(self, seconds: float) -> float:
         return self._clock() + seconds
@@ -164,13 +171,16 @@ class CheckListing:
             address=safe_address(status.target),
             in_file=status.order is None,
             accept_self_signed=stored.accept_self_signed,
+            certificate=stored.certificate,
             status=stored.status,
+            timeout_s=stored.timeout_s,
             public=stored.public,
             state="unseen",
             severity=Severity.UNKNOWN,
         )
         if status.result is None or status.state not in (CheckState.UP, CheckState.DOWN):
-            return replace(view, reason=describe_state(status.state, status.node))
+            reasons = describe_state(status.state, status.node), status.result.reason if status.result else ""
+            return replace(view, reason=": ".join(filter(None, reasons)))
         if status.state is CheckState.UP:
             return replace(view, state="up", severity=Severity.OK, response_s=status.result.latency_s)
         is_silent = bool(status.host) and self._engine.checks.obstacle(status.host, self._now()) is CheckState.UNSEEN

@@ -63,6 +63,12 @@ class CheckStore(ReplicatedTable[StoredCheck]):
         """Give the named checks to other nodes. The change is saved in the background, or at the shutdown."""
         self._adopt(self._stamped({name: replace(self.get(name), node=node) for name, node in nodes.items()}))
 
+    def pin_certificates(self, seen: Mapping[str, str]) -> None:
+        """Give the named checks these fingerprints, unless they have one. The change is saved in the background."""
+        new = {name: self.get(name) for name in seen if self.get(name).accept_self_signed}
+        pinned = {name: replace(check, certificate=check.certificate or seen[name]) for name, check in new.items()}
+        self._adopt(self._stamped(pinned))
+
     def send_orders(self) -> None:
         """Order the checks, unless the file is unreadable: an empty list would stop them on every node."""
         if self.is_loaded:

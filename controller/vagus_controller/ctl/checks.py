@@ -18,13 +18,23 @@ from vagus_controller.ctl.styles import text
 from vagus_controller.models.names import fold
 from vagus_controller.models.phrases import uptime_percent
 from vagus_controller.models.service_checks import CheckTrialView, ServiceCheckView
+from vagus_protocol.checks import MAX_TIMEOUT_S, is_same_server
 from vagus_protocol.messages import CheckFailure
 
-# The controller waits up to 20 s for the node's answer.
-_TRIAL_TIMEOUT_S: Final = 30.0
-_SERVER_ERROR: Final = 500
+# The controller waits up to 50 s for the node's answer.
+_TRIAL_TIMEOUT_S: Final = 60.0
 # The fields that decide a check's result.
-_TRIED: Final = ("target", "node", "accept_self_signed", "status")
+_TRIED: Final = ("target", "node", "accept_self_signed", "certificate", "status", "text", "timeout_s")
+_TARGET_HELP: Final = "A URL, HOST:PORT, ping://HOST or dns://SERVER/NAME."
+# How to set each option that a trial can suggest.
+_OFFERS: Final = {
+    "self-signed": "Accept the certificate with --self-signed",
+    "certificate": "Then accept its new certificate with --self-signed",
+    "status": "If the service sends it, expect it with --status {status}",
+    "timeout": f"Allow more time with --timeout {MAX_TIMEOUT_S:g}",
+    "text": "Or require a text of the service's own page: --text TEXT",
+    "node": "If the device is in another home, choose a node there: --node NODE",
+}
 
 Name = Annotated[str, typer.Argument(metavar="NAME", help="The check's name.")]
 Node = Annotated[
@@ -34,8 +44,14 @@ Status = Annotated[
     int | None,
     typer.Option("--status", metavar="CODE", help="The HTTP status to expect, such as 401. 0 means any below 400."),
 ]
+Text = Annotated[
+    str | None, typer.Option("--text", metavar="TEXT", help="A text that the page must contain. '' removes it.")
+]
+Timeout = Annotated[
+    float | None, typer.Option("--timeout", metavar="SECONDS", help="How long to wait, from 1 to 30. 0 means 10.")
+]
 SelfSigned = Annotated[
-    bool | None, typer.Option("--self-signed/--no-self-signed", help="Accept a self-signed certificate.")
+    bool | None, typer.Option("--self-signed/--no-self-signed", help="Accept and pin a self-signed certificate.")
 ]
 Public = Annotated[
     bool | None, typer.Option("--public/--no-public", help="Show its name and state on the public status page.")
@@ -60,9 +76,11 @@ def checks_show(context: typer.Context, json: Json = False) -> None:
 def checks_add(
     context: typer.Context,
     name: Name,
-    target: Annotated[str, typer.Argument(metavar="TARGET", help="A URL, or HOST:PORT.")],
+    target: Annotated[str, typer.Argument(metavar="TARGET", help=_TARGET_HELP)],
     node: Node = None,
     status: Status = None,
+    expected_text: Text = None,
+    timeout: Timeout = None,
     self_signed: SelfSigned = None,
     public: Public = None,
     critical: Critical = None,
@@ -72,10 +90,20 @@ def checks_add(
 
     Without --node, vagus chooses the node that runs the check.
     """
-    client, body = api_client(context), _body(name, target, node, status, self_signed, public)
-    body |= {} if critical is None else {"critical": critical}
+    client = api_client(context)
+    body = _body(
+        name=name,
+        target=target,
+        node=node,
+        status=status,
+        text=expected_text,
+        timeout_s=timeout,
+        accept_self_signed=self_signed,
+        public=public,
+        critical=critical,
+    )
     if not force:
-        _try(client, body)
+        body |= _try(client, body)
     check = decode(client.request("POST", "/checks", body), ServiceCheckView)
     print_wrapped(new_console(), f"{check.name} added; it runs on {check.node}")
 
@@ -84,10 +112,12 @@ def checks_add(
 def checks_change(
     context: typer.Context,
     name: Name,
-    target: Annotated[str | None, typer.Option("--target", metavar="TARGET", help="A URL, or HOST:PORT.")] = None,
+    target: Annotated[str | None, typer.Option("--target", metavar="TARGET", help=_TARGET_HELP)] = None,
     new_name: Annotated[str | None, typer.Option("--name", metavar="NAME", help="A new name.")] = None,
     node: Node = None,
     status: Status = None,
+    expected_text: Text = None,
+    timeout: Timeout = None,
     self_signed: SelfSigned = None,
     public: Public = None,
     critical: Critical = None,
@@ -97,14 +127,29 @@ def checks_change(
 
     A change that can affect the result is tried first.
     """
-    client, body = api_client(context), _body(new_name, target, node, status, self_signed, public)
-    body |= {} if critical is None else {"critical": critical}
+    client = api_client(context)
+    body = _body(
+        name=new_name,
+        target=target,
+        node=node,
+        status=status,
+        text=expected_text,
+        timeout_s=timeout,
+        accept_self_signed=self_signed,
+        public=public,
+        critical=critical,
+    )
+    if self_signed:
+        body["certificate"] = ""
     if not body:
         raise typer.BadParameter("give at least one option, such as --target or --node")
     if not force and not body.keys().isdisjoint(_TRIED):
         for check in decode(client.request("GET", "/checks"), tuple[ServiceCheckView, ...]):
             if fold(check.name) == fold(name) and not check.in_file:
-                _try(client, {field: getattr(check, field) for field in _TRIED} | body)
+                present = {field: value for field in _TRIED if (value := getattr(check, field))}
+                if not is_same_server(check.target, body.get("target", check.target)):
+                    present.pop("certificate", None)
+                body |= _try(client, present | body)
     check = decode(client.request("PATCH", _path(name), body), ServiceCheckView)
     print_wrapped(new_console(), f"{check.name} changed")
 
@@ -143,34 +188,28 @@ def _path(name: str) -> str:
     return f"/checks/{quote(name, safe='')}"
 
 
-def _body(
-    name: str | None,
-    target: str | None,
-    node: str | None,
-    status: int | None,
-    self_signed: bool | None,
-    public: bool | None,
-) -> dict[str, Any]:
-    values = {"name": name, "target": target, "node": node, "accept_self_signed": self_signed, "public": public}
-    body: dict[str, Any] = {field: value for field, value in values.items() if value is not None}
-    return body if status is None else body | {"status": status or None}
+def _body(*, status: int | None, timeout_s: float | None, **values: object) -> dict[str, Any]:
+    """Leave out the options that were not given. A 0 stands for the default."""
+    numbers = {"status": status, "timeout_s": timeout_s}
+    body = {field: value for field, value in values.items() if value is not None}
+    return body | {field: value or None for field, value in numbers.items() if value is not None}
 
 
-def _try(client: ApiClient, body: dict[str, Any]) -> None:
-    """Run the check once. Raise `CtlError` if the check fails."""
-    ask = {field: value for field, value in body.items() if field not in ("public", "critical")}
+def _try(client: ApiClient, body: dict[str, Any]) -> dict[str, str]:
+    """Run the check once, and return the certificate to pin, if any. Raise `CtlError` if the check fails."""
+    ask = {field: value for field, value in body.items() if field in ("name", *_TRIED)}
     client.set_timeout(_TRIAL_TIMEOUT_S)
     trial = decode(client.request("POST", "/check-trials", ask), CheckTrialView)
-    if trial.ok:
-        print_wrapped(new_console(), f"up: it answered {trial.node} in {tables.duration(trial.response_s)}")
-        return
-    remedy = "Try another --node"
-    if trial.failure == CheckFailure.UNTRUSTED_CERTIFICATE:
-        remedy = "Accept the certificate with --self-signed"
-    elif trial.failure == CheckFailure.STATUS:
-        is_usual = trial.status is not None and trial.status < _SERVER_ERROR
-        remedy = f"Expect this answer with --status {trial.status}" if is_usual else "Fix the service"
-    raise CtlError(f"not saved: down from {trial.node}: {trial.reason.rstrip('.')}. {remedy}, or save it with --force")
+    advice = [f"{each}." for each in (trial.advice, _OFFERS.get(trial.offer, "").format(status=trial.status)) if each]
+    if not trial.ok:
+        is_down = trial.failure != CheckFailure.NOT_ALLOWED
+        state = f"down from {trial.node}" if is_down else f"{trial.node} cannot run it"
+        outcome = f"not saved: {state}: {trial.reason.rstrip('.')}."
+        raise CtlError(" ".join((outcome, *advice, "To save it anyway, add --force")))
+    print_wrapped(new_console(), f"up: it answered {trial.node} in {tables.duration(trial.response_s)}")
+    if advice:
+        print_wrapped(new_console(), " ".join(("warning:", *advice)))
+    return {"certificate": trial.certificate} if trial.certificate else {}
 
 
 def _uptime(share: float, observed_s: float) -> str:

@@ -10,15 +10,21 @@ from vagus_controller.models.records import Severity, View
 from vagus_protocol.messages import CheckOrder
 
 UptimeRange = Literal["24h", "30d"]
+# The option of a check that a trial suggests, if any.
+CheckOption = Literal["", "self-signed", "certificate", "status", "timeout", "text", "node"]
 
 
 class StoredCheck(Struct, frozen=True, kw_only=True, omit_defaults=True):
     """A check, which is stored under its name. One without a `target` has been removed."""
 
+    # It includes an expected text; see `checks.with_text`.
     target: str = ""
     node: str = ""
     accept_self_signed: bool = False
+    # The fingerprint of the accepted certificate, or "" until a node has seen it.
+    certificate: str = ""
     status: int | None = None
+    timeout_s: float | None = None
     public: bool = False
     # The check's ID, or "" if that is its name.
     id: str = ""
@@ -31,7 +37,14 @@ class StoredCheck(Struct, frozen=True, kw_only=True, omit_defaults=True):
     changed_ms: int = 0
 
     def order(self, name: str) -> CheckOrder:
-        return CheckOrder(name=name, target=self.target, accept_self_signed=self.accept_self_signed, status=self.status)
+        return CheckOrder(
+            name=name,
+            target=self.target,
+            accept_self_signed=self.accept_self_signed,
+            status=self.status,
+            certificate=self.certificate,
+            timeout_s=self.timeout_s,
+        )
 
 
 class UptimeSlot(View, frozen=True, kw_only=True):
@@ -65,11 +78,17 @@ class ServiceCheckView(View, frozen=True, kw_only=True):
     address: str = ""
     # The whole target. It is "" for viewers, and for a check from agent.toml.
     target: str = ""
+    # The text that the page must contain. It is "" for viewers.
+    text: str = ""
     # Whether the check comes from the node's agent.toml, and so cannot be changed here.
     in_file: bool = False
     accept_self_signed: bool = False
+    # The fingerprint of the self-signed certificate that is accepted.
+    certificate: str = ""
     # The expected HTTP status. Without one, any status below 400 passes.
     status: int | None = None
+    # The time limit, unless it is the default of 10 s.
+    timeout_s: float | None = None
     public: bool = False
     critical: bool = False
     # The Unix time until which the check sends no notifications, if it is muted.
@@ -107,3 +126,8 @@ class CheckTrialView(View, frozen=True, kw_only=True):
     failure: str = ""
     # The HTTP status of the response.
     status: int | None = None
+    # The fingerprint of the server's certificate, if the check accepts a self-signed one.
+    certificate: str = ""
+    # How to get a check that works. If the trial has passed, this warns that the check may not test the service.
+    advice: str = ""
+    offer: CheckOption = ""

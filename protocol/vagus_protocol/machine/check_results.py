@@ -81,7 +81,7 @@ class CheckContext(NamedTuple):
         """Leave out the results of changed or removed orders, and those that the node gives as a second node."""
         ordered = self.ordered(report.node)
         for each in report.services:
-            if not each.order or ordered is None or ordered.get(self.id_of(each)) == each.order:
+            if is_evidence(each) and (not each.order or ordered is None or ordered.get(self.id_of(each)) == each.order):
                 yield each
 
 
@@ -214,6 +214,11 @@ class CheckResults:
             is_changed = bool(order or target) and all((each.order, each.target) != (order, target) for each in results)
             return is_changed and all(each.ok for each in results)
         return not order and known.is_complete
+
+
+def is_evidence(result: Service) -> bool:
+    """Return False if the node has not run the check, so that the result says nothing about the service."""
+    return result.failure != CheckFailure.NOT_ALLOWED
 
 
 def is_unreachable(report: Report, peer: str) -> bool:

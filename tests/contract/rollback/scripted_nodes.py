@@ -76,7 +76,13 @@ class ScriptedNodes:
             card = seal_card(m.Card(v=1, fleet=_FLEET, member=member), self._keys[node])
             peers = sorted(SITES.keys() - {node})
             presence = build.presence(
-                node, *peers, site=SITES[node], addresses=addresses, card=card, accepts_checks=True
+                node,
+                *peers,
+                site=SITES[node],
+                addresses=addresses,
+                card=card,
+                accepts_checks=True,
+                check_level=m.CHECK_LEVEL,
             )
             self._mqtt.publish(topics.node(_FLEET, node, "presence"), encode(presence), retain=True)
         self._thread.start()

@@ -116,6 +116,7 @@ def add_rules(api: ApiRecorder) -> None:
 
 def add_checks(api: ApiRecorder) -> None:
     fields = {"target": "https://nas.example/?key=1", "node": "a", "accept_self_signed": True, "status": 401}
+    fields |= {"text": "Sign in", "timeout_s": 20, "certificate": "a" * 64}
     assert api.send("POST", "/check-trials", name="NAS", **fields)["ok"]
     for name in ("NAS", "changed", "removed"):
         api.send("POST", "/checks", name=name, public=True, critical=True, **fields)

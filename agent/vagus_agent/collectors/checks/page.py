@@ -63,7 +63,7 @@ async def _require_text(response: web.WebResponse, text: str, where: str) -> Non
     """Each answer to "does the page contain this?" reveals a bit of the page, so a private page needs consent."""
     server, local = (ip_address(end.partition("%")[0]) for end in response.ends)
     if checks.is_private(server, local) and not await threads.run("checks", partial(os.path.exists, CONSENT_FILE)):
-        reason = f"this node may not search private pages for a text. To allow it, run `{checks.CONSENT_COMMAND}` there"
+        reason = f"a text in a private page needs the node's consent. To give it, run `{checks.CONSENT_COMMAND}` there"
         raise CheckFailed(CheckFailure.NOT_ALLOWED, reason)
     size = 0
     async with aclosing(response.bodies()) as bodies:

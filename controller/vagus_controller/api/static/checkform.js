@@ -1,32 +1,47 @@
 // The dialog that adds, changes and removes a check. It tries the check before it saves, and shows the result.
 
 import { call } from './api.js';
-import { withAdvice } from './commands.js';
+import { withAdvice, withCommands } from './commands.js';
 import { ask } from './dialog.js';
 import { h, icon } from './dom.js';
 import { closed, duration, sentence } from './format.js';
+import { changedFields } from './forms.js';
 import { labelOf } from './labels.js';
 import { store } from './store.js';
 import { toast } from './toast.js';
 
 /** @typedef {{check?: Api.ServiceCheckView, onSaved: () => unknown}} Options */
 
-const SERVER_ERROR = 500;
-const UNREACHABLE = ['timeout', 'no-route', 'no-address'];
+const MAX_TIMEOUT_S = 30;
+// How to set each option that a trial can suggest, unless its label says so.
+/** @type {Record<string, string>} */
+const OFFERS = {
+  certificate: 'Then accept its new certificate.',
+  timeout: 'Allow more time.',
+  text: 'Or require a text of the service’s own page.',
+  node: 'If the device is in another home, run the check from a node there.',
+};
 
 const allNodes = () => /** @type {Api.FleetView | null} */ (store.fleet)?.nodes ?? [];
 const input = (/** @type {object} */ attributes) => /** @type {HTMLInputElement} */ (h('input', { autocomplete: 'off', ...attributes }));
 const button = (/** @type {string} */ style, /** @type {string} */ words, type = 'button') => /** @type {HTMLButtonElement} */ (h(`button${style}`, { type }, words));
+const serverOf = (/** @type {string} */ target) => /^\s*(?:\w+:\/\/)?[^/?#]*/.exec(target)?.[0].trim().toLowerCase();
 const pathOf = (/** @type {string} */ name) => `/checks/${encodeURIComponent(name)}`;
 
 class CheckForm {
   #options;
   #name = input({ required: true, placeholder: 'Photos' });
   #target = input({ required: true, inputmode: 'url', autocapitalize: 'none', spellcheck: 'false', placeholder: 'http://192.168.1.20 or 192.168.1.1:53' });
+  #text = input({ maxlength: 100, autocapitalize: 'none', spellcheck: 'false' });
+  #textLabel = h('label', {}, 'Text that the page must contain (optional) ', this.#text);
+  #timeout = input({ type: 'number', min: 1, max: MAX_TIMEOUT_S, step: 'any', placeholder: '10' });
+  #timeoutLabel = h('label', {}, 'Timeout in seconds ', this.#timeout);
   #node = /** @type {HTMLSelectElement} */ (h('select'));
   #public = input({ type: 'checkbox' });
   #selfSigned = input({ type: 'checkbox' });
   #selfSignedLabel = h('label.check', {}, this.#selfSigned, 'Accept a self-signed certificate');
+  #newCertificate = input({ type: 'checkbox' });
+  #newCertificateLabel = h('label.check', {}, this.#newCertificate, 'Accept a changed certificate');
   // Ticking this box makes its value the expected HTTP status.
   #status = input({ type: 'checkbox' });
   #statusLabel = h('label.check', { hidden: true });
@@ -36,10 +51,14 @@ class CheckForm {
   #submit = button('.primary', '', 'submit');
   #buttons = h('div.dialog-buttons');
   #dialog = /** @type {HTMLDialogElement} */ (h('dialog.check-form', { 'aria-labelledby': 'check-title' }));
-  // Whether the present values have been tried without success. The next click then saves them anyway.
+  // Whether the present values have been tried, and have failed or may not test the service. The next click then saves them anyway.
   #hasFailed = false;
   // Whether vagus has chosen the node, which then holds only for the present target.
   #isSuggested = false;
+  // The values with which the form was filled, and the certificate that the last trial has seen.
+  /** @type {Record<string, unknown>} */
+  #shown = {};
+  #seenCertificate = '';
 
   /** @param {Options} options */
   constructor(options) {
@@ -48,10 +67,13 @@ class CheckForm {
     this.#fill();
     this.#fields.append(
       h('label', {}, 'Name ', this.#name),
-      h('label', {}, 'URL or host:port ', this.#target),
+      h('label', {}, 'URL or host:port ', this.#target, h('span.muted.below', {}, 'Or ping://192.168.1.1, or dns://192.168.1.2/example.org')),
+      this.#textLabel,
+      this.#timeoutLabel,
       h('label', {}, 'Run from ', this.#node),
       h('label.check', {}, this.#public, 'Show its name and state on the public status page'),
       this.#selfSignedLabel,
+      this.#newCertificateLabel,
       this.#statusLabel,
     );
     const cancel = button('.quiet', 'Cancel');
@@ -67,7 +89,7 @@ class CheckForm {
       event.preventDefault();
       this.#onSubmit();
     });
-    for (const field of [this.#target, this.#node, this.#selfSigned, this.#status]) field.addEventListener('input', () => this.#onEdit(field));
+    for (const field of [this.#target, this.#text, this.#timeout, this.#node, this.#selfSigned, this.#newCertificate, this.#status]) field.addEventListener('input', () => this.#onEdit(field));
     this.#dialog.append(form);
     this.#dialog.addEventListener('close', () => this.#dialog.remove());
   }
@@ -88,8 +110,18 @@ class CheckForm {
     this.#public.checked = Boolean(check?.public);
     this.#selfSigned.checked = Boolean(check?.accept_self_signed);
     this.#selfSignedLabel.hidden = !check?.accept_self_signed;
+    this.#newCertificateLabel.hidden = !check?.certificate;
+    this.#text.value = check?.text ?? '';
+    this.#timeout.value = String(check?.timeout_s ?? '');
+    this.#timeoutLabel.hidden = !check;
     if (check?.status) this.#offerStatus(check.status, true);
+    this.#showTextField();
+    this.#shown = this.#allValues();
     this.#setFailed(false);
+  }
+
+  #showTextField() {
+    this.#textLabel.hidden = !/^\s*https?:/i.test(this.#target.value);
   }
 
   /** @param {number} status @param {boolean} isChecked */
@@ -113,6 +145,8 @@ class CheckForm {
       this.#isSuggested = false;
       this.#result.replaceChildren();
     }
+    this.#seenCertificate = '';
+    this.#showTextField();
     this.#setFailed(false);
   }
 
@@ -120,14 +154,14 @@ class CheckForm {
     if (this.#submit.disabled) return;
     const focused = /** @type {HTMLElement | null} */ (document.activeElement);
     const { check } = this.#options;
-    const isUnchanged = check && Object.entries(this.#values()).every(([key, value]) => Reflect.get(check, key) === value);
+    const isUnchanged = check && Object.keys(changedFields(this.#shown, this.#values())).length === 0;
     this.#trouble.hidden = true;
     this.#submit.disabled = this.#fields.disabled = true;
     try {
       const trial = this.#hasFailed || isUnchanged ? null : await this.#try();
       // The user may have cancelled during the trial.
       if (!this.#dialog.open) return;
-      if (!trial || trial.ok) return await this.#save(trial);
+      if (!trial || !this.#hasFailed) return await this.#save(trial);
     } catch (error) {
       this.#trouble.replaceChildren(...withAdvice(closed(sentence(/** @type {Error} */ (error).message))));
       this.#trouble.hidden = false;
@@ -137,7 +171,21 @@ class CheckForm {
   }
 
   #values() {
-    return { target: this.#target.value, node: this.#node.value, accept_self_signed: this.#selfSigned.checked, status: this.#status.checked ? Number(this.#status.value) : null };
+    const { check } = this.#options;
+    const keepsCertificate = check && this.#selfSigned.checked && !this.#newCertificate.checked && serverOf(check.target ?? '') === serverOf(this.#target.value);
+    return {
+      target: this.#target.value,
+      text: this.#textLabel.hidden ? '' : this.#text.value,
+      timeout_s: this.#timeout.value ? Number(this.#timeout.value) : null,
+      node: this.#isSuggested ? '' : this.#node.value,
+      accept_self_signed: this.#selfSigned.checked,
+      certificate: (keepsCertificate && check.certificate) || this.#seenCertificate,
+      status: this.#status.checked ? Number(this.#status.value) : null,
+    };
+  }
+
+  #allValues() {
+    return { ...this.#values(), name: this.#name.value, public: this.#public.checked };
   }
 
   async #try() {
@@ -145,28 +193,29 @@ class CheckForm {
     /** @type {Api.CheckTrialView} */
     let trial;
     try {
-      trial = await call('POST', '/check-trials', { ...this.#values(), ...(this.#isSuggested && { node: '' }), name: this.#name.value });
+      trial = await call('POST', '/check-trials', { ...this.#values(), name: this.#name.value });
     } finally {
       this.#result.replaceChildren();
     }
     this.#isSuggested ||= !this.#node.value;
     this.#node.value = trial.node;
-    if (trial.failure === 'untrusted-certificate') this.#selfSignedLabel.hidden = false;
-    // A router's login page answers 401 or 403, which shows that it works.
-    if (trial.failure === 'status' && trial.status && trial.status < SERVER_ERROR && !this.#status.checked) this.#offerStatus(trial.status, false);
-    const hasOtherSites = this.#isSuggested && new Set(allNodes().map((node) => node.site)).size > 1;
-    const hint = hasOtherSites && UNREACHABLE.includes(trial.failure ?? '') ? ' If it is in another site’s network, run the check from a node there.' : '';
-    if (trial.ok) this.#show('ok', `Up: it answered ${labelOf(trial.node)} in ${duration(trial.response_s)}.`);
-    else this.#show('warning', closed(`Down from ${labelOf(trial.node)}: ${trial.reason}`) + hint);
-    this.#setFailed(!trial.ok);
+    if (trial.ok) this.#seenCertificate = trial.certificate ?? '';
+    if (trial.offer === 'self-signed') this.#selfSignedLabel.hidden = false;
+    if (trial.offer === 'timeout') this.#timeoutLabel.hidden = false;
+    if (trial.offer === 'status' && trial.status && !this.#status.checked) this.#offerStatus(trial.status, false);
+    const node = labelOf(trial.node);
+    const failure = trial.failure === 'not-allowed' ? `${node} cannot run it` : `Down from ${node}`;
+    const outcome = trial.ok ? `Up: it answered ${node} in ${duration(trial.response_s)}.` : closed(`${failure}: ${trial.reason}`);
+    this.#show(trial.ok && !trial.advice ? 'ok' : 'warning', [outcome, trial.advice && closed(trial.advice), OFFERS[trial.offer ?? '']].filter(Boolean).join(' '));
+    this.#setFailed(!trial.ok || Boolean(trial.offer));
     return trial;
   }
 
   /** @param {Api.CheckTrialView | null} trial */
   async #save(trial) {
     const { check, onSaved } = this.#options;
-    const values = { ...this.#values(), name: this.#name.value, public: this.#public.checked };
-    await (check ? call('PATCH', pathOf(check.name), values) : call('POST', '/checks', values));
+    const values = this.#allValues();
+    await (check ? call('PATCH', pathOf(check.name), changedFields(this.#shown, values)) : call('POST', '/checks', values));
     onSaved();
     if (!trial) {
       this.#dialog.close();
@@ -187,7 +236,7 @@ class CheckForm {
 
   /** @param {string} severity @param {string} words */
   #show(severity, words) {
-    this.#result.replaceChildren(h(`p.note.${severity}`, {}, icon(severity, severity, 16), h('span', {}, words)));
+    this.#result.replaceChildren(h(`p.note.${severity}`, {}, icon(severity, severity, 16), h('span', {}, withCommands(words))));
   }
 
   /** @param {string} name */

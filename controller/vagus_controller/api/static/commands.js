@@ -23,7 +23,7 @@ export function copyButton(text, label) {
 }
 
 /** Render text like `withCode`, with a button after each command. @param {string} text */
-export const withCommands = (text) => split(text).flatMap((part, index) => [...withCode(index % 2 ? `\`${part}\`` : part), isCommand(part, index) && copyButton(part, 'Copy the command')]);
+export const withCommands = (text) => split(text).flatMap((part, index) => [...withCode(index % 2 ? `\`${part}\`` : part), ...(isCommand(part, index) ? [copyButton(part, 'Copy the command')] : [])]);
 
 /**
  * Return the advice behind a "What to do" link, or false if it should be shown as it is.

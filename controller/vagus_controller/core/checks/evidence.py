@@ -12,7 +12,12 @@ from vagus_protocol.machine.check_results import NO_ANSWER, TOGETHER_S
 from vagus_protocol.messages import CheckFailure, Service
 
 # After these failures, no request was made, so the URL's path and host name play no part.
-_CLOSED_PORT: Final = (CheckFailure.REFUSED, CheckFailure.RESET, CheckFailure.EXPIRED_CERTIFICATE)
+_CLOSED_PORT: Final = (
+    CheckFailure.REFUSED,
+    CheckFailure.RESET,
+    CheckFailure.EXPIRED_CERTIFICATE,
+    CheckFailure.CHANGED_CERTIFICATE,
+)
 # Two checks of one certificate run at different moments, so its end differs by up to this many seconds between them.
 _SAME_END_S: Final = 600.0
 

@@ -19,13 +19,13 @@ from vagus_controller.core.moves.assignments import NodeChecks
 from vagus_controller.models.records import Refused
 from vagus_protocol import checks
 from vagus_protocol.machine.check_names import file_check_id, use_check_names
-from vagus_protocol.machine.check_results import CheckContext
-from vagus_protocol.messages import CheckOrder, CheckTrial, Report, Service
+from vagus_protocol.machine.check_results import CheckContext, is_evidence
+from vagus_protocol.messages import CHECK_LEVEL, CheckOrder, CheckTrial, Report, Service
 
-# Seconds that a node gets for a trial, including the wait behind its other checks and for its next report.
-_TRIAL_S: Final = 2 * checks.TIMEOUT_S
+# Seconds that a node gets for a trial besides its timeout: for lookups, its other checks and its next report.
+_TRIAL_MARGIN_S: Final = checks.LOOKUPS_S + 8.0
 # Seconds for which a trial's result can be fetched.
-_KEEP_TRIAL_S: Final = 60.0
+_KEEP_TRIAL_S: Final = 90.0
 # Seconds between two looks at who should run each check.
 _REVIEW_S: Final = 5.0
 # In these states, no node reports a fault of its own about not running the check.
@@ -39,6 +39,9 @@ class _PendingTrial:
     started_at: float
     is_open: bool = True
     result: Service | None = None
+
+    def is_overdue(self, now: float) -> bool:
+        return now - self.started_at >= (self.order.check.timeout_s or checks.TIMEOUT_S) + _TRIAL_MARGIN_S
 
 
 class CheckSurroundings(NamedTuple):
@@ -68,6 +71,8 @@ class FleetChecks:
         self._revisions: dict[str, dict[str, str]] | None = None
         # Each node's orders, including those that it runs as a second node.
         self._orders: dict[str, tuple[CheckOrder, ...]] = {}
+        # The agent's session in the last report of each node that has orders.
+        self._sessions: dict[str, str] = {}
         self._ids: dict[str, str] = {}
         # The names by ID. A removed check keeps its entry, because its incident is still to be closed.
         self._names: dict[str, str] = {}
@@ -125,18 +130,31 @@ class FleetChecks:
             if self._state_of(key, check.node, self._result_of(check), now) in _UNWATCHED:
                 self._unwatched[check.usual] = (*self._unwatched.get(check.usual, ()), check.order.name)
 
-    def _can_run(self, node: str, _order: CheckOrder, now: float) -> bool:
-        return self.obstacle(node, now) is None
+    def _can_run(self, node: str, order: CheckOrder, now: float) -> bool:
+        return self.obstacle(node, now, order) is None
+
+    def _is_too_old(self, node: str, order: CheckOrder) -> bool:
+        """An agent would ignore an option that it does not know, and so must not get the order at all."""
+        state = self._fleet.nodes.get(node)
+        presence = None if state is None else state.presence
+        if presence is None or not presence.online or presence.check_level >= CHECK_LEVEL:
+            return False
+        return presence.check_level < checks.level_of(order)
 
     def for_node(self, node: str) -> NodeChecks:
         if node in self._removed:
             return NodeChecks((), (), node in self._involved)
-        orders = None if self._revisions is None else self._orders.get(node, ())
+        known = tuple(each for each in self._orders.get(node, ()) if not self._is_too_old(node, each))
+        orders = None if self._revisions is None else known
         trials = tuple(each.order for each in self._trials.values() if each.node == node and each.is_open)
         return NodeChecks(orders, trials, node in self._involved)
 
     def on_report(self, report: Report) -> None:
         node = report.node
+        if node in self._orders and self._sessions.get(node) != report.session:
+            # The new agent may be of another release.
+            self._sessions[node] = report.session
+            self._send(node)
         for result in report.check_trials:
             trial = self._trials.get(result.order)
             if trial is not None and trial.node == node and trial.is_open:
@@ -167,7 +185,7 @@ class FleetChecks:
             raise Refused(problem.message)
         if not self._can_publish():
             raise Refused(text.STANDBY)
-        if obstacle := self.obstacle(node, now):
+        if obstacle := self.obstacle(node, now, order):
             raise Refused(text.describe_state(obstacle, node))
         if len(self.for_node(node).trials) >= checks.MAX_TRIALS:
             raise Refused(text.too_many_trials(node))
@@ -184,7 +202,7 @@ class FleetChecks:
         """Return None while the trial runs. Raises `Refused` if no result will come."""
         if (trial := self._trials.get(trial_id)) is None:
             raise Refused(text.UNKNOWN_TRIAL)
-        if trial.result is None and now - trial.started_at >= _TRIAL_S:
+        if trial.result is None and trial.is_overdue(now):
             raise Refused(text.unanswered(trial.node))
         return trial.result
 
@@ -192,7 +210,7 @@ class FleetChecks:
         if self._running and now >= self._review_at:
             self._review(now)
         for trial_id, trial in list(self._trials.items()):
-            if trial.is_open and now - trial.started_at >= _TRIAL_S:
+            if trial.is_open and trial.is_overdue(now):
                 trial.is_open = False
                 self._send(trial.node)
             if now - trial.started_at >= _KEEP_TRIAL_S:
@@ -200,13 +218,15 @@ class FleetChecks:
 
     # --- results -----------------------------------------------------------------------------------------------------
 
-    def obstacle(self, node: str, now: float) -> CheckState | None:
-        """Return why a node cannot run ordered checks now, or None if it can."""
+    def obstacle(self, node: str, now: float, order: CheckOrder | None = None) -> CheckState | None:
+        """Return why a node cannot run `order` or any ordered check now, or None if it can."""
         state = self._fleet.nodes.get(node)
         if state is None or node in self._removed:
             return CheckState.NO_NODE
         if state.presence is None or state.lost_connection or not self._fleet.sight(state, now).has_evidence:
             return CheckState.UNSEEN
+        if order is not None and state.presence.accepts_checks and self._is_too_old(node, order):
+            return CheckState.TOO_OLD
         return {True: None, False: CheckState.REFUSED, None: CheckState.TOO_OLD}[state.presence.accepts_checks]
 
     def statuses(self, now: float) -> list[CheckStatus]:
@@ -234,10 +254,13 @@ class FleetChecks:
     def context(self, report: Report, now: float) -> CheckContext:
         """Follow the results in a report, and return what the table of faults needs to know about them."""
         node, presence = report.node, self._fleet.nodes[report.node].presence
+        is_accepted = True if presence is None else presence.accepts_checks
+        if is_accepted and any(self._is_too_old(node, order) for order in self._orders.get(node, ())):
+            is_accepted = None
         context = CheckContext(
             orders=self._revisions,
             ids=self._ids,
-            is_accepted=True if presence is None else presence.accepts_checks,
+            is_accepted=is_accepted,
             unwatched=self._unwatched,
         )
         if not (report.services or node in self._results.by_node):
@@ -262,19 +285,22 @@ class FleetChecks:
         return next((each for each in results if each.order == check.revision), None)
 
     def _state_of(self, key: str, node: str, result: Service | None, now: float) -> CheckState:
-        obstacle = self.obstacle(node, now)
+        check = self._running.get(key) if result is None or result.order else None
+        obstacle = self.obstacle(node, now, None if check is None else check.order)
         # An agent that accepts no orders still runs the checks from its agent.toml.
         if obstacle and (obstacle in _UNWATCHED or result is None or result.order):
             return obstacle
         if result is None or result.ok:
             return CheckState.PENDING if result is None else CheckState.UP
+        if not is_evidence(result):
+            return CheckState.NOT_ALLOWED
         own = self._results.by_node.get(node)
         return own.blind[key][0] if own is not None and key in own.blind else CheckState.DOWN
 
     def _status(self, key: str, node: str, order: CheckOrder | None, result: Service | None, now: float) -> CheckStatus:
         source, state = order or result, self._state_of(key, node, result, now)
         assert source is not None
-        is_seen = state in (CheckState.UP, CheckState.DOWN)
+        is_seen = state in (CheckState.UP, CheckState.DOWN, CheckState.NOT_ALLOWED)
         status = CheckStatus(node, source.name, source.target, order, state, result if is_seen else None)
         own = self._results.by_node.get(node)
         if state is not CheckState.DOWN or own is None or key not in own.failed:

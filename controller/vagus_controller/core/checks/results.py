@@ -13,7 +13,7 @@ from vagus_controller.core.checks.status import CheckState
 from vagus_controller.core.fleet.fleet import Fleet
 from vagus_protocol import checks
 from vagus_protocol.health import CERTIFICATE_NOTICE_S
-from vagus_protocol.machine.check_results import NO_ANSWER, CheckNote, is_unreachable
+from vagus_protocol.machine.check_results import NO_ANSWER, CheckNote, is_evidence, is_unreachable
 from vagus_protocol.messages import CheckFailure, Report, Service
 
 # Seconds after the end of an outage of DNS or the line until each check has run again.
@@ -70,7 +70,10 @@ class FleetResults:
         node, is_lookup = report.node, result.failure == CheckFailure.NO_ADDRESS
         is_outside = not result.peer and reach_of(result.address or name) is Reach.INTERNET
         line, is_unanswered = self._fleet.line, is_lookup or result.failure in NO_ANSWER
-        if is_outside and is_unanswered and (line.explains_failures(now) or line.is_in_doubt):
+        # Without the line, a name server in the LAN cannot look up outside names either.
+        is_query = check is not None and check.order.target.lower().startswith("dns://")
+        is_query_stuck = is_query and result.failure in (CheckFailure.NO_RECORD, CheckFailure.TIMEOUT)
+        if (is_query_stuck or (is_outside and is_unanswered)) and (line.explains_failures(now) or line.is_in_doubt):
             return CheckState.NO_LINE
         if is_lookup and report.dns is False:
             return CheckState.NO_DNS
@@ -117,4 +120,4 @@ class FleetResults:
     def _second_result(self, check: RunningCheck) -> Service | None:
         state = self._fleet.nodes.get(check.second)
         results = state.report.services if state is not None and state.report is not None else ()
-        return next((each for each in results if each.order == check.revision), None)
+        return next((each for each in results if each.order == check.revision and is_evidence(each)), None)

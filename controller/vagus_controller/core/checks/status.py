@@ -18,6 +18,8 @@ class CheckState(StrEnum):
     # The node has `accept_checks = false`.
     REFUSED = "refused"
     TOO_OLD = "too-old"
+    # The node may not run this check, for example because it has not consented to a search for a text.
+    NOT_ALLOWED = "not-allowed"
     NO_NODE = "no-node"
     # The check fails, but the node has no internet connection or no DNS, or is a stand-in that may have no route.
     NO_LINE = "no-line"
@@ -35,7 +37,7 @@ class CheckOptions(NamedTuple):
 
 
 class CheckStatus(NamedTuple):
-    """`order` is None for a check from agent.toml. `result` is None unless the check is up or down."""
+    """`order` is None for a check from agent.toml. `result` is None unless the check is up, down or not allowed."""
 
     node: str
     name: str

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+import shlex
 from collections.abc import Iterator
 from typing import Any, Final, NamedTuple
 
@@ -24,7 +25,10 @@ _LIFETIME_LEFT: Final = 0.25
 
 _REMEDIES: Final[dict[str, str]] = {
     CheckFailure.NO_ADDRESS: "check the name in the check's target, and the DNS server",
-    CheckFailure.STATUS: "read the service's log. If this status is normal, make it the check's expected status",
+    CheckFailure.STATUS: "read the service's log, and that of any proxy in front of it",
+    CheckFailure.CLOSED: "read the service's log. A proxy, such as Docker's, does this while its service is down",
+    CheckFailure.NO_TEXT: "open the page in a browser. If the service works, change the check's text",
+    CheckFailure.NO_RECORD: "read the name server's log, and check the servers that it forwards to",
     CheckFailure.NOT_HTTP: "check the URL's port, and whether the service needs https://",
     CheckFailure.NOT_TLS: "check the URL's port, and whether the service needs http://",
     CheckFailure.UNTRUSTED_CERTIFICATE: (
@@ -78,6 +82,8 @@ def _is_failing_check_gone(seen: Observation, subject: str) -> bool:
 
 def _title(check: FailingCheck) -> str:
     name, note = check_name(check.name), check.note
+    if check.failure == CheckFailure.CHANGED_CERTIFICATE:
+        return f"the certificate of {join_names(note.together or (name,))} has changed"
     if note.passes_second:
         return f"{join_names(note.together or (name,))} cannot be reached from {node_label(check.source)}"
     return f"{join_names(note.together)} are down" if note.together else ""
@@ -94,6 +100,12 @@ def _detail(check: FailingCheck) -> str:
 
 
 def _remedy(check: FailingCheck) -> str:
+    if check.failure == CheckFailure.CHANGED_CERTIFICATE:
+        name = shlex.quote(check_name(check.name))
+        return (
+            "make sure that no other device has taken this address. If the device has a new certificate, accept it "
+            f"in the check's form, or with `sudo vagusctl checks change {name} --self-signed`"
+        )
     if check.note.passes_second:
         return f"check the network and the firewall between {node_label(check.source)} and the service"
     if check.note.together and check.failure in NO_ANSWER and not check.host:
@@ -148,12 +160,16 @@ def _unwatched(seen: Observation) -> Iterator[tuple[str, UnwatchedChecks]]:
 
 
 def _explain_unrun(checks: UnrunChecks) -> str:
-    causes = {None: "its agent is older than 0.9", False: "it refuses checks", True: "it reports no result"}
+    causes = {None: "its agent is too old", False: "it refuses checks", True: "it reports no result"}
     return f"{causes[checks.is_accepted]}, so nobody watches {join_names(checks.names)}"
 
 
 def _unrun_remedy(checks: UnrunChecks) -> str:
-    remedies = {None: "upgrade its agent", False: "set accept_checks = true in its agent.toml", True: "read its log"}
+    remedies = {
+        None: "upgrade its agent",
+        False: "set accept_checks = true in its agent.toml",
+        True: "look for the reason in the list of checks, and in its log",
+    }
     return f"move the checks to another node, or {remedies[checks.is_accepted]}"
 
 

@@ -7,67 +7,22 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
+from unit.controller.core.check_harness import LAN, CheckFleet, about_checks, failing, passing, results
 from unit.controller.core.engine_harness import NODES
 from unit.controller.core.health_harness import Fault, HealthHarness, on_a
 from vagus_controller.core.checks.status import CheckState
-from vagus_controller.core.notifications.notification import Notification
 from vagus_controller.models.records import Refused
 from vagus_lab.offline import messages as build
 from vagus_protocol import topics
-from vagus_protocol.checks import MAX_TRIALS, revision
-from vagus_protocol.messages import CheckFailure, CheckOrder, Presence, Service, Workload, Workloads
+from vagus_protocol.checks import MAX_TRIALS
+from vagus_protocol.messages import CheckFailure, CheckOrder, Service, Workload, Workloads
 
-LAN = {"a": "192.168.1.2", "b": "192.168.1.3", "c": "192.168.1.4"}
 PHOTOS = CheckOrder(name="Photos", target=f"http://{LAN['b']}:2283/")
 ROUTER = CheckOrder(name="Router", target="192.168.1.1:53")
 DAY_S = 86_400
 NO_LEADER: dict[str, Any] = {"leader_id": "", "read_s": None, "read_error": "no leader", "reads_failing_s": 60.0}
 CUT_OFF = {("a--b", path) for path in build.PATHS}
 B_IS_DEAD = CUT_OFF | {("b--c", path) for path in build.PATHS}
-
-
-class CheckFleet(HealthHarness):
-    """Three nodes in one home. Node a runs the `orders`."""
-
-    def __init__(self, *orders: CheckOrder, **presence: Any) -> None:
-        self.orders, self.presence = orders, {"site": "home", "accepts_checks": True} | presence
-        super().__init__()
-        assert self.live(200, results(*map(passing, orders))) == []
-
-    def connect(self) -> None:
-        self.engine.checks.set({"a": self.orders})
-        super().connect()
-
-    def receive(self, node: str, leaf: Any, message: Any) -> None:
-        if isinstance(message, Presence) and message.online:
-            message = replace(message, lan=(LAN[node],), **self.presence)
-        super().receive(node, leaf, message)
-
-    def set(self, *orders: CheckOrder) -> None:
-        self.orders = orders
-        self.engine.checks.set({"a": orders})
-
-    @property
-    def states(self) -> list[CheckState]:
-        return [each.state for each in self.engine.checks.statuses(self.now)]
-
-
-def passing(order: CheckOrder, **fields: Any) -> Service:
-    return Service(name=order.name, ok=True, order=revision(order), latency_s=0.01, **fields)
-
-
-def failing(order: CheckOrder, failure: CheckFailure = CheckFailure.REFUSED) -> Service:
-    address = order.target.removeprefix("http://").partition(":")[0]
-    reason = f"{address} refused the connection"
-    return Service(name=order.name, ok=False, order=revision(order), failure=failure, address=address, reason=reason)
-
-
-def results(*services: Service, silent: str = "", **of_b: Any) -> Fault:
-    return lambda node, _: None if node == silent else {"a": {"services": services}, "b": of_b}.get(node, {})
-
-
-def about_checks(sent: list[Notification]) -> list[Notification]:
-    return [each for each in sent if each.faults and all("check:" in key for key in each.faults)]
 
 
 # --- orders ----------------------------------------------------------------------------------------------------------
@@ -134,14 +89,14 @@ def test_trials_are_limited_and_expire() -> None:
     trials = [fleet.engine.checks.start_trial("a", ROUTER, fleet.now) for _ in range(MAX_TRIALS)]
     with pytest.raises(Refused, match="busy"):
         fleet.engine.checks.start_trial("a", ROUTER, fleet.now)
-    fleet.live(20)
+    fleet.live(30)
     with pytest.raises(Refused, match="sent no result"):
         fleet.engine.checks.trial_result(trials[0], fleet.now)
     assert fleet.desired("a").check_trials == ()
 
 
 @pytest.mark.parametrize(
-    ("accepts", "state", "words"), [(None, CheckState.TOO_OLD, "0.9"), (False, CheckState.REFUSED, "refuses")]
+    ("accepts", "state", "words"), [(None, CheckState.TOO_OLD, "too old"), (False, CheckState.REFUSED, "refuses")]
 )
 def test_owner_learns_that_a_node_does_not_run_its_checks(accepts: bool | None, state: CheckState, words: str) -> None:
     fleet = CheckFleet(accepts_checks=accepts)

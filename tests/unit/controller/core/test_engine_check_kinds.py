@@ -1,0 +1,57 @@
+"""Tests the kinds and options of checks that not every agent may run, up to the delivered notification."""
+
+from __future__ import annotations
+
+import pytest
+from msgspec.structs import replace
+
+from unit.controller.core.check_harness import CheckFleet, about_checks, failing, passing, results
+from vagus_controller.core.checks.status import CheckState
+from vagus_controller.models.records import Refused
+from vagus_protocol.checks import with_text
+from vagus_protocol.messages import CHECK_LEVEL, CheckFailure, CheckOrder
+
+PLAIN = CheckOrder(name="NAS", target="https://192.168.1.20/", accept_self_signed=True)
+TEXT = replace(PLAIN, target=with_text(PLAIN.target, "Sign in"))
+PINNED = replace(PLAIN, name="Mum's NAS", certificate="a" * 64)
+NEW = [
+    *(TEXT, replace(PLAIN, certificate="a" * 64), replace(PLAIN, timeout_s=2.0), replace(PLAIN, name="Mum's NAS")),
+    *(replace(PLAIN, target=each) for each in ("ping://192.168.1.20", "dns://192.168.1.2/example.org")),
+]
+
+
+@pytest.mark.parametrize("order", NEW)
+def test_older_agent_neither_gets_nor_tries_a_check_that_it_would_misread(order: CheckOrder) -> None:
+    fleet = CheckFleet(check_level=0)
+    fleet.set(order)
+    assert (fleet.desired("a").checks, fleet.states) == ((), [CheckState.TOO_OLD])
+    with pytest.raises(Refused, match="too old"):
+        fleet.engine.checks.start_trial("a", order, fleet.now)
+
+
+def test_check_that_an_older_agent_cannot_run_is_a_blind_spot_until_the_upgrade() -> None:
+    fleet = CheckFleet(check_level=0)
+    fleet.set(TEXT)
+    [alert] = about_checks(fleet.live(600, results()))
+    assert "too old, so nobody watches NAS" in alert.text
+    fleet.presence["check_level"] = CHECK_LEVEL
+    fleet.connect()
+    fleet.live(10, results())
+    assert fleet.desired("a").checks == (TEXT,)
+
+
+def test_check_without_the_nodes_consent_is_a_blind_spot_and_not_down() -> None:
+    fleet = CheckFleet(TEXT, check_level=CHECK_LEVEL)
+    [alert] = about_checks(fleet.live(900, results(failing(TEXT, CheckFailure.NOT_ALLOWED))))
+    assert fleet.states == [CheckState.NOT_ALLOWED]
+    assert "does not run its checks" in alert.title
+
+
+def test_changed_certificate_asks_the_owner() -> None:
+    fleet = CheckFleet(PINNED, check_level=CHECK_LEVEL)
+    [alert] = about_checks(fleet.live(300, results(failing(PINNED, CheckFailure.CHANGED_CERTIFICATE))))
+    assert "certificate of Mum's NAS has changed" in alert.title
+    assert """sudo vagusctl checks change 'Mum'"'"'s NAS' --self-signed""" in alert.text
+    fleet.set(accepted := replace(PINNED, certificate="b" * 64))
+    fleet.live(300, results(passing(accepted)))
+    assert fleet.states == [CheckState.UP]
