@@ -38,6 +38,8 @@ _MIN_PENALTY: Final = 1.0
 # The wait before a failback doubles when a pair flaps. If the configured wait is shorter than this many seconds, the
 # doubling starts from this value instead. Otherwise a configured wait of zero would never grow.
 _MIN_DOUBLED_S: Final = 1.0
+# The wait doubles at least this often if the primary path flips between direct and relayed: 32 minutes by default.
+_FLIPPING_DOUBLINGS: Final = 5
 # The largest exponent that this module passes to `math.exp2`. No setting needs more, and the result cannot overflow.
 _MAX_DOUBLINGS: Final = 60.0
 
@@ -120,6 +122,11 @@ class FlapDamper:
     def on_primary_failed(self, pair: Pair, now: float) -> None:
         """Add the penalty for a primary path that failed again while the pair was waiting to fail back."""
         self._add_penalty(pair, FAILURE_PENALTY, now)
+
+    def on_primary_flips(self, pair: Pair) -> None:
+        """Lengthen the hold time at once, because the primary path keeps falling back to a relay."""
+        if (state := self._penalties.get(pair)) is not None and state.failback_at is None:
+            state.doublings = max(state.doublings, _FLIPPING_DOUBLINGS)
 
     def penalty(self, pair: Pair, now: float) -> float:
         state = self._penalties.get(pair)

@@ -432,6 +432,8 @@ class FailoverPolicy:
         if primary.dead and primary is not current and _loses_traffic(fleet, current):
             # The outage explains a failed return. A backoff would keep the pair waiting after the outage has ended.
             self.trials.forget(pair, primary.path)
+        if primary is not current and fleet.rtt_baseline(pair, primary.path).flips:
+            self.damping.on_primary_flips(pair)
         recoveries = self._recoveries.pop(pair, {})
         better_paths = preferred_paths(list(paths), intent)
         for path in better_paths:

@@ -34,6 +34,11 @@ MIN_EXCESS_S: Final = 0.03
 # changes are counted. With a lower value, the relay's incident could close before the relay is recognised as the cause
 # of those changes.
 FALLBACK_S: Final = 300.0
+# A link *flips* if it falls back to a slower relay again within this many seconds. The relay must then last this long
+# before it counts as normal.
+FLIPPING_S: Final = 3 * 3600.0
+# Tailscale uses its relay for some seconds whenever a router reconnects. A shorter fallback is no sign of flipping.
+_BRIEF_FALLBACK_S: Final = 60.0
 # A new link starts on Tailscale's relay, and its two ends learn of the direct connection at different times. For this
 # many seconds, one end's report does not show that the link has been direct.
 _NEW_LINK_S: Final = 15.0
@@ -46,6 +51,7 @@ class RttBaseline:
       becomes false again below the baseline multiplied by `rtt_exit`.
     - `connection` is the last known connection.
     - `lost_direct` is true if the link was direct and now uses Tailscale's relay.
+    - `flips` is true during a fallback that soon follows an earlier one.
     - `slowed` is true if a recent fallback to the relay has raised the round-trip time.
     - `has_adapted` is true if `high` last ended because the baseline rose, and not because the round-trip time fell.
     """
@@ -57,8 +63,10 @@ class RttBaseline:
         "_established_at",
         "_fallback_at",
         "_learned_s",
+        "_slowed_at",
         "_usual_s",
         "connection",
+        "flips",
         "has_adapted",
         "high",
         "lost_direct",
@@ -68,8 +76,8 @@ class RttBaseline:
 
     def __init__(self) -> None:
         self.connection = UNKNOWN
-        self.lost_direct = self.slowed = False
-        self._at = self.switched_at = -math.inf
+        self.lost_direct = self.slowed = self.flips = False
+        self._at = self.switched_at = self._slowed_at = -math.inf
         self._established_at = math.inf
         self._fallback_at: float | None = None
         self._direct_s: float | None = None
@@ -89,13 +97,13 @@ class RttBaseline:
 
     @property
     def fell_back(self) -> bool:
-        """Whether Tailscale fell back from a direct connection to a relay in the last `FALLBACK_S`."""
+        """Whether Tailscale fell back from a direct connection to a relay, which does not count as normal yet."""
         return self._fallback_at is not None
 
     @property
     def fell_back_until(self) -> float:
         """When the relay will count as the normal connection; infinite unless `fell_back` is true."""
-        return math.inf if self._fallback_at is None else self._fallback_at + FALLBACK_S
+        return math.inf if self._fallback_at is None else self._fallback_at + (FLIPPING_S if self.flips else FALLBACK_S)
 
     def set_connection(self, ends: Sequence[LinkSeen | None], now: float) -> None:
         """Record how the link is connected now: over the LAN, directly or by relay. Call this before `add_sample`."""
@@ -107,17 +115,23 @@ class RttBaseline:
             if connection.tailscale_relay and was_direct:
                 self._fallback_at, self._direct_s, self.lost_direct = now, self._usual_s, True
                 # If the direct connection's round-trip time is unknown, assume that the relay is slower.
-                self.slowed = self._direct_s is None
+                self.slowed, self.flips = self._direct_s is None, now - self._slowed_at < FLIPPING_S
             elif previous.transport and not self.fell_back:
                 self._relearn()
             if not connection.tailscale_relay:
-                self._fallback_at, self.lost_direct, self.slowed = None, False, False
+                self._end_fallback(now)
+                self.lost_direct = False
         if connection.transport and now < self._established_at:
             both_report = all(current_connection([end]).transport for end in ends)
             self._established_at = now if both_report else min(self._established_at, now + _NEW_LINK_S)
-        if self._fallback_at is not None and now - self._fallback_at >= FALLBACK_S:
-            self._fallback_at, self.slowed = None, False
+        if now >= self.fell_back_until:
+            self._end_fallback(now)
             self._relearn()
+
+    def _end_fallback(self, now: float) -> None:
+        if self._fallback_at is not None and self.slowed and now - self._fallback_at >= _BRIEF_FALLBACK_S:
+            self._slowed_at = now
+        self._fallback_at, self.slowed, self.flips = None, False, False
 
     def add_sample(self, rtt_s: float, at: float, settings: config.QualityConfig) -> None:
         """Add a round-trip sample measured at time `at`. A sample that is not newer than the last one is ignored."""

@@ -11,12 +11,14 @@ from collections.abc import Callable
 from typing import Final
 
 from vagus_controller.core.assessment.problem import ALERTING, NODE_CONDITIONS, Key, nodes_of
+from vagus_controller.core.detect.link.status import Condition
 from vagus_controller.core.detect.liveness.facts import LivenessState
 from vagus_controller.core.detect.verdict import QuorumFacts
 from vagus_controller.core.fleet import monitoring
 from vagus_controller.core.fleet.fleet import Fleet
 from vagus_controller.core.fleet.mesh import SMALL_FLEET_NODES
 from vagus_controller.core.fleet.node import NodeState
+from vagus_controller.core.fleet.rtt_baseline import FLIPPING_S
 from vagus_controller.core.incidents import recurrence_text
 from vagus_controller.core.incidents.incident import Incident
 from vagus_controller.core.incidents.occurrences import (
@@ -61,7 +63,7 @@ class Recurrences:
             self._identify(incident, active)
             self._recall(incident, self._occurrence(incident, active, now), now)
         elif incident.occurrence is not None:
-            if causes and all(trouble.ending not in (None, Ending.EASED, Ending.QUIET) for trouble in causes):
+            if causes and not any(_may_return(trouble, incident) for trouble in causes):
                 self.forget(incident)
             elif occurrence := self._occurrence(incident, causes, now):
                 self.memory.add(incident.record.series, occurrence)
@@ -192,8 +194,14 @@ def is_planned(cause: IncidentCause, troubles: list[Trouble], in_maintenance: Ca
     return all(any(map(in_maintenance, nodes_of(each.key) or ("",))) for each in troubles)
 
 
+def _may_return(trouble: Trouble, incident: Incident) -> bool:
+    """Return whether an ended problem is still watched. A relay that counts as usual may be the first of many flips."""
+    is_first_flip = (trouble.state, trouble.ending) == (Condition.RELAYED, Ending.ACCEPTED)
+    return trouble.ending in (None, Ending.EASED, Ending.QUIET) or (is_first_flip and not incident.record.recurring)
+
+
 def _is_back_soon(incident: Incident) -> bool:
-    """Return whether two occurrences are enough: the owner knows of the fault, or they are crashes or dips."""
+    """Return whether two occurrences are enough: the owner knows of the fault, or they are crashes, dips or flips."""
     series = incident.series
     if not 0 < series.longest_gap_s <= _SOON_S:
         return False
@@ -202,7 +210,9 @@ def _is_back_soon(incident: Incident) -> bool:
     is_intermittent = any(timing.comes_and_goes and timing.hold_s < BLIP_S for timing in timings)
     # Two dips within minutes may be one disturbance.
     are_dips = is_intermittent and series.latest[0].lasted_s < _BRIEF_S and series.longest_gap_s >= MIN_QUIET_S
-    return are_dips or series.keeps_rebooting or bool(incident.record.acknowledged_by)
+    is_relayed = any(each.state == Condition.RELAYED for each in incident.troubles.values() if incident.is_cause(each))
+    are_flips = is_relayed and series.longest_gap_s <= FLIPPING_S
+    return are_dips or are_flips or series.keeps_rebooting or bool(incident.record.acknowledged_by)
 
 
 def _series_key(cause: IncidentCause, variant: str = "") -> str:

@@ -6,6 +6,8 @@ from shlex import quote
 from typing import Final
 
 from vagus_controller.core.assessment import advice_text
+from vagus_controller.core.assessment.problem import nodes_of
+from vagus_controller.core.detect.link.status import Condition
 from vagus_controller.core.detect.liveness.facts import LivenessState
 from vagus_controller.core.detect.machine import text as fault_text
 from vagus_controller.core.detect.machine.fault import MachineFault
@@ -56,6 +58,9 @@ def after_crash(cause: IncidentCause, nodes: tuple[str, ...]) -> str:
 
 def known_remedy(trouble: Trouble) -> str:
     """Return the detector's advice in a form that is also right while the fault is absent."""
+    if trouble.state == Condition.RELAYED:
+        ends = " and ".join(map(node_label, nodes_of(trouble.key)))
+        return f"Run `tailscale netcheck` on {ends} to see why their direct connection keeps failing."
     if (fault := trouble.fault) is None:
         remedy, is_lasting = trouble.facts.remedy, trouble.key[0] == "quorum" and trouble.state == "churning"
     elif log := _read_log(fault):

@@ -99,6 +99,10 @@ class Holds:
         if self._is_unreported(channel, view) and not keeps_reason:
             self._explain(channel, view, holds_text.filtered(channel.name))
 
+    def explain_repeat(self, channel: Channel, view: IncidentReport) -> None:
+        if self._is_unreported(channel, view):
+            self._explain(channel, view, holds_text.known_repeat(channel.name))
+
     def explain_no_channel(self, changed: Iterable[IncidentReport]) -> None:
         self._explanations |= {view.id: (holds_text.NO_CHANNEL,) for view in changed if view.state == "open"}
 

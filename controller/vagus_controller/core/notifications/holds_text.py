@@ -20,6 +20,10 @@ def filtered(channel: str) -> str:
     return f'The channel "{channel}" was not notified, because it takes other severities, kinds or sites.'
 
 
+def known_repeat(channel: str) -> str:
+    return f'The channel "{channel}" was not notified, because its last notification still describes this fault.'
+
+
 def routine_spike(channel: str, *, is_stolen: bool) -> str:
     because = "brief CPU steal explains it" if is_stolen else "it was notified of a spike with the same cause before"
     return f'The channel "{channel}" was not notified, because {because}.'

@@ -3,7 +3,7 @@
 In each tick, every incident passes these stages for every channel (see `_run_stages`):
 
 1. What is new to this channel? `news.py` and `repeats.py`, or else `reminders.py`.
-2. What holds it back? `holds.py`, with the rules in `suppression.py` and the channel's wait in `wait.py`.
+2. What holds it back? The daily bound in `budget.py`, and `holds.py` with the rules in `suppression.py` and `wait.py`.
 3. What shares a message? `waves.py` collects the nodes that have the same fault.
 4. What is the text? `compose.py`.
 5. Which controller sends it? `standby.py`.
@@ -26,7 +26,8 @@ from vagus_controller.core.failover.windows import Windows
 from vagus_controller.core.incidents.occurrences import Occurrences
 from vagus_controller.core.incidents.report import IncidentReport, NotificationKind
 from vagus_controller.core.incidents.scopes import Trouble
-from vagus_controller.core.notifications import bundles, repeats, wait
+from vagus_controller.core.notifications import bundles, repeats, repeats_text, wait
+from vagus_controller.core.notifications.budget import Budget
 from vagus_controller.core.notifications.compose import Composer
 from vagus_controller.core.notifications.current import CurrentIncidents
 from vagus_controller.core.notifications.holds import Holds
@@ -66,6 +67,7 @@ class NotificationPolicy:
         self._sent = SentLog(self._incidents)
         self._filter = ChannelFilter(site_of)
         self._news = ChannelNews(self._incidents, self._sent)
+        self._budget = Budget()
         self._holds = Holds(windows, site_of, self._sent)
         self._waves = Waves()
         self._composer = Composer(self._incidents, self._filter, self._holds, site_of, fleet, url, tunnel)
@@ -153,11 +155,19 @@ class NotificationPolicy:
     def _due_kind(self, channel: Channel, view: IncidentReport, now: float) -> NotificationKind | None:
         wanted = self._filter.wants(channel, view)
         self._sent.record_covered(channel.name, view, now, wanted=wanted)
-        if kind := self._news.due_kind(channel, view, now, wanted=wanted):
+        kind = self._news.due_kind(channel, view, now, wanted=wanted)
+        is_held = self._budget.holds(channel.name, view, kind, now)
+        if kind and not is_held:
             return kind
         if wanted and self._reminders.is_due(channel, view, now) and not self._news.is_worsening(channel.name, view.id):
             return "lasts"
-        self._holds.explain_nothing_due(channel, view)
+        if not is_held:
+            self._holds.explain_nothing_due(channel, view)
+        elif kind != "over":
+            self._holds.explain_repeat(channel, view)
+        elif repeat := next((each for each in self._incidents.open() if each.cause == view.cause), None):
+            # The fault is back before its recovery was sent.
+            self._hand_over(channel.name, view.id, repeat.id)
         return None
 
     def _hold_back(
@@ -238,10 +248,12 @@ class NotificationPolicy:
         self._news.reset(channel.name, view.id)
         member = self._waves.members.get(view.id)
         self._sent.record(channel.name, view, kind, changes, repeats.reported_traits(view), member, now)
+        is_spent = self._budget.spend(channel.name, view, kind, now)
         is_recovery = not changes.missed if kind == "over" else kind == "update" and not (changes.new or changes.advice)
         if is_recovery and not channel.recovery and not (changes.restarts or reports_recurrence):
             return None
-        return self._composer.single(channel, view.aged(now), kind, changes, now, wall)
+        message = self._composer.single(channel, view.aged(now), kind, changes, now, wall)
+        return replace(message, text=repeats_text.with_slowdown(message.text)) if is_spent else message
 
     # --- keeping the stages up to date -------------------------------------------------------------------------------
 
@@ -269,6 +281,7 @@ class NotificationPolicy:
         self._incidents.prune(lambda incident: self._sent.awaits_end(self._channels, incident))
         self._sent.prune(now)
         self._news.prune()
+        self._budget.prune(self._incidents.by_id, now)
         self._holds.prune(self._incidents.by_id)
         self._waves.prune(self._incidents.by_id)
         self._standby.prune(now)

@@ -44,7 +44,9 @@ def kind_during(view: IncidentReport, sent: SentRecord, wait_s: float, now: floa
         return None
     if lasts_longer(view, wait_s, now) or is_more_frequent(view, sent) or not sent.traits >= _traits(view, lasting):
         return "worse"
-    return "update" if view.awaiting or advice_keys(view) - sent.advice else None
+    # A move that only improves a path is offered once. Lost traffic needs its approval every time.
+    needs_approval = bool(view.awaiting) and view.severity is Severity.CRITICAL
+    return "update" if needs_approval or advice_keys(view) - sent.advice else None
 
 
 def is_more_frequent(view: IncidentReport, sent: SentRecord) -> bool:

@@ -9,6 +9,7 @@ from vagus_controller.core.incidents.report import IncidentChanges, IncidentRepo
 from vagus_protocol.durations import seconds
 
 ONLY_IF_WORSE: Final = "Repeats are reported only if they are worse or last much longer."
+_SLOWDOWN: Final = "This has changed often today. Unless it gets worse, the next change is reported once it has lasted."
 MORE_FREQUENT: Final = ", now far more than usual"
 
 
@@ -42,6 +43,12 @@ def note(view: IncidentReport, changes: IncidentChanges) -> str:
         earlier = f"The earlier {view.times - 1} times, it usually" if view.times > 2 else "The first time, it"
         return f"{earlier} ended within {seconds(max(view.repeat.usual_s, 1.0))}."
     return f"{_pace(view) if changes.is_more_frequent else 'This keeps coming back.'} {ONLY_IF_WORSE}"
+
+
+def with_slowdown(text: str) -> str:
+    """Add the note that further messages are delayed, above the last line, which refers to the incident."""
+    *lines, reference = text.split("\n")
+    return "\n".join((*lines, _SLOWDOWN, reference))
 
 
 def stayed_away(quiet_s: float) -> str:

@@ -182,7 +182,7 @@ class SentLog:
     ) -> None:
         """Remember what the channel knows after this notification."""
         sent = self._sent[channel, view.id]
-        needs_end = view.severity is Severity.CRITICAL or changes.is_longer or bool(view.awaiting)
+        needs_end = view.severity is Severity.CRITICAL or changes.is_longer
         is_usual = not needs_end and (sent.over or sent.expects_repeats)
         sent.expects_repeats = view.state == "open" and view.recurring and (is_usual or not view.faults)
         sent.traits, sent.times, sent.worsenings = sent.traits | traits, view.times, view.worsenings

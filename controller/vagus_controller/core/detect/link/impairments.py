@@ -218,6 +218,7 @@ class Classifier:
         baseline = self._baseline
         baseline.add_sample(reading.rtt_s, at, self._settings)
         slow = self._slow.update(baseline.high, not baseline.high, at)
+        step = (baseline.usual_s, reading.rtt_s) if baseline.high and baseline.usual_s is not None else previous.step
         excess = _find_excess(links, reading, limits) if limits else _NO_EXCESS
         exceeds = self._excess.update(any(excess), not any(excess), at)
         self.figures = replace(
@@ -226,7 +227,7 @@ class Classifier:
             reading=reading._replace(baseline_s=baseline.usual_s),
             impairments=self._classify(reading, etcd_limit_s),
             etcd_limit_s=etcd_limit_s,
-            step=(baseline.usual_s, reading.rtt_s) if slow and baseline.usual_s is not None else None,
+            step=step if slow and baseline.usual_s is not None else None,
             excess=(excess if any(excess) else previous.excess) if exceeds else None,
         )
 
