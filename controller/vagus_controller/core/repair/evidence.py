@@ -8,6 +8,7 @@ from typing import Final
 from vagus_controller.core.detect.link.tailnet import fresh_report, has_failed_unit, has_single_peer, is_connected
 from vagus_controller.core.fleet import monitoring
 from vagus_controller.core.fleet.fleet import Fleet, Pair
+from vagus_controller.core.fleet.node import LinkSeen
 from vagus_protocol.machine.checks.tailscale import current_gaps
 from vagus_protocol.messages import Link, LinkState, Report, RestartOutcome
 from vagus_protocol.tailscale_gaps import justify_restart
@@ -41,6 +42,8 @@ class Objection(Enum):
     REFUSED_RECENTLY = auto()
     # A new tailscaled carried nothing either, so the cause is elsewhere.
     DID_NOT_HELP = auto()
+    # The tunnels to the node's peers fail their test, but Tailscale still receives something.
+    SOME_PACKETS = auto()
     # The unit has failed, but the node answers as for a stopped one.
     LEAVES_FAILED_UNIT = auto()
 
@@ -59,8 +62,15 @@ def carries_traffic(fleet: Fleet, node: str, now: float) -> bool:
 
 
 def pair_answers(fleet: Fleet, pair: Pair, path: str, now: float) -> bool:
-    ends = (fleet.current_link(*end, path, now) for end in (pair, pair[::-1]))
-    return any(end is not None and _answers(end.link) for end in ends)
+    ends = [fleet.current_link(*end, path, now) for end in (pair, pair[::-1])]
+    return any(end and _answers(end.link) and not _is_outdated(end, other) for end, other in (ends, ends[::-1]))
+
+
+def _is_outdated(end: LinkSeen, other: LinkSeen | None) -> bool:
+    """Return whether an end calls the link up only because it has not probed since the other end lost it."""
+    if other is None or other.link.state is not LinkState.DOWN or end.link.pinged_s is not None:
+        return False
+    return end.link.proven_s is not None and end.at - end.link.proven_s < other.at - other.link.since_s
 
 
 def find_witnesses(fleet: Fleet, report: Report, now: float) -> list[Report] | Objection:

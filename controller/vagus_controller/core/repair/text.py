@@ -39,6 +39,7 @@ _HINDRANCES: Final[dict[Hindrance, tuple[str, str]]] = {
         "the last restart did not help",
         "if the fault remains, check whether a firewall or the provider of {node} blocks WireGuard",
     ),
+    Objection.SOME_PACKETS: ("{node} still receives some packets from the tailnet, which a restart would cut off", ""),
     Objection.LEAVES_FAILED_UNIT: (
         "the unit is disabled or failed during a stop",
         "",

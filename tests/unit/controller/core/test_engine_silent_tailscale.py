@@ -94,6 +94,33 @@ def test_without_consent_the_owner_gets_the_cause_and_the_command_once(cause, di
     assert (fleet.orders, len(fleet.outbox.incident_views)) == ([], 1)
 
 
+class FleetWithSleepingPeer(SilentFleet):
+    """Once b is cut off, c has not probed it for two minutes."""
+
+    def _link(self, node: str, peer: str, path: str) -> Any:
+        link = super()._link(node, peer, path)
+        is_unaware = (node, peer, link.state) == ("c", "b", LinkState.DOWN)
+        return replace(link, state=LinkState.UP, asleep=True, proven_s=120.0) if is_unaware else link
+
+
+def test_reply_from_before_the_outage_does_not_prevent_the_restart() -> None:
+    fleet = FleetWithSleepingPeer()
+    fleet.break_tunnels("b")
+    fleet.run(470)
+    assert fleet.texts[0].startswith("To do: vagus will restart tailscaled on b after 3 min")
+    assert fleet.states == ["helped"]
+
+
+def test_alert_does_not_contradict_itself_if_the_node_still_receives_packets() -> None:
+    fleet = SilentFleet()
+    fleet.break_tunnels("b")
+    fleet.set_repair("b", refusal=RestartOutcome.CARRIES_TRAFFIC)
+    fleet.run(300)
+    [alert] = fleet.texts
+    assert "b still receives some packets from the tailnet" in alert
+    assert ("still carries traffic" in alert, fleet.orders) == (False, [])
+
+
 def test_owner_is_not_asked_to_restart_a_tailscaled_that_vagus_is_restarting() -> None:
     fleet = SilentFleet()
     fleet.cures = False
