@@ -398,6 +398,7 @@ NOT_CAUSED: Final = {
     "kubernetes-pressure/NodePressure": _NEEDS_CLUSTER,
     "io-stall/Thrashing": _STALLS_TEST_MACHINE,
     "io-stall/SlowDisk": _STALLS_TEST_MACHINE,
+    "stalling-disk/StallingDisk": _STALLS_TEST_MACHINE,
     "busy-cpu/BusyCpu": "all cores of the machine that runs the tests would have to be busy for an hour",
     "wrong-clock/WrongClock": "a host shares its clock with its controller, and a container cannot set it",
     "no-coordination-server/NoCoordination": "it takes 30 minutes",
@@ -408,6 +409,8 @@ NOT_CAUSED: Final = {
     "blind-spot/UnwatchedEtcd": "it needs a host without discovery; the tests of the installer run its command",
     "blind-spot/UnwatchedK3s": _NEEDS_CLUSTER,
     "stopped-tailscale/StoppedTailscale": "it needs a frugal node that reaches its broker without Tailscale",
+    "expiring-tailscale-key/ExpiringKey": "a new login needs a browser",
+    "due-tailscale-key/ExpiringKey": "a new login needs a browser",
     "left-out/LeftOut": "it needs a fleet of more than 80 nodes",
     "blind-spot/OldAgent": "it needs a second node that has run an unsupported release for 30 minutes",
 }

@@ -6,10 +6,12 @@ import random
 
 import pytest
 
+import wording
 from seed_share import sixth
 from vagus_controller.core.detect.liveness import evidence as liveness
 from vagus_controller.core.incidents.occurrences import Occurrences, OccurrenceSeries
 from vagus_controller.core.notifications import reminders, repeats
+from vagus_controller.core.notifications.budget import Budget
 from vagus_lab.offline.days import scenarios
 from vagus_lab.offline.days.checks import CHECKS, judge
 from vagus_lab.offline.days.fleet import play
@@ -37,7 +39,8 @@ def irregular(times: int, kind: str, shortest_s: int, longest_s: int) -> str:
 def scenario_of(events: str, shops: int, aftermath_s: int = 15 * MINUTE) -> Scenario:
     empty = Scenario(scenarios.shops(shops), (), 0)
     parsed = parse(events, empty.nodes)
-    return empty._replace(events=parsed, seconds=max(each.end for each in parsed) + aftermath_s)
+    etcd = empty.sites["shop-01"] if any(each.kind == "quorum-loss" for each in parsed) else ()
+    return empty._replace(events=parsed, etcd=etcd, seconds=max(each.end for each in parsed) + aftermath_s)
 
 
 def judged(scenario: Scenario, replay: str = "") -> list[Message]:
@@ -84,6 +87,14 @@ def test_quick_reboots_are_counted_once_and_blamed_on_the_known_under_voltage() 
     assert "has also had under-voltage" in str(last)
 
 
+def test_recovery_that_was_held_back_arrives_once_it_has_lasted() -> None:
+    scenario = scenario_of(CASES["lost quorums"], 1, aftermath_s=2 * HOUR)
+    *_, alert, recovery = judged(scenario)
+    assert (alert.severity, "the next change is reported once it has lasted" in alert.text) == ("critical", True)
+    assert HOUR <= recovery.at - scenario.events[-1].end <= HOUR + 10 * MINUTE
+    assert recovery.what == "over" or wording.RECOVERED in recovery.title
+
+
 def test_recovery_does_not_list_a_shop_that_is_closed() -> None:
     scenario = scenario_of(f"closed:s02-a,s02-b,s02-c:0:1800 voltage-dip:{NODE}:600:20", 3, aftermath_s=0)
     _, recovery = play(scenario._replace(windows={"shop-02": "* 19:30-08:30"}))
@@ -113,6 +124,8 @@ CASES = {
     "long outage": every(HOUR, 4, "drop-out", 150) + f" acknowledge::12000:0 power-cut:{NODE}:14400:1800",
     "ignored disk": f"disk-low:{NODE}:0:2400 ignore:{NODE}:600:0 disk-full:{NODE}:1200:600 sync-fails:{NODE}:1900:600",
     "lasting warning": f"disk-low:{NODE}:0:{34 * HOUR}",
+    "lost quorums": " ".join(f"quorum-loss:s01-a,s01-b:{number * 20 * MINUTE}:120" for number in range(10)),
+    "dying card": irregular(8, "card-stall", 2 * MINUTE, 6 * MINUTE),
     "clean reboots": every(HOUR, 3, "reboot", 90),
 }
 
@@ -127,6 +140,7 @@ MUTANTS: list[tuple[str, str, object, str, object]] = [
     ("flood", "dips", OccurrenceSeries, "quiet_s", 15 * MINUTE),
     ("flood", "dips", repeats, "kind_between", lambda *_: "update"),
     ("flood", "dips and crashes", Occurrences, "restore", lambda *_: None),
+    ("daily-bound", "lost quorums", Budget, "holds", lambda *_: False),
     ("missed-recurrence", "drop-outs", OccurrenceSeries, "adds_up", False),
     ("missed-worsening", "long outage", repeats, "lasts_longer", lambda *_: False),
     ("missed-worsening", "ignored disk", NodeRules, "_covers", ignores_the_whole_subject),

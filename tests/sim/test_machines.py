@@ -178,6 +178,10 @@ def test_schedules_have_every_code_that_needs_more_than_one_reading() -> None:
     left_out |= {"failed-workload", "unresponsive-runtime"}
     # Nobody upgrades them, as upgrade/test_batches.py does.
     left_out |= {"lost-upgrade", "failed-upgrade"}
+    # The stories about a dying card and about Tailscale's keys show how these last and end.
+    left_out |= {"stalling-disk", "expiring-tailscale-key", "due-tailscale-key"}
+    # Their disks are never slow for hours, as those in test_engine_stalls.py are.
+    left_out |= {"io-stall"}
     # None is frugal, as those in test_frugal.py are.
     left_out |= {"stopped-tailscale"}
     # Their checks use no HTTPS, as those in test_engine_checks.py do.

@@ -40,6 +40,7 @@ from vagus_agent.diagnostics.checks.remedies import RESTART_AGENT, RESTART_TAILS
 from vagus_agent.diagnostics.checks.table import check_link, check_path, check_peer
 from vagus_agent.diagnostics.checks.tailscale import (
     any_in_cgnat,
+    key_expiry_note,
 )
 from vagus_agent.diagnostics.finding import STOPS_PROGRAMS, Finding
 from vagus_agent.diagnostics.machine import causes, faults, reading
@@ -609,7 +610,7 @@ def _check_tailscale(config: Config, facts: HostFacts) -> Iterator[Finding]:
     yield from problems
     if not problems:
         yield Finding("ok", "tailscale", describe_tailscale_setup(config, facts.tailscale))
-    for expiry in (obstacle for path in config.paths for obstacle in check_path("key expiry", config, path, facts)):
+    for expiry in filter(None, (key_expiry_note(config, path, facts) for path in config.paths)):
         yield Finding.of("note", expiry)
 
 

@@ -23,7 +23,7 @@ from vagus_protocol.phrases import join_names
 # These obstacles harm traffic but let probes pass, so they cannot explain why a link does not answer.
 _NOT_CAUSES: Final = frozenset(
     {
-        *("tailscale-key-expires", "shared-path", "small-mtu", "address-misplaced", "family-missing"),
+        *("shared-path", "small-mtu", "address-misplaced", "family-missing"),
         *("conntrack-refused", "prefix-overlap", "rule-before-ours", "misrouted", "traffic-diverted"),
         *("route-refused", "network-captured"),
     }

@@ -28,7 +28,7 @@ _FATAL_CODES: Final = frozenset(
 )
 # Obstacle codes that do not take a link down, so they still apply after the link recovers.
 _PERSISTENT_CODES: Final = frozenset(
-    {"tailscale-key-expires", "shared-path", "prefix-overlap", "network-overlap", "family-missing", "conntrack-refused"}
+    {"shared-path", "prefix-overlap", "network-overlap", "family-missing", "conntrack-refused"}
 )
 
 

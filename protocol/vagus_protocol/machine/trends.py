@@ -7,6 +7,7 @@ from typing import Final
 import msgspec
 
 from vagus_protocol.machine.cpu import CpuWatch, SavedCpu
+from vagus_protocol.machine.disk_stalls import DiskStallWatch
 from vagus_protocol.machine.etcd_disk import EtcdDiskWatch
 from vagus_protocol.machine.forecast import DiskForecast, SavedForecast
 from vagus_protocol.machine.oom import OomHistory
@@ -37,6 +38,7 @@ class Trends:
         self.workloads = WorkloadWatch()
         self.cpu = CpuWatch()
         self.etcd_disk: EtcdDiskWatch | None = None
+        self.disk_stalls = DiskStallWatch()
         self.oom = OomHistory()
         self.forecasts: dict[str, DiskForecast] = {}
         # The disks that earlier reports listed, and the latest one does not.
@@ -65,6 +67,7 @@ class Trends:
             return
         if system.cpu_user is not None and system.cpu_system is not None:
             self.cpu.observe(system.cpu_user + system.cpu_system, self.step_s, now)
+        self.disk_stalls.observe(system, self.step_s)
         mounts = (*(disk.mount for disk in system.disks), *(entry.what for entry in system.unread))
         self.unmounted = self.unmounted.union(self.forecasts).difference(mounts)
         self.forecasts = {mount: self.forecasts.get(mount) or DiskForecast() for mount in mounts}

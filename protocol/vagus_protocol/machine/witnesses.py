@@ -9,6 +9,7 @@ from typing import Final
 from vagus_protocol.machine.check_results import CheckResults, Holders
 from vagus_protocol.machine.clocks import FleetClock
 from vagus_protocol.machine.cluster_faults import ClusterFaults
+from vagus_protocol.machine.key_expiries import KeyExpiries
 from vagus_protocol.messages import Report, Stalls
 
 # Network stalls are reported only if there are at least this many per minute. Fewer can happen by chance.
@@ -21,6 +22,7 @@ class Witnesses:
         self.cluster_faults = ClusterFaults(is_reporting)
         self.checks = CheckResults(is_reporting, holders)
         self._is_reporting = is_reporting
+        self.key_expiries = KeyExpiries(is_reporting)
         # For each server that the fleet shares, the nodes that cannot reach it, in the order in which they lost it.
         # The values are the seconds for which each node has been listed in the fault of another.
         self._cut_off: defaultdict[str, dict[str, float]] = defaultdict(dict)

@@ -105,7 +105,8 @@ def check_tailscale(config: Config, path: PathConfig, facts: HostFacts) -> Itera
         yield Obstacle("routes-not-accepted", "tailscale", text, "run `sudo tailscale set --accept-routes`")
 
 
-def check_key_expiry(config: Config, path: PathConfig, facts: HostFacts) -> Iterator[Obstacle]:
+def key_expiry_note(config: Config, path: PathConfig, facts: HostFacts) -> Obstacle | None:
+    """Return a note for the doctor. The key blocks no link yet, and the controller warns of it by itself."""
     status = _tailscale_status(config, path, facts)
     if (
         status is not None
@@ -119,7 +120,8 @@ def check_key_expiry(config: Config, path: PathConfig, facts: HostFacts) -> Iter
         remedy = (
             "disable key expiry in Tailscale's admin console, or log in again with `sudo tailscale up --force-reauth`"
         )
-        yield Obstacle("tailscale-key-expires", "tailscale", f"Tailscale's key expires {when}", remedy)
+        return Obstacle("tailscale-key-expires", "tailscale", f"Tailscale's key expires {when}", remedy)
+    return None
 
 
 def _tailscale_status(config: Config, path: PathConfig, facts: HostFacts) -> TailscaleSelf | None:

@@ -14,7 +14,7 @@ from vagus_controller.core.incidents.lifecycle import Incidents
 from vagus_controller.models.records import Severity
 
 # The faults of a machine that stand for each shortage of an etcd member.
-_DISK_FAULTS = ("slow-etcd-disk", "io-stall")
+_DISK_FAULTS = ("slow-etcd-disk", "stalling-disk", "io-stall")
 _FAULTS = {"disk": _DISK_FAULTS, "pressure": _DISK_FAULTS, "memory": ("low-memory",), "cpu": ("spike", "stolen-cpu")}
 
 

@@ -1,8 +1,8 @@
 """Bounds the notifications that a channel gets about a cause that gets no worse, whatever the other stages decide.
 
 A notification is a *repetition* if everything in it was sent within the last day. After `_FREE` repetitions in a day, a
-change is sent only once it has lasted for a pause, which grows with each further repetition. The fourth pause is longer
-than a day, so a day has at most `_FREE` + 4 repetitions.
+change is sent only once it has lasted for a pause, which grows with every second repetition. The third pause is longer
+than a day, so a day has at most `_FREE` + 5 repetitions.
 
 An alert is never held back if it is worse than the channel's last notification. So a fault that comes and goes is
 slowed down by its recoveries, and the owner never believes that a present fault is over. Reminders have their own pace.
@@ -24,10 +24,10 @@ _DAY_S: Final = 86_400.0
 # A fault needs four repetitions to become recurring, and two more are left for an unusually long occurrence.
 _FREE: Final = 6
 _FIRST_PAUSE_S: Final = 3600.0
-_PAUSE_GROWTH: Final = 3
+_PAUSE_GROWTH: Final = 6
 
 
-class _Message(NamedTuple):
+class _Spending(NamedTuple):
     at: float
     # What the message says is wrong, and everything else that it says.
     state: frozenset[str]
@@ -38,7 +38,7 @@ class _Message(NamedTuple):
 class Budget:
     def __init__(self) -> None:
         # The last day's messages, by channel and cause. The entry that was added to longest ago comes first.
-        self._messages: dict[tuple[str, CauseView], list[_Message]] = {}
+        self._messages: dict[tuple[str, CauseView], list[_Spending]] = {}
         # For each (channel, incident ID) whose change is held back: the state that it would report, and since when.
         self._held: dict[tuple[str, int], tuple[frozenset[str], float]] = {}
 
@@ -56,7 +56,7 @@ class Budget:
             return False
         since = held[1] if held is not None and held[0] == message.state else now
         self._held[channel, view.id] = message.state, since
-        return now - since < _FIRST_PAUSE_S * math.pow(_PAUSE_GROWTH, min(excess, _FREE))
+        return now - since < _FIRST_PAUSE_S * math.pow(_PAUSE_GROWTH, min(excess // 2, _FREE))
 
     def spend(self, channel: str, view: IncidentReport, kind: NotificationKind, now: float) -> bool:
         """Record a notification. Return whether it reports a fault whose next change will have to wait."""
@@ -73,11 +73,11 @@ class Budget:
             del self._messages[key]
         self._held = {key: each for key, each in self._held.items() if key[1] in incidents}
 
-    def _earlier(self, channel: str, view: IncidentReport, now: float) -> list[_Message]:
+    def _earlier(self, channel: str, view: IncidentReport, now: float) -> list[_Spending]:
         return [each for each in self._messages.get((channel, view.cause), ()) if now - each.at < _DAY_S]
 
 
-def _describe(view: IncidentReport, earlier: list[_Message], now: float) -> _Message:
+def _describe(view: IncidentReport, earlier: list[_Spending], now: float) -> _Spending:
     state = {f"fault:{key}:{grade}" for key, grade in reported_faults(view).items()}
     if view.state == "open" and view.faults:
         state |= {f"severity:{level}" for level in range(rank(view.severity) + 1)}
@@ -88,4 +88,4 @@ def _describe(view: IncidentReport, earlier: list[_Message], now: float) -> _Mes
     if view.recurring and view.repeat is not None and now - view.repeat.began >= view.repeat.limit_s:
         details.add(f"longer:{int(math.log2(view.repeat.limit_s))}")
     known = set[str]().union(*(each.state | each.details for each in earlier))
-    return _Message(now, frozenset(state), frozenset(details), state | details <= known)
+    return _Spending(now, frozenset(state), frozenset(details), state | details <= known)

@@ -15,7 +15,7 @@ from msgspec.structs import replace
 
 from vagus_controller.config import Channel
 from vagus_controller.core.assessment.problem import PairTraffic
-from vagus_controller.core.detect.verdict import LinkFacts, successor_of, unrepaired
+from vagus_controller.core.detect.verdict import LinkFacts, lockouts_of, successor_of, unrepaired
 from vagus_controller.core.incidents.lifecycle import HOLD_S
 from vagus_controller.core.incidents.occurrences import REMEMBER_S
 from vagus_controller.core.incidents.report import IncidentChanges, IncidentFault, IncidentReport, NotificationKind
@@ -160,6 +160,11 @@ class SentLog:
         sent = self.get(channel, view.id)
         if sent is None or sent.over or sent.expects_repeats or not any(each.is_cause for each in view.faults.values()):
             return
+        if lockouts := _lockout_keys(view) - sent.advice:
+            # Another incident may have reported the same node's lockout.
+            sent.advice |= lockouts & {
+                key for (name, _), each in self._sent.items() if name == channel for key in each.advice
+            }
         known = reported_faults(view) if sent.faults is None else sent.faults
         new = (item for item in view.faults.items() if wanted and item[0] not in known and not item[1].is_obvious)
         covered = {key: fault.grade for key, fault in new if _is_covered(fault, view, sent, now)}
@@ -322,6 +327,13 @@ def reported_faults(view: IncidentReport) -> dict[str, str]:
     return {key: fault.grade for key, fault in view.faults.items() if view.state == "open" and not fault.is_obvious}
 
 
+def _lockout_keys(view: IncidentReport) -> set[str]:
+    lockouts = [each for fault in view.faults.values() if not fault.is_obvious for each in lockouts_of(fault.facts)]
+    # If the incident's own node is locked out, a peer's lockout explains nothing more, and has its own incident.
+    own = [each for each in lockouts if each.node == view.cause.target]
+    return {f"{each.kind}:{each.node}" for each in own or lockouts}
+
+
 def advice_keys(view: IncidentReport) -> set[str]:
     """Return a key for each piece of advice that often becomes known only after an incident's first notification."""
     if view.state != "open":
@@ -330,7 +342,7 @@ def advice_keys(view: IncidentReport) -> set[str]:
         fault.facts for fault in view.faults.values() if isinstance(fault.facts, LinkFacts) and not fault.is_obvious
     ]
     diagnoses = {f"obstacle:{code}" for facts in links for code in facts.obstacles}
-    diagnoses |= {f"{lockout.kind}:{lockout.node}" for facts in links for lockout in facts.lockouts}
+    diagnoses |= _lockout_keys(view)
     diagnoses |= {f"refused:{each.node}" for facts in links for each in facts.lockouts if each.is_refused}
     diagnoses |= {
         f"unrepaired:{node}" for each in view.faults.values() if not each.is_obvious for node in unrepaired(each.facts)

@@ -27,6 +27,10 @@ _CLEARLY: Final = 3
 _PER_RUN: Final = 6
 # A worsening, or a pause that looks like the end, may send another alert and another recovery.
 _PER_CHANGE: Final = 2
+# Apart from reminders, a cause sends at most this many messages in a day, and `_PER_CHANGE` more for each worsening.
+_PER_DAY: Final = 13
+# After this many alerts in a day, the same worse fault needs no further one while the owner believes that it lasts.
+_NEWS_PER_DAY: Final = 4
 # A fault that has stayed away for longer may begin a new run.
 _REMEMBERED_S: Final = 2 * DAY
 
@@ -119,6 +123,9 @@ def _missed_worsening(story: _Story) -> _Findings:
     """A worse fault or a clearly longer outage gets an alert of its own, whatever the owner has settled."""
     for fault in story.faults:
         kind, lasted_s = FAULTS[fault.kind], story.within_s(fault)
+        repeats = sum(each.kind == fault.kind and fault.start - DAY < each.start < fault.start for each in story.faults)
+        if kind.is_news and repeats >= _NEWS_PER_DAY and story.is_open(fault.start):
+            continue
         if kind.topic == REACH and kind.is_critical and (longest_s := story.longest_before(fault)):
             lasted_s += _CLEARLY * longest_s
         elif not kind.is_news:
@@ -146,6 +153,25 @@ def _flood(story: _Story) -> _Findings:
         yield sent[allowed].at, f"{len(sent)} messages about {len(story.faults)} faults; {allowed} are allowed"
 
 
+def _daily_bound(story: _Story) -> _Findings:
+    """However serious a fault is, it sends few messages in a day unless it becomes a different or a longer one."""
+    sent = [each for each in story.messages if each.what != "lasts"]
+    worsenings = [
+        fault.start
+        for index, fault in enumerate(story.faults)
+        if index
+        and (
+            all(each.kind != fault.kind for each in story.faults[:index])
+            or fault.seconds > 2 * story.longest_before(fault)
+        )
+    ]
+    for message in sent:
+        count = sum(message.at - DAY < each.at <= message.at for each in sent)
+        if count > _PER_DAY + _PER_CHANGE * sum(message.at - DAY < at <= message.at for at in worsenings):
+            yield message.at, f"{count} messages in a day"
+            return
+
+
 def _nagging(story: _Story) -> _Findings:
     """An acknowledgement stops the reminders until the next alert. After a day, a warning gets one reminder a day."""
     acknowledged = [each.start for each in story.scenario.events if each.kind == schedule.ACKNOWLEDGE]
@@ -171,7 +197,13 @@ MISSES: Final[dict[str, Callable[[_Story], _Findings]]] = {
     "missed-recurrence": _missed_recurrence,
     "missed-worsening": _missed_worsening,
 }
-CHECKS: Final = {**MISSES, "flood": _flood, "nagging": _nagging, "false-alarm": _false_alarm}
+CHECKS: Final = {
+    **MISSES,
+    "flood": _flood,
+    "daily-bound": _daily_bound,
+    "nagging": _nagging,
+    "false-alarm": _false_alarm,
+}
 
 
 def faults_by_cause(scenario: Scenario) -> dict[Cause, list[TimedFault]]:

@@ -79,6 +79,9 @@ class _ScheduledFleet(ModelledFleet):
     def wall(self) -> float:
         return _MIDNIGHT - _SETUP_S + self.now
 
+    def is_relayed(self, node: str, peer: str) -> bool:
+        return any(each.kind == "relayed" and {node, peer} == set(each.nodes) for each in self._active)
+
     def _new_agent(self, config: Config, key: bytes) -> ScheduledNode:
         return ScheduledNode(self, config, key)
 

@@ -28,12 +28,19 @@ _KEEPALIVE_S: Final = (9.0, 18.0)
 _IDLE_TASKS: Final = 0.3
 # The program behind each kind of load, and its number of tasks.
 _PROGRAMS: Final = {"overload": ("ffmpeg", 17.0), "backup-job": ("restic", 10.0), "workload": ("prometheus", 8.0)}
+_BUSY_CARD: Final = m.DiskIo(device="mmcblk0", busy=1.0, read_bps=2e7, await_s=0.15)
+_STALLED_CARD: Final = m.DiskIo(device="mmcblk0", busy=1.0, write_bps=800.0, await_s=10.0)
+_STALLED_TASKS: Final = 11
+# The seconds that Tailscale's relay adds to a round trip.
+_DERP_S: Final = 0.07
 _LOAD_AVERAGES_S: Final = (60, 300, 900)
 
 
 class NodeWorld(AgentWorld, Protocol):
     etcd: ModelledEtcd
     retained: dict[str, bytes]
+
+    def is_relayed(self, node: str, peer: str) -> bool: ...
 
 
 class ScheduledNode(ModelledAgent):
@@ -45,6 +52,7 @@ class ScheduledNode(ModelledAgent):
         super().__init__(world, config, key)
         self.timer = SlowingTimer(world, _PERIODS, self._report, phase_s=0.25)
         self.active: Set[str] = frozenset()
+        self.key_expires_at: float | None = None
         self._is_connected = True
         self._boots = self._connections = self._oom_kills = 0
         self._booted_at, self._measured_at = world.now - DAY, world.now
@@ -130,6 +138,22 @@ class ScheduledNode(ModelledAgent):
             message = self._next_report(self._system(), ReportTiming(period_s, period_s - _PERIODS[0], ()))
             self._publish("report", encode(message))
 
+    def _next_report(self, system: m.System, timing: ReportTiming) -> m.Report:
+        message = super()._next_report(system, timing)
+        if self.key_expires_at is None:
+            return message
+        left_s = self.key_expires_at - self._world.now
+        state = "Running" if left_s > 0 else "NeedsLogin"
+        return replace(message, tailscale=m.Tailscale(backend_state=state, key_expires_s=left_s))
+
+    def _describe(self, peer: str, path: str) -> m.Link:
+        link = super()._describe(peer, path)
+        if path != "overlay" or link.rtt_s is None or not self._world.is_relayed(self.name, peer):
+            return link
+        return replace(
+            link, rtt_s=link.rtt_s + _DERP_S, relay=m.Relay.DERP, transport=m.Transport.RELAYED, relayed_by="DERP fra"
+        )
+
     def _etcd(self) -> m.Etcd | None:
         return self._world.etcd.status(self.name, self._world.now)
 
@@ -137,9 +161,11 @@ class ScheduledNode(ModelledAgent):
         now, idle, dips = self._world.now, super()._system(), "voltage-dip" in self.active
         programs = dict(program for kind, program in _PROGRAMS.items() if kind in self.active)
         tasks = (_IDLE_TASKS + sum(programs.values())) * self._random.uniform(0.9, 1.1)
+        is_stalled = "card-stall" in self.active
+        waiting = _STALLED_TASKS * is_stalled
         step_s, self._measured_at = now - self._measured_at, now
         self._loads = [
-            tasks + (load - tasks) * math.exp(-step_s / period_s)
+            tasks + waiting + (load - tasks - waiting) * math.exp(-step_s / period_s)
             for load, period_s in zip(self._loads, _LOAD_AVERAGES_S, strict=True)
         ]
         busy = 1 - math.exp(-tasks / idle.cores)
@@ -147,10 +173,14 @@ class ScheduledNode(ModelledAgent):
             m.Process(name=name, count=1, cpu=0.9 * idle.cores * busy * own / tasks, rss_bytes=2**28)
             for name, own in programs.items()
         )
+        if is_stalled:
+            idle = replace(idle, cpu_iowait=0.8, blocked=_STALLED_TASKS, disk_io=(_STALLED_CARD,))
+        elif "backup-job" in self.active:
+            idle = replace(idle, disk_io=(_BUSY_CARD,))
         return replace(
             idle, load1=self._loads[0], load5=self._loads[1], load15=self._loads[2], runnable=round(tasks),
-            active_mean=tasks, cpu_user=0.85 * busy, cpu_system=0.15 * busy, cpu_idle=1 - busy, busiest=busiest,
-            uptime_s=round(now - self._booted_at), oom_kills=self._oom_kills,
+            active_mean=tasks + waiting, cpu_user=0.85 * busy, cpu_system=0.15 * busy, cpu_idle=1 - busy,
+            busiest=busiest, uptime_s=round(now - self._booted_at), oom_kills=self._oom_kills,
             throttling=m.Throttling(undervoltage=dips, throttled=dips),
             disks=(replace(idle.disks[0], read_only="read-only" in self.active),),
         )  # fmt: skip

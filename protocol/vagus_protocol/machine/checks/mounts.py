@@ -8,18 +8,21 @@ from posixpath import dirname
 from shlex import quote
 from typing import Any, Final, NamedTuple
 
-from vagus_protocol.health import BROKEN, CRASHED, NOT_MOUNTED, mount_point
+from vagus_protocol.durations import duration
+from vagus_protocol.health import BROKEN, CRASHED, DISK_STALLS_WITHIN_S, NOT_MOUNTED, mount_point
 from vagus_protocol.machine.check import (
     ETCD_MEMBER,
     NOT_READY,
     WHILE_REPORTED,
     Check,
+    Timing,
     always,
     never,
     same_subject,
 )
 from vagus_protocol.machine.checks import blind_spots
 from vagus_protocol.machine.checks.services import runs_kubernetes
+from vagus_protocol.machine.disk_stalls import STALLED_S, StallingDisk
 from vagus_protocol.machine.observation import Observation
 from vagus_protocol.messages import DamagedMount, Disk, Unread, UnreadCause, Unwritten, WornDisk
 from vagus_protocol.phrases import count
@@ -277,6 +280,29 @@ CHECKS: Final[tuple[Check[Any], ...]] = (
         ),
         impact="it may soon turn read-only or lose data",
         remedy=lambda _: "back up the data, and move the system to other storage",
+    ),
+    Check(
+        code="stalling-disk",
+        find=lambda seen: ((f"/dev/{name}", disk) for name, disk in seen.trends.disk_stalls.findings.items()),
+        facts=StallingDisk,
+        earlier_s=lambda _seen, _subject, _disk: STALLED_S,
+        is_hidden=lambda seen, _: seen.system is None or not seen.system.disk_io,
+        # The stalls of a dying card come and go, so only hours without one end the fault.
+        timing=Timing(hold_s=0.0, clear_s=DISK_STALLS_WITHIN_S),
+        title="disk {subject} stalls on {node}",
+        recovery="disk {subject} on {node} has stopped stalling",
+        detail=lambda disk: (
+            "it is busy, but completes no requests"
+            if disk.await_s is None
+            else f"a request takes {duration(disk.await_s)}, although it moves little data"
+        ),
+        impact="programs freeze while it stalls, and it may be failing",
+        remedy=lambda _: (
+            "back up the data, and look for disk errors with `sudo dmesg`. Replace an SD card, or check a USB disk's "
+            "cable and power"
+        ),
+        can_be_harmless=True,
+        explains=dict.fromkeys(("io-stall", "slow-etcd-disk"), always),
     ),
     Check(
         code="unresponsive-device",

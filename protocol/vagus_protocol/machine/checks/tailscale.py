@@ -1,22 +1,31 @@
 """The checks for faults of Tailscale that vagus' own addresses, routes, rules and names would hide.
 
-On a frugal node, no link shows that Tailscale has stopped, so that is a check too.
+On a frugal node, no link shows that Tailscale has stopped, so that is a check too. So is a key that is about to
+expire.
 """
 
 from __future__ import annotations
 
+import math
 from collections.abc import Iterator
 from typing import Any, Final, NamedTuple
 
 from vagus_protocol import tailscale_gaps
+from vagus_protocol.durations import seconds
+from vagus_protocol.labels import node_labels
 from vagus_protocol.machine.check import Check, Timing, always
 from vagus_protocol.machine.checks.services import FailedUnit
 from vagus_protocol.machine.observation import Observation
 from vagus_protocol.messages import Report
+from vagus_protocol.phrases import join_limited
 from vagus_protocol.units import TAILSCALED
 
 BROKEN_TAILSCALE: Final = "broken-tailscale"
 TAILSCALE_ROUTING: Final = "tailscale-routing"
+_KEY: Final = "tailscale-key"
+_KEY_CODES: Final = ("expiring-tailscale-key", "due-tailscale-key")
+# The first and the last warning come this many seconds before a key expires.
+_KEY_NOTICE_S, _KEY_DUE_S = 14 * 86_400.0, 2 * 86_400.0
 
 
 class BrokenTailscale(NamedTuple):
@@ -31,6 +40,41 @@ class StoppedTailscale(NamedTuple):
     """`state` is Tailscale's own name for its state, or "" if tailscaled does not answer."""
 
     state: str
+
+
+class ExpiringKey(NamedTuple):
+    """`left_s` is rounded to hours. `others` are the nodes whose keys expire in the same week."""
+
+    left_s: float
+    others: tuple[str, ...]
+
+
+def _expiring_key(seen: Observation) -> list[tuple[str, ExpiringKey]]:
+    """Once a key has expired, its dead links report that. A warning that is already open stays until the next login."""
+    if _is_key_unknown(seen, _KEY):
+        return []
+    left_s = seen.report.tailscale.key_expires_s if seen.report.tailscale is not None else None
+    keys, has_warning = seen.witnesses.key_expiries, any(seen.is_open(code, _KEY) for code in _KEY_CODES)
+    # A node that ignores its key leaves it to the others to warn of theirs.
+    is_shared = left_s is not None and not seen.rules.ignores(_KEY, _KEY_CODES)
+    keys.note(seen.node, left_s if is_shared else None, seen.now, has_warning=has_warning)
+    if left_s is None or left_s >= _KEY_NOTICE_S or keys.is_covered(seen.node, seen.now):
+        return []
+    if left_s <= 0 and not has_warning:
+        return []
+    return [(_KEY, ExpiringKey(math.ceil(max(left_s, 0.0) / 3600) * 3600.0, keys.named_with(seen.node, seen.now)))]
+
+
+def _is_key_unknown(seen: Observation, _subject: str) -> bool:
+    status = seen.report.tailscale
+    return status is not None and status.backend_state != "Running" and status.key_expires_s is None
+
+
+def _describe_key(key: ExpiringKey) -> str:
+    others = f". The keys of {join_limited(node_labels(key.others))} expire in the same week"
+    if len(key.others) == 1:
+        others = f". The key of {node_labels(key.others)[0]} expires in the same week"
+    return (f"it expires in {seconds(key.left_s)}" if key.left_s else "it has expired") + others * bool(key.others)
 
 
 def _stopped(seen: Observation) -> Iterator[tuple[str, StoppedTailscale]]:
@@ -58,7 +102,37 @@ def _no_magic_dns(seen: Observation) -> Iterator[tuple[str, NoMagicDns]]:
         yield "magicdns", NoMagicDns()
 
 
+_KEY_COLUMNS: Final[dict[str, Any]] = {
+    "facts": ExpiringKey,
+    "fixed_subject": _KEY,
+    "is_hidden": _is_key_unknown,
+    # An owner who renews the keys one by one gets this long before the next node takes over the warning.
+    "timing": Timing(hold_s=900.0),
+    "recovery": "the Tailscale key of {node} no longer expires soon",
+    "detail": _describe_key,
+    "impact": "a node with an expired key drops out of Tailscale",
+    "remedy": lambda _: (
+        'Choose "Disable key expiry" for each of your nodes in Tailscale\'s admin console, or log in again on each '
+        "with `sudo tailscale up --force-reauth`"
+    ),
+    "is_remedy_local": False,
+    "has_reminders": False,
+}
+
 CHECKS: Final[tuple[Check[Any], ...]] = (
+    Check(
+        **_KEY_COLUMNS,
+        code="due-tailscale-key",
+        find=lambda seen: [each for each in _expiring_key(seen) if each[1].left_s <= _KEY_DUE_S],
+        stage_of="expiring-tailscale-key",
+        title="the Tailscale key of {node} must be renewed now",
+    ),
+    Check(
+        **_KEY_COLUMNS,
+        code="expiring-tailscale-key",
+        find=lambda seen: [each for each in _expiring_key(seen) if each[1].left_s > _KEY_DUE_S],
+        title="the Tailscale key of {node} expires soon",
+    ),
     Check(
         code=BROKEN_TAILSCALE,
         find=lambda seen: [(TAILSCALE_ROUTING, BrokenTailscale(gaps))] if (gaps := current_gaps(seen.report)) else [],

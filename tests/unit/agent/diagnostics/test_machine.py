@@ -79,8 +79,10 @@ def output(facts: MachineFacts, *failover: Finding, config: Config = CONFIG) -> 
 NOT_SHOWN = {
     "BrokenTailscale": "the doctor's checks of Tailscale report it, under the same code",
     "BusyCpu": "it is a fault only in comparison with the node's history",
+    "ExpiringKey": "the doctor's checks of Tailscale report it",
     "NearEviction": "this sample's kubelet is known only from the cluster's Nodes",
     "SlowEtcdDisk": "it takes a history of the disk",
+    "StallingDisk": "it takes a history of the disk",
     "Stalled": "only the reports of several nodes show which end delays the packets",
     "UnreadCertificates": "they are often unread for the first minutes of k3s",
     "WrongClock": "it takes the clocks of other nodes",

@@ -14,6 +14,7 @@ from msgspec import structs
 import wording
 from vagus_agent.config import Config, MqttConfig, PathConfig, Peer, ProbeConfig, TailscaleConfig
 from vagus_agent.diagnostics.checks.table import find_for_link
+from vagus_agent.diagnostics.checks.tailscale import key_expiry_note
 from vagus_agent.diagnostics.checks.wireguard import check_allowed_ips
 from vagus_agent.diagnostics.facts import to_tunnel_state
 from vagus_agent.diagnostics.model import AgentStatus, DeviceState, HostFacts, RouteLookup, TunnelPeer, TunnelState
@@ -249,13 +250,6 @@ HEALTHY_TAILSCALE = TailscaleSelf(
             "ignores the routes to other nodes' service addresses",
             "tailscale set --accept-routes",
         ),
-        ({"key_left_s": 13.9 * DAY_S}, "tailscale-key-expires", "Tailscale's key expires in 13 days", "--force-reauth"),
-        (
-            {"key_left_s": 0.9 * DAY_S},
-            "tailscale-key-expires",
-            "Tailscale's key expires in less than a day",
-            "disable key expiry",
-        ),
     ],
 )
 def test_tailscale_problem_is_reported_only_for_the_overlay(
@@ -268,6 +262,15 @@ def test_tailscale_problem_is_reported_only_for_the_overlay(
     assert expected_text in obstacle.text
     assert remedy in obstacle.remedy
     assert find_for_link(config, TOKYO, BACKUP, facts) == []
+
+
+@pytest.mark.parametrize(("days", "when"), [(15, None), (13.9, "in 13 days"), (0.9, "in less than a day")])
+def test_key_that_expires_soon_is_a_note_for_the_doctor_and_no_obstacle(days: float, when: str | None) -> None:
+    facts = healthy_facts(CONFIG, tailscale=replace(HEALTHY_TAILSCALE, key_left_s=days * DAY_S))
+    config = structs.replace(CONFIG, tailscale=TailscaleConfig())
+    note = key_expiry_note(config, OVERLAY, facts)
+    assert (note and note.text) == (when and f"Tailscale's key expires {when}")
+    assert find_for_link(config, TOKYO, OVERLAY, facts) == []
 
 
 def test_no_problem_is_reported_for_a_correctly_configured_tailscale() -> None:
@@ -645,7 +648,7 @@ def test_at_most_50_links_are_diagnosed_at_a_time() -> None:
 def test_problem_is_cleared_when_a_probe_reply_shows_that_it_is_gone(
     state: LinkState, replied: bool, was_dead: bool, remaining: int
 ) -> None:
-    codes = ("tailscale-key-expires", "allowed-ips", "interface-missing", "endpoint-silent")
+    codes = ("shared-path", "allowed-ips", "interface-missing", "endpoint-silent")
     earlier = [Obstacle(code, "", "", "") for code in codes]
     assert still_applicable(earlier, state, replied=replied, was_dead=was_dead) == earlier[:remaining]
 

@@ -40,9 +40,8 @@ def kinds(sent: list[Notification]) -> list[str]:
         (THRASHING | {"busiest": (Process(name="kswapd0", count=1, cpu=0.7, rss_bytes=0),)}, "memory"),
         (THRASHING | {"memory_available_bytes": 30 << 20}, "memory"),
         ({"psi_memory": Pressure(some=0.8, full=0.6)}, "memory"),
-        (card(), "mmcblk0"),
     ],
-    ids=["thrashing", "thrashing with low memory", "memory pressure", "hanging disk"],
+    ids=["thrashing", "thrashing with low memory", "memory pressure"],
 )
 def test_stuck_machine_is_one_incident_until_it_recovers(fields: dict[str, Any], cause: str, tasks: int) -> None:
     harness = fleet()
@@ -55,6 +54,28 @@ def test_stuck_machine_is_one_incident_until_it_recovers(fields: dict[str, Any],
     assert "over" not in kinds(sent)
     assert {each.incident for each in sent if each.what != "summary"} == {sent[0].incident}
     assert kinds(harness.live(1200)) == ["over"]
+
+
+@pytest.mark.parametrize("tasks", [2, 11])
+@pytest.mark.parametrize("fields", [card(), card(write_bps=2e4, await_s=2.0), card(write_bps=4e5, await_s=12.0)])
+def test_card_that_keeps_stalling_is_one_incident_across_a_restart(fields: dict[str, Any], tasks: int) -> None:
+    harness, idle = fleet(), on_a(disk_io=(DiskIo(device="mmcblk0", busy=0.01),))
+    sent = harness.live(180, waiting(tasks, fields))
+    assert [each.title for each in sent] == ["[test] warning: disk /dev/mmcblk0 stalls on a"]
+    harness.restart()
+    for _ in range(3):
+        sent += harness.live(1500, idle) + harness.live(180, waiting(tasks, fields))
+    assert [kind for kind in kinds(sent) if kind != "summary"] == ["began"]
+    assert kinds(harness.live(2.1 * HOUR, idle)) == ["over"]
+
+
+def test_backup_that_pauses_while_its_disk_catches_up_is_silent() -> None:
+    harness = fleet()
+    harness.step_s = 10
+    for _ in range(12):
+        assert (
+            harness.live(40, waiting(3, card())) + harness.live(60, waiting(3, card(write_bps=3e7, await_s=1.0))) == []
+        )
 
 
 def test_stall_is_notified_beside_an_older_fault_and_blocks_no_upgrade() -> None:

@@ -173,7 +173,9 @@ class LinkStatus(Struct, frozen=True, gc=False, kw_only=True):
 
     @property
     def has_obstacle(self) -> bool:
-        return any(end is not None and end.link.obstacle for end in self.ends)
+        """Agents of release 0.9 also list a key that expires soon, which is a fault of their node."""
+        links = (end.link for end in self.ends if end is not None)
+        return any(link.obstacle and link.obstacles != ("tailscale-key-expires",) for link in links)
 
     @property
     def is_failing(self) -> bool:

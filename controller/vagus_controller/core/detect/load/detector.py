@@ -48,6 +48,7 @@ from vagus_controller.core.fleet.node import NodeState
 from vagus_controller.models.records import Severity
 from vagus_protocol.json_text import from_json
 from vagus_protocol.load import MIN_CORES
+from vagus_protocol.machine.disk_stalls import stalled_disks
 from vagus_protocol.messages import Report, System
 
 # Upper limit for a load sample, in tasks per core. The limit prevents overflows when a report contains absurd values.
@@ -513,7 +514,8 @@ class LoadDetector:
             and causes.is_benign(report, system, _context(series, system, now), self._election_s(report))
         )
         queued *= benign
-        if can_excuse and series.stalls and not causes.does_harm(report, self._election_s(report)):
+        is_stalled = bool(series.stalls or stalled_disks(system))
+        if can_excuse and is_stalled and not causes.does_harm(report, self._election_s(report)):
             queued = max(queued, _stalled_tasks(series, system, tasks))
         excused, builds = boot_allowance + _level(queued, system), benign and system.cores > _PI_CORES
         return surge.update(settings, level, step, now, excused=excused, builds=builds, holds=series.is_held)
@@ -563,6 +565,7 @@ class LoadDetector:
             )
         facts = (StolenLoad if is_stolen else LoadFacts)(
             brief=text.describe(found[0]),
+            remedy=text.check_disk(node, stalled_disks(system) if found[0].kind == "io" else ()),
             load=level * system.cores,
             kinds=tuple(cause.kind for cause in found),
             takers=() if is_thrashing else culprits or series.culprits,
@@ -597,7 +600,7 @@ def _stalled_tasks(series: _NodeLoad, system: System, tasks: float) -> float:
     confirmed = {kind for kind, each in series.stalls.items() if each.is_confirmed}
     if "steal" in confirmed:
         return tasks
-    return max(tasks - (system.runnable or 0), 0.0) if confirmed else 0.0
+    return max(tasks - (system.runnable or 0), 0.0) if confirmed or stalled_disks(system) else 0.0
 
 
 def _active_tasks(system: System) -> float:

@@ -3,7 +3,8 @@
 Such a stall needs only a few tasks, so it does not always cause a load spike. It is never a node's usual load.
 
 Backups and package upgrades wait for the disk too. So each report says how long its kind of waiting may last, and adds
-that fraction to the evidence. A disk that moves data quickly may be waited for much longer than one that hangs.
+that fraction to the evidence. A disk that moves data quickly may be waited for much longer than a slow one. A disk
+that gets next to nothing done has a check of its own.
 """
 
 from __future__ import annotations
@@ -13,19 +14,17 @@ from typing import Final, Literal
 
 from vagus_controller.core.detect.load.facts import SpikeKind
 from vagus_protocol.health import is_losing_cpu, is_thrashing, is_waiting_for_disk
+from vagus_protocol.machine.disk_stalls import stalled_disks
 from vagus_protocol.messages import DiskIo, System
 
 StallKind = Literal["memory", "io", "steal"]
 
-# A disk hangs if it is busy for this share of the time, and a request takes this many seconds.
-_BUSY_SHARE, _HANGING_AWAIT_S = 0.9, 10.0
 # A disk that moves this many bytes per second is doing a job, such as a backup.
 _WORKING_BPS: Final = 1e6
 # A virtual machine is starved if its host takes this share of the CPU time.
 _STARVED_SHARE: Final = 0.75
 # How many seconds each kind of waiting may last.
 _THRASHING_S: Final = 1200.0
-_HANGING_DISK_S: Final = 1200.0
 _SLOW_DISK_S: Final = 3 * 3600.0
 _WORKING_DISK_S: Final = 12 * 3600.0
 _STARVED_S: Final = 3600.0
@@ -43,15 +42,10 @@ def _memory_limit_s(system: System) -> float | None:
 
 
 def _disk_limit_s(system: System) -> float | None:
-    if not is_waiting_for_disk(system):
+    if not is_waiting_for_disk(system) or stalled_disks(system):
         return None
-    if (disk := busiest_disk(system)) is None:
-        return _SLOW_DISK_S
-    if disk.read_bps + disk.write_bps >= _WORKING_BPS:
-        return _WORKING_DISK_S
-    # A busy disk without a latency has completed no request.
-    hangs = (disk.busy or 0.0) >= _BUSY_SHARE and (disk.await_s is None or disk.await_s >= _HANGING_AWAIT_S)
-    return _HANGING_DISK_S if hangs else _SLOW_DISK_S
+    disk = busiest_disk(system)
+    return _WORKING_DISK_S if disk is not None and disk.read_bps + disk.write_bps >= _WORKING_BPS else _SLOW_DISK_S
 
 
 def _steal_limit_s(system: System) -> float | None:

@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from typing import Final
 
 from vagus_controller.core.detect.load.facts import SpikeCause
 from vagus_controller.models.labels import node_label
 from vagus_controller.models.phrases import count, join_and, limit_lines, path_label
 from vagus_protocol.durations import duration
-from vagus_protocol.messages import Link, Relay, System
+from vagus_protocol.messages import DiskIo, Link, Relay, System
 
 UNKNOWN: Final = {"stopped": "its agent was stopped", "no-figures": "its reports contain no system metrics"}
 
@@ -58,6 +58,13 @@ def describe(cause: SpikeCause) -> str:
             return "CPU use by " + join_and(f"{name} ({cores:.1f} cores)" for name, cores in shares)
         case "cpu":
             return "CPU use by processes that vagus does not monitor" if value else "heavy CPU use"
+
+
+def check_disk(node: str, stalled: Sequence[DiskIo]) -> str:
+    """Return advice for a spike whose tasks wait for a stalled disk, or "" if no disk is stalled."""
+    if not stalled:
+        return ""
+    return f"run `sudo dmesg` on {node_label(node)}, because disk {stalled[0].device} stalls and may be failing"
 
 
 def evidence(system: System, impaired: Iterable[Link]) -> tuple[str, ...]:

@@ -55,6 +55,7 @@ SUBJECT_LABELS: Final = {
     "stalls": "network stalling",
     "systemd": "the state of systemd",
     "tailscale": "Tailscale's coordination server",
+    "tailscale-key": "the Tailscale key",
     "tailscale-routing": "Tailscale's routing",
     "temperature": "CPU temperature",
     **{sensor.name: _in_sentence(sensor.title) for sensor in SENSORS},

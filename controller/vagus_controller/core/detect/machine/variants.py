@@ -70,6 +70,7 @@ MILDER_STAGES: Final = {
     "full-disk": ("disk-full-soon", "disk-above-threshold", "low-disk-space"),
     "disk-full-soon": ("low-disk-space",),
     "expired-certificate": ("expiring-certificate",),
+    "due-tailscale-key": ("expiring-tailscale-key",),
     "no-inodes": ("low-inodes",),
     "few-spare-blocks": ("worn-disk",),
     "several-disks-lost": ("degraded-raid",),

@@ -160,23 +160,25 @@ def test_etcd_outage_is_blamed_on_an_expired_certificate_that_agents_can_no_long
     assert "has expired" in harness.collect_notifications(180)[-1]
 
 
-@pytest.mark.parametrize(
-    ("state", "code", "cause"),
-    [
-        ("up", "tailscale-key-expires", "Tailscale's key expires in 3 days"),
-        ("down", "tailscale-key-expired", "Tailscale's key has expired"),
-    ],
-)
-def test_notification_names_expiring_or_expired_tailscale_key(state: str, code: str, cause: str) -> None:
-    harness = PagingHarness()
-    if state == "down":
-        harness.cut("overlay", "a--b", "a--c")
+def report_key_obstacle(harness: PagingHarness, code: str, cause: str) -> None:
     obstacle = {"obstacle": f"{cause}: tailscale up --force-reauth", "obstacles": (code,)}
     links = (replace(link, **obstacle) if link.path == "overlay" else link for link in harness.links("a"))
     harness.extra["a"] = {"links": tuple(links)}
+
+
+def test_notification_names_an_expired_tailscale_key() -> None:
+    harness = PagingHarness()
+    harness.cut("overlay", "a--b", "a--c")
+    report_key_obstacle(harness, "tailscale-key-expired", "Tailscale's key has expired")
     first = harness.collect_notifications(60)[0]
-    assert cause in first
+    assert "Tailscale's key has expired" in first
     assert "--force-reauth" in first
+
+
+def test_key_that_expires_soon_impairs_no_link() -> None:
+    harness = PagingHarness()
+    report_key_obstacle(harness, "tailscale-key-expires", "Tailscale's key expires in 3 days")
+    assert harness.collect_notifications(120) == []
 
 
 @pytest.mark.parametrize(

@@ -9,6 +9,7 @@ from msgspec.structs import asdict, replace
 
 from unit.controller.core.health_harness import HEALTHY_UNITS, Fault, HealthHarness, cluster, disk
 from vagus_controller.config import HealthRule, Threshold
+from vagus_controller.core.detect.load.stall import Stall
 from vagus_lab.offline import messages as build
 from vagus_protocol.checks import revision
 from vagus_protocol.machine.observation import ClaimRefusal
@@ -97,6 +98,11 @@ def _raid(device: str, **fields: Any) -> dict[str, Any]:
     return {"degraded_raids": (DegradedRaid(device=device, disks=2, **fields),)}
 
 
+def _wait_for_hours(harness: HealthHarness) -> None:
+    """Skip most of the three hours for which a machine may wait for a slow disk."""
+    harness.engine.load._series["a"].stalls["io"] = Stall(evidence=0.9)
+
+
 def _require(unit: str) -> Callable[[HealthHarness], None]:
     return lambda harness: harness.set_rules(
         *harness.config.health, HealthRule(scope="node", target="a", name=unit, action="require")
@@ -168,7 +174,16 @@ SAMPLES = (
     Sample("out-of-memory", "OutOfMemory", "oom", lambda elapsed_s: {"oom_kills": 1 + int(elapsed_s // 60)}),
     Sample("low-memory", "LowMemory", "memory", {"memory_available_bytes": 80 << 20}),
     Sample("io-stall", "Thrashing", "io", {"psi_memory": Pressure(some=0.8, full=0.6)}),
-    Sample("io-stall", "SlowDisk", "io", {"cpu_iowait": 0.7, "disk_io": (DiskIo(device="sda", busy=1.0),)}),
+    Sample(
+        *("io-stall", "SlowDisk", "io"),
+        {"cpu_iowait": 0.7, "disk_io": (DiskIo(device="sda", busy=1.0, await_s=0.1),)},
+        prepare=_wait_for_hours,
+    ),
+    Sample(
+        *("stalling-disk", "StallingDisk", "/dev/sda"),
+        {"cpu_iowait": 0.7, "disk_io": (DiskIo(device="sda", busy=1.0),)},
+        healthy={"disk_io": (DiskIo(device="sda", busy=0.0),)},
+    ),
     Sample("undervoltage", "Undervoltage", "power", {"throttling": Throttling(undervoltage=True)}),
     Sample(
         *("thermal-throttling", "Throttled", "temperature"),
@@ -199,6 +214,13 @@ SAMPLES = (
         *("stopped-tailscale", "StoppedTailscale", "tailscale-state"),
         {"tailscale": Tailscale(backend_state="NeedsLogin")},
         prepare=_make_frugal,
+    ),
+    Sample(
+        *("expiring-tailscale-key", "ExpiringKey", "tailscale-key"),
+        {"tailscale": replace(_RUNNING, key_expires_s=13 * 86_400.0)},
+    ),
+    Sample(
+        "due-tailscale-key", "ExpiringKey", "tailscale-key", {"tailscale": replace(_RUNNING, key_expires_s=86_400.0)}
     ),
     Sample("magicdns-failure", "NoMagicDns", "magicdns", {"tailscale": replace(_RUNNING, names_fail=True)}),
     Sample("dns-failure", "DnsFailure", "dns", {"dns": False}),

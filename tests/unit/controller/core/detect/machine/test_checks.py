@@ -53,6 +53,9 @@ EXCLUSIVE = (
     {"dns-failure-DnsFailure", "magicdns-failure-NoMagicDns"},
     {"failed-workload-StoppedWorkload", "blind-spot-OldAgent"},
     {"io-stall-Thrashing", "io-stall-SlowDisk"},
+    {"stalling-disk-StallingDisk", "io-stall-SlowDisk"},
+    {"stalling-disk-StallingDisk", "slow-etcd-disk-SlowEtcdDisk"},
+    {"expiring-tailscale-key-ExpiringKey", "due-tailscale-key-ExpiringKey"},
     # Together, these two are thrashing.
     {"low-memory-LowMemory", "io-stall-SlowDisk"},
     {"thermal-throttling-Throttled", "high-temperature-HighReading"},
@@ -143,7 +146,8 @@ def test_fault_stays_open_without_readings_and_ends_with_healthy_ones(sample: Sa
     harness = settled_fleet()
     sent, _ = start(harness, sample)
     assert "over" not in {each.what for each in harness.live(600, on_a(system=None))}
-    assert ("over", sent.incident) in [(each.what, each.incident) for each in harness.live(900, on_a(**sample.healthy))]
+    later = harness.live(900 + row(sample).timing.clear_s, on_a(**sample.healthy))
+    assert ("over", sent.incident) in [(each.what, each.incident) for each in later]
 
 
 @pytest.mark.slow
