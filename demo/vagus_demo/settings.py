@@ -79,8 +79,15 @@ password_file = {_toml_string(directory / "password")}
 url = {_toml_string(f"sqlite:///{directory}/vagus.db")}
 
 # All nodes run on this machine, and each would report the same full disk or failed service.
+# These patterns match every subject but the checks, whose subjects begin with "check:".
 [[health]]
-name = "*"
+name = "[!c]*"
+
+[[health]]
+name = "c[!h]*"
+
+[[health]]
+name = "ch[!e]*"
 
 [failover]
 failback_hold_s = {FAILBACK_HOLD_S}

@@ -47,6 +47,13 @@ def test_full_disk_is_red_and_can_be_ignored_until_the_rule_is_removed(page: Pag
     assert site.settings.config.health == ()
 
 
+def test_rule_about_a_check_shows_its_name(page: Page, site: SiteHarness) -> None:
+    publish(site, ignored=("check:one 12",), coverage={"check:one 12": coverage("check:one 12")})
+    site.open(page, f"/nodes/{OSAKA}")
+    expect(page.get_by_role("button", name="Stop ignoring: the check “one 12”")).to_be_visible()
+    expect(page.get_by_text('Every fault of the check "one 12"')).to_be_visible()
+
+
 def test_rule_of_the_fleet_is_removed_only_after_a_confirmation(page: Page, site: SiteHarness) -> None:
     publish(site, ignored=("cpu",), coverage={"cpu": coverage("cpu")})
     site.open(page, f"/nodes/{OSAKA}")

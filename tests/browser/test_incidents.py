@@ -90,6 +90,15 @@ def test_incident_page_shows_how_many_packets_the_copies_carried(page: Page, sit
     expect(page.locator("#standing")).to_contain_text("Copies carried 46 packets that would have been lost.")
 
 
+def test_incident_says_that_its_notification_failed_until_it_is_delivered(page: Page, site: SiteHarness) -> None:
+    working = site.operator.channel_views[0]
+    site.operator.channel_views = (replace(working, failure="connection refused", undelivered=(12,)),)
+    site.open(page, "/incidents/12")
+    expect(page.locator("#standing")).to_contain_text(f'channel "{working.name}" failed: connection refused.')
+    site.operator.channel_views = (working,)
+    expect(page.locator("#standing")).not_to_contain_text("connection refused")
+
+
 def test_search_ignores_case_and_lists_only_what_matches(page: Page, site: SiteHarness) -> None:
     spike = past_spike_incident()
     site.operator.incident_views = [spike, replace(spike, id=3, subject="", troubles=(), troubles_total=0)]

@@ -6,7 +6,7 @@ import re
 from collections.abc import Iterator
 from pathlib import Path
 
-import httpx
+import httpx2
 import pytest
 from msgspec import UNSET
 from msgspec.structs import replace
@@ -152,7 +152,7 @@ def test_notification_channel_can_be_added_tested_edited_and_removed(
 
 def as_colleague(site: SiteHarness, method: str, path: str, **body: object) -> None:
     headers = {"Authorization": f"Bearer {TOKEN}"}
-    httpx.request(method, f"{site.url}/api/v1{path}", json=body, headers=headers, trust_env=False).raise_for_status()
+    httpx2.request(method, f"{site.url}/api/v1{path}", json=body, headers=headers, trust_env=False).raise_for_status()
 
 
 def test_channel_form_shows_what_is_saved_and_saves_only_changes(

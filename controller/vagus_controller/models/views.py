@@ -476,6 +476,8 @@ class ChannelView(View, frozen=True, kw_only=True):
     last_failed_at: float | None
     failure: str
     quiet_hours: tuple[str, ...] = ()
+    # While the channel fails, the incidents whose notifications it has not delivered.
+    undelivered: tuple[int, ...] = ()
     quiet_severities: tuple[str, ...] = ()
     recovery: bool = True
     in_file: bool = False

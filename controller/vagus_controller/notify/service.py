@@ -8,6 +8,8 @@ from collections.abc import Callable
 from time import monotonic
 from typing import Final
 
+from msgspec.structs import replace
+
 from vagus_controller.config import NotifyConfig
 from vagus_controller.core.notifications.manager import IncidentManager
 from vagus_controller.core.notifications.notification import Notification
@@ -48,7 +50,14 @@ class NotificationService:
 
     def channels(self) -> tuple[ChannelView, ...]:
         wall = self._clock()
-        return self.dispatcher.views(lambda name: self._incidents.policy.active_quiet_hours(name, wall))
+        views = self.dispatcher.views(lambda name: self._incidents.policy.active_quiet_hours(name, wall))
+        return tuple(
+            replace(view, undelivered=self._undelivered(view.name)) if view.failure else view for view in views
+        )
+
+    def _undelivered(self, channel: str) -> tuple[int, ...]:
+        queued = (each for each in self.dispatcher.unsent() if each.channel == channel)
+        return tuple(sorted({number for each in queued for number in (each.incident, *each.other_incidents)} - {0}))
 
     async def test(self, channel: str, who: str) -> NotificationTest:
         """Send a test notification and return the result. Raise `KeyError` for an unknown channel."""

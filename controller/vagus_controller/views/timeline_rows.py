@@ -16,12 +16,15 @@ from vagus_controller.core.detect.link.text import CONDITIONS
 from vagus_controller.core.detect.liveness.facts import LivenessState
 from vagus_controller.core.detect.machine.fault import IGNORED
 from vagus_controller.core.detect.machine.label_text import SUBJECT_LABELS
+from vagus_controller.core.detect.machine.text import subject_label
+from vagus_controller.core.detect.machine.variants import parse_rule
 from vagus_controller.models.history import DecisionView, EventView
 from vagus_controller.models.phrases import path_name, sentence
 from vagus_controller.models.records import LedgerEntry, Severity
 from vagus_controller.models.row_facts import EventFacts, SettingsFacts
 from vagus_controller.models.views import EventEntry, TimelineEntry
 from vagus_controller.views import legacy_rows
+from vagus_protocol.machine.check_names import CHECK_PREFIX
 from vagus_protocol.messages import EventDetails
 from vagus_protocol.metrics import LIMITS, SENSORS
 
@@ -141,7 +144,10 @@ def settings_change(text: str, facts: SettingsFacts | None = None) -> str:
 
 
 def _subject(name: str) -> str:
-    return SUBJECT_LABELS.get(name, f"`{name}`")
+    variant, subject = parse_rule(name)
+    if variant and subject.startswith(CHECK_PREFIX):
+        return f'the fault "{variant}" of {subject_label(subject)}'
+    return subject_label(name) or f"`{name}`"
 
 
 def _threshold(key: str, value: float | None) -> str:

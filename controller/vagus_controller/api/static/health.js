@@ -20,13 +20,19 @@ const BUTTONS = {
   unrequire: ['Stop requiring', 'reset', 'is no longer required'],
 };
 
+/** Name a check by its name, without the rule's prefix or the tag of its ID. @param {string} subject */
+const checkLabel = (subject) => subject.replace(/^(?:[a-z-]+:)?check:(.*?)(?:~(?:[0-9a-f]{8}|file))?$/, 'the check “$1”');
+
+/** @param {string} name a rule's name */
+const subjectLabel = (name) => (Object.hasOwn(SUBJECTS, name) ? SUBJECTS[name] : checkLabel(name));
+
 /**
  * @param {string} kind a key of `BUTTONS` @param {string} node @param {string} name the rule's name
  * @param {{subject?: string, title?: string}} fault the fault that the button stands beside, if any
  */
 export function ruleButton(kind, node, name, { subject = name, title } = {}) {
   const [label] = BUTTONS[kind];
-  return h('button.small', { type: 'button', 'data-rule': kind, 'data-node': node, 'data-name': name, 'data-title': title, 'data-command': true, 'aria-label': `${label}: ${subject}` }, label);
+  return h('button.small', { type: 'button', 'data-rule': kind, 'data-node': node, 'data-name': name, 'data-title': title, 'data-command': true, 'aria-label': `${label}: ${checkLabel(subject)}` }, label);
 }
 
 /**
@@ -109,7 +115,7 @@ export async function onRuleClick(event) {
 /** @param {string} kind a key of `BUTTONS` @param {string} node @param {string} name @param {string} [title] the fault's title */
 async function changeRule(kind, node, name, title) {
   const [label, action, result] = BUTTONS[kind];
-  const subject = Object.hasOwn(SUBJECTS, name) ? SUBJECTS[name] : name;
+  const subject = subjectLabel(name);
   const undo = kind === 'ignore' ? () => changeRule('unignore', node, name, title) : undefined;
   const apply = async (/** @type {{scope: string, target: string}} */ { scope, target }) => {
     await api.setHealthRule({ scope, target, name, action });

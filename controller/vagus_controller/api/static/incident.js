@@ -25,6 +25,7 @@ const SAME_MOVE_S = 20;
 const CLOCK_SLACK_S = 2;
 const CAUSES_SHOWN = 3;
 const DAY_S = 86400;
+const DELIVERIES_EVERY_MS = 5000;
 
 const place = (id) => document.getElementById(id);
 const id = Number(location.pathname.split('/')[2]);
@@ -33,6 +34,8 @@ const chart = new CauseChart(place('cause-chart'));
 let incident = null;
 let heard = 0;
 let trouble = '';
+// The channels that have failed to deliver this incident's notification.
+let failing = [];
 
 function take(found) {
   incident = found;
@@ -49,6 +52,16 @@ async function load() {
     drawSoon();
   }
 }
+
+async function loadDeliveries() {
+  if (document.hidden) return;
+  // The page's banner reports a controller that does not answer.
+  failing = (await api.channels().catch(() => failing)).filter(({ undelivered }) => undelivered.includes(id));
+  drawSoon();
+}
+
+// Deliveries are not in the event stream.
+setInterval(loadDeliveries, DELIVERIES_EVERY_MS);
 
 listen('incident', (found) => {
   if (found.id === id) take(found);
@@ -99,6 +112,7 @@ function standingBody(fleet) {
     open && whatIsNext(pairs, faults),
     ...(incident.doubts ?? []).map((doubt) => h('p', {}, withAdvice(closed(`vagus cannot tell ${doubt}`)))),
     open && muteList(mutesOf(fleet, incidentTargets(incident, fleet))),
+    ...failing.map(({ name, failure }) => h('p.text-critical', {}, withCode(`The notification to the channel "${name}" failed: ${closed(failure)} vagus keeps retrying. `), h('a', { href: '/settings' }, 'Fix the channel'))),
     ...(incident.not_notified ?? []).map((reason) => h('p.muted', {}, withAdvice(reason))),
     incident.acknowledged_by && h('p', {}, h('strong', {}, `${incident.acknowledged_by} ${open ? 'is' : 'was'} on it`), incident.acknowledged_at ? [' since ', when(incident.acknowledged_at)] : '', '.'),
     incident.resolution && labelled('Resolved', closed(sentence(incident.resolution))),
@@ -277,7 +291,7 @@ onSubmit(place('note-form'), async () => {
 
 place('number').after(copyButton(location.href, 'Copy the link'));
 
-page({ draw, opened: load, title: () => (incident ? `#${id} ${incident.title}` : `#${id}`) });
+page({ draw, opened: () => Promise.all([load(), loadDeliveries()]), title: () => (incident ? `#${id} ${incident.title}` : `#${id}`) });
 
 // The stored explanation gives the start in UTC, for notifications. Show it in the viewer's zone, like all other times.
 function inLocalTime({ why, at }) {

@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+from functools import partial
 from pathlib import Path
+
+import httpx2
 
 import wording
 from contract.controller_process import TOKEN, ControllerProcess, CtlController
@@ -10,6 +13,8 @@ from contract.vagusctl import vagusctl
 from contract.webhook_receiver import SECRET, WebhookReceiver
 from vagus_lab.mosquitto import Mosquitto
 from vagus_lab.polling import until
+
+BEARER = {"Authorization": f"Bearer {TOKEN}"}
 
 
 def test_undelivered_notification_survives_controller_crashes(webhook: WebhookReceiver, tmp_path: Path) -> None:
@@ -27,6 +32,11 @@ def test_undelivered_notification_survives_controller_crashes(webhook: WebhookRe
                 lambda: webhook.received if webhook.mode == "takes" else webhook.request_count,
                 lambda: controller.log,
             )
+            if mode == "fails":
+                channels = partial(
+                    httpx2.get, f"http://127.0.0.1:{controller.port}/api/v1/notifications", headers=BEARER
+                )
+                until(lambda channels=channels: channels().json()[0]["undelivered"] == [1], "the failure is shown")
         finally:
             controller.stop(crash=True)
         assert not any(SECRET.encode() in file.read_bytes() for file in tmp_path.glob("vagus.db*"))

@@ -119,10 +119,18 @@ def how_to_ignore(fault: MachineFault, *, everywhere: bool = False) -> str:
     return printable(f"`{command}` ignores it on all nodes." if everywhere else f"`{command} --node {fault.node}`")
 
 
+def subject_label(subject: str) -> str:
+    """Return the words for a rule's subject, or "" if it is the name of a unit, a mount or a device."""
+    if not subject.startswith(CHECK_PREFIX):
+        return SUBJECT_LABELS.get(subject, "")
+    name = subject.removeprefix(CHECK_PREFIX)
+    return "any check" if name == "*" else f'the check "{name}"'
+
+
 def coverage(rule: str) -> str:
     """Say which faults are ignored by the rule with this name."""
     variant, subject = parse_rule(rule)
-    label = printable(SUBJECT_LABELS.get(subject, subject))
+    label = printable(subject_label(subject) or subject)
     if not variant:
         return f"every fault of {label}"
     return f'only the fault "{variant}" of {label}' + ", and its milder stages" * (variant in MILDER_STAGES)
