@@ -1,4 +1,4 @@
-"""Enforces the rules that CONTRIBUTING.md sets for the tests themselves."""
+"""Enforces the rules that docs/contributing/testing.md sets for the tests themselves."""
 
 from __future__ import annotations
 

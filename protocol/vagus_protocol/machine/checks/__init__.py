@@ -1,6 +1,6 @@
 """The table of everything that vagus checks on a machine. `check.py` explains the columns.
 
-To add a check, add a row to the module for its subject; CONTRIBUTING.md has the steps. The events, the incident, the
+To add a check, add a row to the module for its subject; see common-changes.md. The events, the incident, the
 notifications, the page, the metric, the doctor and the rule that ignores it need no further code.
 """
 
