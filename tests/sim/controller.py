@@ -289,7 +289,7 @@ class SimController:
 
     def _internet_checked(self, is_online: bool) -> None:
         assert self.engine is not None
-        self.engine.on_internet_check(is_online, self.process.now)
+        self.engine.on_internet_check(is_online, self.process.now, resolves=None if is_online else False)
 
     def command(self, action: str, *args: str) -> None:
         """Run an operator's command. A refusal is only logged in the trace."""

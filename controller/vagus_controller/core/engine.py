@@ -66,6 +66,7 @@ from vagus_controller.core.fleet import monitoring, restricted
 from vagus_controller.core.fleet.cards import public_ports
 from vagus_controller.core.fleet.event_limits import CLUSTER_RATE, MONITORED_RATE, EventLimits
 from vagus_controller.core.fleet.fleet import Fleet
+from vagus_controller.core.fleet.line import LineTest
 from vagus_controller.core.fleet.local_health import LocalHealth
 from vagus_controller.core.fleet.memory import NodeMemory
 from vagus_controller.core.fleet.node import KnownNode
@@ -423,11 +424,8 @@ class Engine:
             # Otherwise `on_settled` would publish the order again, however long the connection was lost.
             self.restarts.withdraw(now)
 
-    def on_internet_check(self, is_online: bool, now: float) -> None:
-        if is_online:
-            self.fleet.online_at = now
-        else:
-            self.fleet.offline_at = now
+    def on_internet_check(self, is_online: bool, now: float, servers: int = 1, resolves: bool | None = None) -> None:
+        self.fleet.line.on_test(LineTest(is_online, now, servers, resolves))
 
     def on_settled(self, now: float) -> None:
         """Record that the broker has delivered all retained messages.
@@ -534,6 +532,8 @@ class Engine:
             is_kubernetes_node=node in cluster.nodes,
             is_left_out=self.rosters.peers.is_left_out(node),
             is_frugal=self.fleet.is_frugal(node),
+            is_line_down=self.fleet.line.explains_failures(now),
+            is_line_in_doubt=self.fleet.line.is_in_doubt,
             unready_services=cluster.unready_services,
             services_error=cluster.services_error,
             serving_services=cluster.serving_services,

@@ -71,6 +71,10 @@ class Surroundings(NamedTuple):
     failed_upgrade: str = ""
     # A frugal node has no links that would show a fault of its Tailscale.
     is_frugal: bool = False
+    # Whether the line of the node's home is down or has only just come back, which explains any failure to reach the
+    # internet. While the line is in doubt, the controller needs up to three minutes more to find out.
+    is_line_down: bool = False
+    is_line_in_doubt: bool = False
     checks: CheckContext = CheckContext()
 
 
