@@ -92,7 +92,7 @@ class SimController:
         self.engine: Engine | None = None
         # The notifications that wait for delivery, oldest first.
         self.unsent: list[Notification] = []
-        self._is_online = True
+        self._is_online = self._resolves = True
         # Whether a notification channel is on the internet, so that the controller can check its own connection.
         self.checks_internet = False
         self._internet_checked_at = -inf
@@ -289,7 +289,7 @@ class SimController:
 
     def _internet_checked(self, is_online: bool) -> None:
         assert self.engine is not None
-        self.engine.on_internet_check(is_online, self.process.now, resolves=None if is_online else False)
+        self.engine.on_internet_check(is_online, self.process.now, resolves=None if is_online else self._resolves)
 
     def command(self, action: str, *args: str) -> None:
         """Run an operator's command. A refusal is only logged in the trace."""
@@ -381,8 +381,9 @@ class SimController:
         self.unsent += notifications
         self._schedule_delivery(notifications)
 
-    def set_online(self, is_online: bool) -> None:
-        """Set whether the controller's machine reaches the internet. Until it does, notifications wait."""
+    def set_online(self, is_online: bool, *, resolves: bool = False) -> None:
+        """Set whether the controller reaches its channel's server, and if not, whether DNS works. Notifications wait."""
+        self._resolves = resolves
         was_online, self._is_online = self._is_online, is_online
         if is_online and not was_online:
             self._schedule_delivery(self.unsent)

@@ -207,7 +207,10 @@ class StormFleet(Faults):
             self.controller.crash()
         else:
             self.controller.start()
-        self.controller.set_online(host not in without_internet)
+        self._connect_channel(is_online=host not in without_internet)
+
+    def _connect_channel(self, *, is_online: bool) -> None:
+        self.controller.set_online(is_online)
 
     def _are_apart(self, a: str, b: str) -> bool:
         """Return whether no network joins the two machines."""

@@ -29,7 +29,12 @@ from vagus_protocol.messages import Report
 
 # A clean stop of the controller. The other kinds are those of the storms.
 CONTROLLER_STOP: Final = "controller-stop"
-_KINDS: Final = {CONTROLLER_STOP, LINE_DOWN}
+# A server fails while the line works: the name server of the given nodes, Tailscale's coordination server, or the
+# server of the owner's channel.
+DNS_DOWN, COORDINATION_DOWN, CHANNEL_DOWN = "dns-down", "coordination-down", "channel-down"
+_KINDS: Final = {CONTROLLER_STOP, LINE_DOWN, DNS_DOWN, COORDINATION_DOWN, CHANNEL_DOWN}
+# Seconds until a node's next lookup works again, and until its tailscaled has reconnected.
+_DNS_BACK_S, _COORDINATION_BACK_S = 10.0, 30.0
 # A machine's uptime when its agent starts.
 _BOOT_S: Final = 15.0
 # The fleet runs on until all is well, but only for so long. The rest of the day is skipped.
@@ -40,7 +45,7 @@ _SKIP_S: Final = 5 * MINUTE
 class NetworkStory(Story):
     """`fleet` has the methods of `sim.faults.Faults`. A story costs about a second of CPU time for five minutes.
 
-    The kinds of fault are `CONTROLLER_STOP` and those of `Layout.fault_choices`.
+    The kinds of fault are the constants above and those of `Layout.fault_choices`.
     """
 
     def __init__(self, layout: Layout) -> None:
@@ -111,12 +116,31 @@ class _StoryFleet(StormFleet):
     def __init__(self, layout: Layout, story: Story) -> None:
         self._story = story
         self._booted_at = dict.fromkeys(layout.nodes, -9.0 * DAY)
+        self._dns_back_at: dict[str, float] = {}
+        self._coordination_back_at: dict[str, float] = {}
         super().__init__(0, layout, rng=_SteadyRandom())
         for agent in self.agents.values():
             agent.complete_report = partial(self._with_machine, agent.complete_report)
 
     def _with_machine(self, complete: Callable[[Report], Report], report: Report) -> Report:
         return replace(complete(report), system=build.system(uptime_s=self._now - self._booted_at[report.node]))
+
+    def _with_internet(self, no_dns_s: float, report: Report) -> Report:
+        """Add the failures of single servers, and the time that a node needs to recover."""
+        report, node, now = super()._with_internet(no_dns_s, report), report.node, self._now
+        assert report.tailscale is not None
+        if not report.dns or node in nodes_with(self._active, DNS_DOWN):
+            self._dns_back_at[node] = now + _DNS_BACK_S
+        if report.tailscale.offline or self._has(COORDINATION_DOWN):
+            self._coordination_back_at[node] = now + _COORDINATION_BACK_S
+        tailscale = replace(report.tailscale, offline=now < self._coordination_back_at.get(node, now))
+        return replace(report, dns=now >= self._dns_back_at.get(node, now), tailscale=tailscale)
+
+    def _connect_channel(self, *, is_online: bool) -> None:
+        self.controller.set_online(is_online and not self._has(CHANNEL_DOWN), resolves=is_online)
+
+    def _has(self, kind: str) -> bool:
+        return any(fault.kind == kind for fault in self._active)
 
     def _repair(self, fault: TimedFault) -> None:
         self._booted_at |= dict.fromkeys(nodes_with([fault], POWERED_OFF), self._now - _BOOT_S)
