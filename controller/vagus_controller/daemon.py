@@ -473,7 +473,7 @@ class Controller:
     async def _tick_loop(self) -> None:
         due = status_due = summary_due = watchdog_due = monotonic()
         uses_tailscale = False
-        line, names = self._engine.fleet.line, resolver.RESOLVER
+        line, names, dispatcher, failures = self._engine.fleet.line, resolver.RESOLVER, self.notifications.dispatcher, 0
         internet = InternetCheck(lambda: on_the_internet(names.known()), names.resolves, line.on_test)
         while True:
             started = monotonic()
@@ -488,6 +488,9 @@ class Controller:
             if not uses_tailscale and (uses_tailscale := self._engine.fleet.overlay_is_tailscale()):
                 name_overlay(tailscale=True)
             self._engine.tick(started, self.clock())
+            dispatcher.on_line(is_down=line.is_down, holds_alerts=line.holds_alerts(started))
+            if failures != (failures := dispatcher.count_failures()):
+                line.suspect(started)
             internet.tick(started, is_wanted=self._engine.liveness.contact.wants_internet_check)
             self._archive.collect(self._engine.fleet.nodes, started, self.clock())
             self._engine.history_used = self._archive.used_share

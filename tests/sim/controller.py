@@ -92,6 +92,8 @@ class SimController:
         self.engine: Engine | None = None
         # The notifications that wait for delivery, oldest first.
         self.unsent: list[Notification] = []
+        # The alerts about the controller's own line that have failed once, and wait for the recovery to replace them.
+        self._held: list[Notification] = []
         self._is_online = self._resolves = True
         # Whether a notification channel is on the internet, so that the controller can check its own connection.
         self.checks_internet = False
@@ -143,7 +145,7 @@ class SimController:
         self.engine = Engine(self._config, settings.FLEET_KEY, session, self._make_outbox(), now, version="sim")
         if self.reverses_verdicts:
             _reverse_verdicts(self.engine)
-        self.unsent = []
+        self.unsent, self._held = [], []
         self._incident_id = self._incident_id_at_save = self.disk.incident_id
         if self.disk.incidents:
             error = self.engine.incidents.restore(self.disk.incidents, now)
@@ -277,6 +279,9 @@ class SimController:
         self.engine.tick(now, wall)
         if self.checks_internet and self.engine.liveness.contact.wants_internet_check:
             self._check_internet()
+        if self._held and self._is_online and not self.engine.fleet.line.holds_alerts(now):
+            self._held = []
+            self._schedule_delivery(self.unsent)
         if self._schedule is not None and self._schedule.due(wall):
             self._observer.drill_requested()
             Commands(self.engine).scheduled_drill(now)
@@ -372,17 +377,19 @@ class SimController:
         """Deliver notifications after a network delay. If the controller crashes first, its next run sends them."""
         for each in notifications:
             self.on_written(each)
-        if not self._is_online:
+        if not self._is_online or self._held:
             # A real channel's queue keeps only the newest notification of each incident.
             incidents = {each.incident for each in notifications}
             replaced = {each.incident: each for each in self.unsent if each.incident in incidents}
             self._lose([each for each in self.unsent if each.incident in incidents])
             notifications = [each.replacing(replaced.get(each.incident)) for each in notifications]
+        if not self._is_online:
+            self._held += [each for each in notifications if each.is_about_contact]
         self.unsent += notifications
         self._schedule_delivery(notifications)
 
     def set_online(self, is_online: bool, *, resolves: bool = False) -> None:
-        """Set whether the controller reaches its channel's server, and if not, whether DNS works. Notifications wait."""
+        """Notifications wait while the channel's server is out of reach. `resolves` says whether DNS works then."""
         self._resolves = resolves
         was_online, self._is_online = self._is_online, is_online
         if is_online and not was_online:
@@ -392,6 +399,7 @@ class SimController:
         for each in notifications:
             self._observer.notification_lost(self, each)
         self.unsent = [each for each in self.unsent if each not in notifications]
+        self._held = [each for each in self._held if each not in notifications]
 
     def _schedule_delivery(self, notifications: Sequence[Notification]) -> None:
         for _ in notifications:
@@ -400,8 +408,9 @@ class SimController:
     def _deliver_next(self, now: float, wall: float) -> None:
         """Deliver the oldest unsent notification. Real notification channels also send the oldest first."""
         assert self.engine is not None
-        if self.unsent and self._is_online:
-            notification = self.unsent.pop(0)
+        notification = next((each for each in self.unsent if each not in self._held), None)
+        if notification is not None and self._is_online:
+            self.unsent.remove(notification)
             self._trace(self.name, f"notifies: {notification.what}: {notification.title}")
             self._observer.notification(self, notification)
             self.engine.incidents.on_delivered(notification, wall)
@@ -413,6 +422,7 @@ class SimController:
         now, wall = (clock + by_s for clock in self.clocks)
         leadership = self.engine.leadership
         self.engine.incidents.tick(now, wall, leads=leadership.leads, epoch=leadership.epoch)
+        self._held = []
         while self.unsent:
             self._deliver_next(now, wall)
 

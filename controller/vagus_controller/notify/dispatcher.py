@@ -4,7 +4,8 @@ Each channel has its own thread, so a channel that hangs delays nothing else. Fa
 exponential backoff.
 
 A channel's queue holds only the newest notification of each incident. For example, an incident may begin and end while
-the channel is down. The channel later gets a single notification, which reports the incident as resolved.
+the channel is down. The channel later gets a single notification, which reports the incident as resolved. An
+alert about the controller's own line is therefore not tried again just after the line is back, when it is out of date.
 
 A notification stays in the controller's saved state until the channel has accepted it. If the controller is killed
 while sending, it may send the notification twice, but it never loses the notification.
@@ -121,6 +122,14 @@ class Dispatcher:
             for old in self._workers[notification.channel].add(notification)
         ]
 
+    def on_line(self, *, is_down: bool, holds_alerts: bool) -> None:
+        """Follow the state of the controller's line. When the line is back, the channels try again at once."""
+        for worker in self._workers.values():
+            worker.on_line(is_down=is_down, holds_alerts=holds_alerts)
+
+    def count_failures(self) -> int:
+        return sum(worker.failed for worker in self._workers.values())
+
     def test(self, channel: str) -> Future[NotificationTest]:
         """Queue a test notification for `channel`. Raises `KeyError` if the channel is unknown."""
         return self._workers[channel].test()
@@ -168,7 +177,8 @@ class _ChannelWorker:
         # The service has asked for a pause until this time. Unlike `_retry_at`, it also delays new notifications.
         self._paused_until = 0.0
         self._failures = 0
-        self._failed = self._dropped = 0
+        self.failed = self._dropped = 0
+        self._is_line_down = self._holds_alerts = False
 
     # --- Methods that any thread may call ----------------------------------------------------------------------------
 
@@ -188,6 +198,15 @@ class _ChannelWorker:
             self._retry_at = 0.0
             self._wake.notify()
         return dropped
+
+    def on_line(self, *, is_down: bool, holds_alerts: bool) -> None:
+        if (is_down, holds_alerts) == (self._is_line_down, self._holds_alerts):
+            return
+        with self._lock:
+            if self._is_line_down and not is_down:
+                self._retry_at, self._failures = 0.0, 0
+            self._is_line_down, self._holds_alerts = is_down, holds_alerts
+            self._wake.notify()
 
     def test(self) -> Future[NotificationTest]:
         future: Future[NotificationTest] = Future()
@@ -232,7 +251,7 @@ class _ChannelWorker:
                 state="fails" if self.failure else "works" if self.record.sent else "idle",
                 waiting=len(self._waiting),
                 sent=self.record.sent,
-                failed=self._failed,
+                failed=self.failed,
                 dropped=self._dropped,
                 last_sent_at=self.record.sent_at,
                 last_failed_at=self.record.failed_at,
@@ -281,14 +300,19 @@ class _ChannelWorker:
         """
         now = monotonic()
         stuck = {each: last for each, (first, last) in self._failed_between.items() if now - first >= _IN_ORDER_S}
-        return self._waiting[min(self._waiting, key=lambda incident: stuck.get(incident, -inf))]
+        return self._waiting[min(self._sendable(), key=lambda incident: stuck.get(incident, -inf))]
+
+    def _sendable(self) -> list[int]:
+        """Return the incidents whose notifications may be sent. Each notification gets a first attempt."""
+        held = self._failed_between if self._holds_alerts else ()
+        return [number for number, each in self._waiting.items() if not (each.is_about_contact and number in held)]
 
     def _is_due(self) -> bool:
-        return bool(self._waiting) and monotonic() >= max(self._retry_at, self._paused_until)
+        return bool(self._sendable()) and monotonic() >= max(self._retry_at, self._paused_until)
 
     def _wait_s(self) -> float:
         retry_s = max(max(self._retry_at, self._paused_until) - monotonic(), 0.0)
-        return min(retry_s, resolver.RETRY_S) if self._waiting else resolver.RETRY_S
+        return min(retry_s, resolver.RETRY_S) if self._sendable() else resolver.RETRY_S
 
     def _send_test(self) -> NotificationTest:
         title = "vagus: test notification"
@@ -336,7 +360,7 @@ class _ChannelWorker:
             self.record = record.after(failure, self._clock())
             self._paused_until = monotonic() + min(self._sender.retry_after_s, _MAX_RETRY_AFTER_S)
             if failure:
-                self._failed += 1
+                self.failed += 1
             else:
                 self._retry_at, self._failures = 0.0, 0
         if failure and not previous:

@@ -42,13 +42,12 @@ def find_faults(
 ) -> tuple[FaultView, ...]:
     """Return the current faults, most severe first. `at` is a Unix timestamp, used for maintenance windows."""
     if engine.observer.state != "connected":
-        wording = text.controller(engine.observer, engine.certificates.verdict)
-        draft = FaultDraft("controller", [FleetProblem.of(engine.observer)], wording, started_at=engine.observer.since)
-        return (_view(engine, draft, now),)
+        return (_view(engine, _controller_fault(engine), now),)
     if not engine.fleet.nodes:
         return ()
     links = LinkFaults(engine, now, at)
     drafts = [
+        *([_controller_fault(engine)] if engine.observer.severity in ALERTING else ()),
         *_absent_nodes(engine, links.lost_relays),
         *links.faults(),
         *_machine_faults(engine, now),
@@ -83,6 +82,11 @@ def is_silent(engine: Engine, name: str, now: float) -> bool:
     return (
         state is not None and state.report_at is not None and now - state.report_at > engine.fleet.silent_after(state)
     )
+
+
+def _controller_fault(engine: Engine) -> FaultDraft:
+    wording = text.controller(engine.observer, engine.certificates.verdict)
+    return FaultDraft("controller", [FleetProblem.of(engine.observer)], wording, started_at=engine.observer.since)
 
 
 def _problems(engine: Engine, kind: str, subjects: Iterable[str]) -> list[FleetProblem]:

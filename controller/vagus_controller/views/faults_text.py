@@ -166,13 +166,17 @@ def summary(sentences: Sequence[str], ignored: int = 0) -> str:
 
 
 def controller(observer: Verdict, certificates: Verdict) -> FaultText:
+    if observer.state == "settling" and observer.facts.brief:
+        return FaultText("The nodes are reconnecting", "", observer.facts.brief)
     if observer.state == "settling":
         return FaultText("This controller has just connected", "", "waiting for the nodes' reports")
     check = f"{_capitalize(observer.facts.remedy)}." if observer.facts.remedy else advice_text.CONTROLLER
-    advice = f"{check} The agents still fail over on their own."
+    advice = check + " The agents still fail over on their own." * (observer.state != "connected")
     if certificates.state == "expired":
         advice = certificate(certificates).advice
-    return FaultText(_capitalize(contact_title(observer.facts)), advice, detail=_capitalize(observer.reason))
+    return FaultText(
+        _capitalize(contact_title(observer.state, observer.facts)), advice, detail=_capitalize(observer.reason)
+    )
 
 
 def certificate(verdict: Verdict) -> FaultText:

@@ -91,7 +91,7 @@ class Check(Generic[F]):
     threshold: str = ""
 
     timing: Timing = LASTING
-    # Returns a shorter hold time for a case that needs less evidence, or None.
+    # Returns the hold time for a case that needs less evidence or must wait for more, or None.
     shorter_hold: Callable[[Observation], float | None] | None = None
     # Returns for how many seconds there was evidence before `find` yielded a subject. The fault is dated back by that.
     earlier_s: Callable[[Observation, str, F], float] | None = None

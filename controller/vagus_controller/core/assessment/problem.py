@@ -118,7 +118,7 @@ def classify_verdict(verdict: Verdict) -> Literal["bad", "good", "unsure"]:
     """
     state = verdict.state
     if verdict.kind == "controller":
-        return "bad" if state == "blind" else "good" if state == "connected" else "unsure"
+        return "bad" if verdict.severity in ALERTING else "good" if state == "connected" else "unsure"
     if isinstance(verdict.facts, LivenessFacts) and verdict.facts.awaited:
         return "unsure"
     if verdict.kind == "liveness":

@@ -97,7 +97,7 @@ class Assessor:
         verdicts, fleet, previous = self._verdicts, self._fleet, self.current
         bad = [verdict for verdict in verdicts.values() if classify_verdict(verdict) == "bad"]
         self.planned = self._reboots.explained(bad, now) if self._reboots is not None else set()
-        if ("controller", fleet.config.name) in verdicts:
+        if (own := verdicts.get(("controller", fleet.config.name))) is not None and own.state != "connected":
             # Without contact, only the controller's own problems and a reported loss of quorum are certain.
             certain = (
                 each for each in bad if each.kind in ("controller", "store", "certificate") or each.state == "lost"

@@ -56,9 +56,9 @@ class Facts(msgspec.Struct, frozen=True, gc=False, kw_only=True):
 
 
 class ControllerFacts(Facts, frozen=True, gc=False, kw_only=True):
-    """Facts about a controller that receives no reports. `lost` is the text that follows "the controller lost"."""
+    """Facts about a controller that has lost its broker, its line or its contact with the fleet."""
 
-    lost: str = ""
+    title: str = ""
 
 
 class LivenessFacts(Facts, frozen=True, gc=False, kw_only=True):

@@ -25,6 +25,7 @@ from msgspec.structs import replace
 
 from vagus_controller.config import Config
 from vagus_controller.core.fleet import text
+from vagus_controller.core.fleet.contact_loss import ContactLoss
 from vagus_controller.core.fleet.copies import Rescue
 from vagus_controller.core.fleet.duplicate_sessions import DuplicateSessions
 from vagus_controller.core.fleet.facts import (
@@ -113,6 +114,8 @@ class Fleet:
         self.topology = 0
         self.homes = Homes(self)
         self.line = OwnLine(self)
+        # The latest loss of contact that the network has caused. `ContactDetector` keeps it up to date.
+        self.contact_loss: ContactLoss | None = None
         self._pairs: set[Pair] = set()
         self._sorted_pairs: list[Pair] | None = []
         self._movable_pairs: int | None = 0

@@ -30,12 +30,16 @@ class LineWitness(Enum):
 # Seconds for which a witness can seem to work without the line. Resolvers cache a name for about five minutes, and
 # tailscaled misses its server after two.
 _LAG_S: Final = {LineWitness.DNS: 330.0, LineWitness.TAILSCALE: 180.0}
+# The first witness notices a dead line within this many seconds.
+_NOTICED_WITHIN_S: Final = 150.0
 # Seconds between tests while a symptom lasts and the line seems to work. A result expires after two such periods.
 _RETEST_S: Final = 60.0
 # Seconds for which a request for a test stands. A controller without a channel cannot test.
 _TEST_WITHIN_S: Final = 10.0
 # Seconds that lookups, checks and tailscaled get to recover after the line is back.
 _RECOVERY_S: Final = 60.0
+# An outage's incident normally closes within this many seconds of the line's return.
+_CLOSES_WITHIN_S: Final = 240.0
 _CONNECTING: Final = ("NoState", "Starting")
 _UNREACHED: Final = (CheckFailure.TIMEOUT, CheckFailure.NO_ROUTE, CheckFailure.NO_ADDRESS)
 _LOCAL: Final = tuple(
@@ -66,6 +70,8 @@ class OwnLine:
     def __init__(self, fleet: Fleet) -> None:
         self.is_down = self.is_in_doubt = self.wants_test = False
         self.failing: dict[LineWitness, float] = {}
+        # When the first witness noticed the latest outage.
+        self.noticed_at = math.inf
         self._fleet = fleet
         self._test = LineTest(is_online=True, at=-math.inf)
         # The nodes whose latest report has a symptom, and when a new symptom last appeared.
@@ -74,9 +80,18 @@ class OwnLine:
         # Whether the servers have failed in the present outage, and so are known to lie beyond the line.
         self._servers_need_line = False
 
+    @property
+    def down_since(self) -> float:
+        """The earliest time at which the latest outage may have begun."""
+        return self.noticed_at - _NOTICED_WITHIN_S
+
     def explains_failures(self, now: float) -> bool:
         """Return whether the line is down, or came back too recently for everything to have recovered."""
         return self.is_down or now - self._fleet.offline_at < _RECOVERY_S
+
+    def holds_alerts(self, now: float) -> bool:
+        """Return whether an undelivered alert about the outage should wait for the recovery that will replace it."""
+        return now - self._fleet.offline_at < _CLOSES_WITHIN_S
 
     def observe(self, report: Report, now: float) -> None:
         if report.dns is False or _has_coordination(report) is False or any(map(_is_unreached, report.services)):
@@ -105,6 +120,9 @@ class OwnLine:
         is_recent = now - min(self.failing.values(), default=now) < _LAG_S[LineWitness.TAILSCALE]
         self.is_in_doubt = is_possible and is_recent and not self.is_down and not works[LineWitness.SERVERS]
         if self.is_down:
+            if now - self._fleet.offline_at > _RECOVERY_S:
+                recent = (at for at in self.failing.values() if now - at <= max(_LAG_S.values()))
+                self.noticed_at = min(recent, default=now)
             self._fleet.offline_at = now
         self._servers_need_line = LineWitness.SERVERS in self.failing if self.is_down else self._servers_need_line
         self._servers_need_line &= bool(self.failing)

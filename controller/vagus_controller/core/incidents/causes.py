@@ -21,7 +21,7 @@ from typing import Final, NamedTuple
 from vagus_controller.core.assessment.problem import Key, nodes_of
 from vagus_controller.core.detect.verdict import QuorumFacts
 from vagus_controller.core.incidents import blame as places
-from vagus_controller.core.incidents import dependencies, machine_causes, service_causes
+from vagus_controller.core.incidents import dependencies, lost_contact, machine_causes, service_causes
 from vagus_controller.core.incidents.scopes import Because, IncidentCause, Trouble, own_cause
 from vagus_controller.core.incidents.situation import Blame, FaultSituation
 from vagus_protocol.machine.check_results import FAILING_CHECK
@@ -65,7 +65,7 @@ class _Derivation:
 
     def run(self) -> dict[Key, Explanation]:
         troubles = self._situation.troubles.values()
-        checked = [each for each in troubles if not self._keep_unchecked(each)]
+        checked = [each for each in troubles if not (self._follows_lost_contact(each) or self._keep_unchecked(each))]
         # Links come first, because they explain other troubles only if the blame is on the right place.
         self._explain(each for each in checked if each.key[0] == "link")
         for link in checked:
@@ -73,6 +73,11 @@ class _Derivation:
                 self._follow(link, dependencies.failing_end(self._situation, link, found.cause))
         self._explain(each for each in checked if each.key[0] != "link")
         return {each.key: self._resolve(each) for each in troubles}
+
+    def _follows_lost_contact(self, trouble: Trouble) -> bool:
+        if is_explained := lost_contact.explains(self._situation, trouble, _grace_s(trouble)):
+            self._found[trouble.key] = Explanation(lost_contact.CONTROLLER, False)
+        return is_explained
 
     def _keep_unchecked(self, trouble: Trouble) -> bool:
         """Leave a trouble with its cause if the controller has no contact, or no report on it since a restart."""
@@ -132,6 +137,8 @@ class _Derivation:
 
     def _standing_parents(self, trouble: Trouble, blame: Blame) -> list[tuple[Trouble, Because]]:
         """Return a root of the blame that a consequence is under. A silent node explains only what involves it."""
+        if blame.cause == lost_contact.CONTROLLER and self._situation.has_contact:
+            return []
         nodes = (*trouble.nodes, *machine_causes.lost_nodes(trouble)) if blame.cause.kind == "liveness" else ()
         troubles, blame_of = self._situation.troubles, self._situation.blame_of
         returned = (troubles[each.key] for each in blame.recovered if each.key in troubles and each.key not in blame_of)

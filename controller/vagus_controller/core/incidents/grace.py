@@ -27,9 +27,6 @@ from vagus_controller.models.records import Severity
 CONNECT_S: Final = 10.0
 # Seconds that a node gets to settle its routes, access rules and pods, which change while services start.
 SETTLING_S: Final = 45.0
-# The controller's own dead line explains these faults, which take up to `_LINE_BACK_S` seconds to clear after it.
-_NEED_INTERNET: Final = ("dns-failure", "no-coordination-server")
-_LINE_BACK_S: Final = 180.0
 
 
 class GracePeriods:
@@ -62,7 +59,7 @@ class GracePeriods:
         self.held = {}
         passed = []
         for key, verdict in pending.items():
-            if key not in self._reported and self._is_expected(verdict, now):
+            if self._is_left_over(verdict, now) or (key not in self._reported and self._is_expected(verdict, now)):
                 self.held[key] = verdict
                 continue
             if verdict.severity in ALERTING or (verdict.kind, verdict.severity) == ("quorum", Severity.UNKNOWN):
@@ -72,6 +69,10 @@ class GracePeriods:
             passed.append(verdict)
         return passed
 
+    def _is_left_over(self, verdict: Verdict, now: float) -> bool:
+        loss = self._fleet.contact_loss
+        return verdict.kind == "quorum" and loss is not None and loss.explains_quorum(verdict.state, now)
+
     def _is_expected(self, verdict: Verdict, now: float) -> bool:
         if verdict.kind == "quorum":
             return self._is_quorum_doubt_expected(verdict, now)
@@ -80,8 +81,6 @@ class GracePeriods:
         match verdict.kind:
             case "controller":
                 return self._fleet.session_at is None and now - self._started_at < CONNECT_S
-            case "machine" if verdict.state in _NEED_INTERNET:
-                return now - self._fleet.offline_at < _LINE_BACK_S
             case "link" | "stuck" if verdict.state != "unfit":
                 starting = isinstance(verdict.facts, LinkFacts) and verdict.facts.starting
                 return starting or any(self._is_excused(node, now) for node in parse_link(verdict.subject)[0])

@@ -16,7 +16,7 @@ from vagus_controller.core.assessment.places_text import absence, absent_site
 from vagus_controller.core.assessment.problem import NODE_CONDITIONS, Key, parse_link
 from vagus_controller.core.detect.link.status import Condition, condition_rank
 from vagus_controller.core.detect.link.tailnet_text import what_happened
-from vagus_controller.core.detect.liveness.text import contact_title
+from vagus_controller.core.detect.liveness.text import contact_recovery, contact_title
 from vagus_controller.core.detect.machine import text as fault_text
 from vagus_controller.core.detect.machine.fault import parse_fault
 from vagus_controller.core.detect.quorum.text import DOUBTS, OOM_KILLED, STATES, WRITES_REFUSED
@@ -139,8 +139,11 @@ def title(
     elif active_causes:
         text = _describe_active(cause, state, peak_count, active_causes, causes)
     else:
-        text = recovered(cause)
+        text = recovered(cause, next(iter(causes), None))
     quorum = next((trouble for trouble in active if trouble.key[0] == "quorum"), None)
+    if cause.kind == "controller":
+        # The other problems are only what the controller saw as it lost or regained contact.
+        return text
     clauses = [text]
     if quorum is not None and cause.kind != "quorum":
         clauses = _with_quorum(text, cause, quorum)
@@ -267,8 +270,8 @@ def _describe_site(cause: IncidentCause, state: str, shown: list[Trouble], size:
     return absent_site(cause.target, state, sum(trouble.state in states for trouble in shown), size)
 
 
-def recovered(cause: IncidentCause) -> str:
-    """Return a clause that says that the cause has ended."""
+def recovered(cause: IncidentCause, first: Trouble | None = None) -> str:
+    """Return a clause that says that the cause has ended. `first` is one of the problems that made it up."""
     place = {"node": node_label(cause.target), "site": site_label(cause.target)}.get(cause.scope, "the fleet")
     match cause.kind:
         case "link":
@@ -287,7 +290,7 @@ def recovered(cause: IncidentCause) -> str:
         case "stuck":
             return f"traffic between {' and '.join(node_labels(cause.target.split('--')))} has a working path again"
         case "controller":
-            return "the controller has contact with the fleet again"
+            return contact_recovery(first.worst.state if first is not None else "")
         case "quorum":
             return "etcd has recovered"
 
@@ -321,7 +324,7 @@ def ending(cause: IncidentCause, causes: list[Trouble]) -> str:
         # The links of the other path may still be down, in another incident.
         cause = cause._replace(path=paths.pop())
     if not removed:
-        return recovered(cause)
+        return recovered(cause, next(iter(causes), None))
     if removed[0].key[0] in _REMOVALS:
         return _REMOVALS[removed[0].key[0]].format(join_limited(node_labels([each.subject for each in removed])))
     if of_machine := fault_text.removed(*parse_fault(removed[0].key[1])):
@@ -410,7 +413,7 @@ def describe_cause(cause: IncidentCause, state: str, total: int, first: Trouble 
             " and ".join(node_labels(cause.target.split("--")))
         )
     if cause.kind == "controller":
-        return contact_title(first.facts if first is not None else Facts())
+        return contact_title(state, first.facts if first is not None else Facts())
     return quorum_name(state, first.facts if first is not None else Facts())
 
 
@@ -450,7 +453,8 @@ def cause_chain(
     for trouble in sorted(troubles, key=lambda trouble: (_ORDER.index(trouble.key[0]), trouble.started_at)):
         kind, subject = trouble.key
         dead = (kind == "load" and subject in down) or (kind == "stuck" and not down.isdisjoint(parse_link(subject)[0]))
-        if not (is_cause(trouble) or dead):
+        is_unseen = cause.kind == "controller" and kind in ("liveness", "link", "stuck")
+        if not (is_cause(trouble) or dead or is_unseen):
             rest.setdefault((kind, link_problem(trouble.state) if kind == "link" else trouble.state), []).append(
                 trouble
             )

@@ -92,7 +92,7 @@ def recovery(trouble: Trouble, ending: Verdict | Ending) -> tuple[str, str]:
     if kind == "stuck":
         return conditions_text.ended(trouble.state), conditions_text.ended(trouble.state)
     heading = f"{path_name(parse_link(ending.subject)[1])} has recovered" if kind == "link" else "recovered"
-    return heading, recovered(own_cause((kind, ending.subject)))
+    return heading, recovered(own_cause((kind, ending.subject)), trouble)
 
 
 def action_heading(action_name: str) -> str:

@@ -32,6 +32,7 @@ _EFFECTS: Final = {
     ("access", ""): "the backup of {} may admit or block other connections than Tailscale does",
     ("load", ""): "services may be slow while the load is high",
     ("quorum", ""): "etcd works, but may not survive another failure",
+    ("controller", "connected"): "the nodes cannot reach the internet, and notifications may be delayed",
     ("controller", ""): "this controller cannot see the fleet. The agents still fail over on their own",
     ("stuck", "needs-approval"): "the traffic stays on its current path",
     ("stuck", ""): "this pair might not be able to fail over",

@@ -41,6 +41,11 @@ class Notification(Struct, frozen=True, kw_only=True):
     # For a recovery, the text to send if its alert was never delivered.
     text_if_missed: str = ""
 
+    @property
+    def is_about_contact(self) -> bool:
+        """Whether this says that the controller lacks its line or its contact with the fleet now."""
+        return self.cause is not None and self.cause.kind == "controller" and self.what != "over"
+
     def replacing(self, undelivered: Notification | None) -> Notification:
         """Return the notification to queue in place of an older one about the same incident."""
         return replace(self, text=self.text_if_missed) if undelivered and self.text_if_missed else self

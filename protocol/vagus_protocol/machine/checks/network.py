@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable, Iterator
 from shlex import quote
 from typing import Any, Final, NamedTuple
@@ -85,6 +86,11 @@ def remaining_hold(server: str, hold_s: float) -> Callable[[Observation], float]
     return lambda seen: max(hold_s - seen.witnesses.waited_s(server, seen.node), LASTING.hold_s)
 
 
+def follows_line(seen: Observation, code: str, subject: str) -> bool:
+    """Return whether the home's dead line explains a condition. It does not explain a fault that was open before."""
+    return seen.around.is_line_down and not seen.is_open(code, subject)
+
+
 def other_nodes(nodes: tuple[str, ...]) -> str:
     return f"this also affects {join_limited(node_labels(nodes[1:]))}" if nodes[1:] else ""
 
@@ -110,6 +116,7 @@ def _no_dns(seen: Observation) -> Iterator[tuple[str, DnsFailure]]:
     """If all of the node's links are down too, their incident covers this."""
     report = seen.report
     is_lost = report.dns is False and {link.state for link in report.links} != {LinkState.DOWN}
+    is_lost = is_lost and not follows_line(seen, "dns-failure", "dns")
     silent_path = report.tailscale.path if report.tailscale and report.tailscale.error else ""
     # A stuck tailscaled is this node's own fault, and must not stand for a name server that other nodes have lost.
     states = (link.state for link in report.links if link.path == silent_path)
@@ -127,6 +134,7 @@ def _no_coordination(seen: Observation) -> Iterator[tuple[str, NoCoordination]]:
     is_lost = (
         tailscale is not None
         and tailscale.offline
+        and not follows_line(seen, "no-coordination-server", "tailscale")
         and {link.state for link in seen.report.links if link.path == tailscale.path} != {LinkState.DOWN}
     )
     if nodes := nodes_without(seen, "no-coordination-server", "tailscale", is_lost=is_lost):
@@ -204,6 +212,7 @@ CHECKS: Final[tuple[Check[Any], ...]] = (
         facts=DnsFailure,
         fixed_subject="dns",
         is_hidden=lambda seen, _: not seen.report.dns,
+        shorter_hold=lambda seen: math.inf if seen.around.is_line_in_doubt else None,
         title="DNS lookups fail on {node}",
         recovery="DNS lookups work again on {node}",
         detail=lambda dns: other_nodes(dns.nodes),

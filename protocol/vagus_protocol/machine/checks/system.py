@@ -8,7 +8,7 @@ from typing import Any, Final, NamedTuple
 
 from vagus_protocol.durations import seconds
 from vagus_protocol.machine.check import AT_ONCE, Check, Timing
-from vagus_protocol.machine.checks.network import nodes_without, other_nodes, remaining_hold
+from vagus_protocol.machine.checks.network import follows_line, nodes_without, other_nodes, remaining_hold
 from vagus_protocol.machine.eviction import disks_of, find_kubelet
 from vagus_protocol.machine.observation import Observation
 from vagus_protocol.phrases import join_and
@@ -78,7 +78,7 @@ def _stolen_cpu(seen: Observation) -> Iterator[tuple[str, StolenCpu]]:
 
 
 def _wrong_clock(seen: Observation) -> Iterator[tuple[str, WrongClock]]:
-    if (clock := seen.report.clock) is None:
+    if (clock := seen.report.clock) is None or follows_line(seen, "wrong-clock", "clock"):
         return
     error_s = seen.witnesses.clock.error_s(seen.node, clock, seen.around.wall_offset, seen.now)
     if error_s is not None and abs(error_s) >= _CLOCK_ERROR_S[seen.is_open("wrong-clock", "clock")]:

@@ -9,6 +9,8 @@ When nodes fall silent, the fault may be the controller's own. This evidence dec
 
 If none of this applies and much of the fleet went silent at once, vagus cannot tell, and doubts the controller.
 Monitored nodes that report rarely, or that went silent in a maintenance window, do not count towards that.
+
+When the first silent node is back, the controller waits for the others before it judges them.
 """
 
 from __future__ import annotations
@@ -30,6 +32,7 @@ from vagus_controller.core.detect.liveness.evidence import (
 from vagus_controller.core.detect.liveness.facts import Contact, ControllerContact
 from vagus_controller.core.detect.verdict import ControllerFacts, Verdict, next_verdict
 from vagus_controller.core.fleet import monitoring
+from vagus_controller.core.fleet.contact_loss import ContactLoss
 from vagus_controller.core.fleet.fleet import Fleet
 from vagus_controller.core.fleet.node import ANSWER_S, DEFAULT_INTERVAL_S, NodeState
 from vagus_controller.models.records import Severity
@@ -44,7 +47,14 @@ _FREQUENT_S: Final = 30.0
 _RECENT_S: Final = 60.0
 # A dead line counts for this many more seconds, in which the agents can reconnect.
 _RECONNECT_S: Final = 30.0
-_IN_CONTACT: Final = {Contact.CONNECTED: ("connected", Severity.OK), Contact.SETTLING: ("settling", Severity.INFO)}
+# Nodes fall silent up to this many seconds before the controller doubts its contact.
+_NOTICED_WITHIN_S: Final = 60.0
+_IN_CONTACT: Final = {
+    Contact.CONNECTED: ("connected", Severity.OK),
+    Contact.NO_LINE: ("connected", Severity.WARNING),
+    Contact.SETTLING: ("settling", Severity.INFO),
+    Contact.RECONNECTING: ("settling", Severity.INFO),
+}
 
 
 class ContactDetector:
@@ -67,17 +77,25 @@ class ContactDetector:
         self._failed_together: list[tuple[float, str]] = []
 
     def evaluate(self, fleet: Fleet, now: float) -> Verdict:
-        """Return the verdict: "connected", "blind", or "settling" if it is too early to expect every node's report."""
+        """Return the verdict: "connected", "blind", or "settling" if it is too early to expect every node's report.
+
+        A controller that is "connected" has a warning while its home has no line.
+        """
         if self._verdict is None or self._verdict_at != now:
             fleet.line.update(now)
-            contact = self._check_contact(fleet, now)
+            contact = _follow_loss(fleet, self._check_contact(fleet, now), now)
+            if contact.contact is Contact.CONNECTED and fleet.line.is_down:
+                contact = _without_line(fleet, now)
             state, severity = _IN_CONTACT.get(contact.contact, ("blind", Severity.CRITICAL))
             reason, evidence = text.describe_observer(contact)
             facts = ControllerFacts(
-                brief=text.observer_brief(contact), remedy=text.observer_remedy(contact), lost=text.lost(contact)
+                brief=text.observer_brief(contact), remedy=text.observer_remedy(contact), title=text.title(contact)
             )
+            previous = self._verdict
+            is_new_outage = contact.contact is Contact.NO_LINE and previous is not None and previous.state == state
+            since = fleet.line.noticed_at if is_new_outage else now
             self._verdict = next_verdict(
-                self._verdict, "controller", self._name, state, severity, reason, evidence, now, facts
+                previous, "controller", self._name, state, severity, reason, evidence, since, facts
             )
             self._verdict_at = now
         return self._verdict
@@ -107,7 +125,8 @@ class ContactDetector:
     def _explain_silence(self, fleet: Fleet, late: list[NodeState], now: float) -> ControllerContact:
         names, total = self._find_mass_silence(fleet, list(filter(_is_online, late)), now) or ([], 0)
         is_offline = now - fleet.offline_at < _RECONNECT_S
-        recent = [state for state in late if is_offline or now - missing_since(fleet, state) < _RECENT_S]
+        earliest = fleet.line.down_since if is_offline else now - _RECENT_S
+        recent = [state for state in late if missing_since(fleet, state) > earliest]
         if not names and recent and len(reporting := _reporting(fleet, now)) > 1:
             # A node beside one that still reports is not silent because of the controller's line. A single report
             # proves nothing, because it may come from the controller's own machine.
@@ -117,8 +136,13 @@ class ContactDetector:
         if not silent or fleet.homes.hears_outside(since := max(missing_since(fleet, state) for state in silent)):
             return ControllerContact(Contact.CONNECTED)
         self.wants_internet_check |= is_offline or fleet.online_at <= since
-        if is_offline:
-            return ControllerContact(Contact.OFFLINE, silent=tuple(state.name for state in silent))
+        if is_offline and since > earliest:
+            own_homes = set(map(fleet.homes.of, _reporting(fleet, now))) - {""}
+            return ControllerContact(
+                Contact.OFFLINE,
+                silent=tuple(state.name for state in silent),
+                has_lost_lan=any(fleet.homes.of(state.name) in own_homes for state in silent),
+            )
         if not names or self._have_failed(fleet, names, is_online=fleet.online_at > since, now=now):
             return ControllerContact(Contact.CONNECTED)
         homes = set(map(fleet.homes.of, names))
@@ -209,6 +233,40 @@ class ContactDetector:
         if (is_explained or is_online) and False in reached and True not in reached:
             self._failed_together = silences
         return self._failed_together == silences
+
+
+def _without_line(fleet: Fleet, now: float) -> ControllerContact:
+    home = max(map(fleet.homes.of, _reporting(fleet, now)), default="")
+    return ControllerContact(Contact.NO_LINE, home=home, witnesses=tuple(fleet.line.failing))
+
+
+def _follow_loss(fleet: Fleet, contact: ControllerContact, now: float) -> ControllerContact:
+    """Keep `fleet.contact_loss` up to date, and return the contact, which is not back while nodes still reconnect."""
+    is_own, loss = contact.contact is Contact.OFFLINE, fleet.contact_loss
+    is_lost = is_own or (contact.contact is Contact.MASS_SILENCE and not (contact.are_reached or contact.expired))
+    if loss is None or loss.ended_at is not None:
+        if not is_lost:
+            return contact
+        loss = fleet.contact_loss = ContactLoss(now - _NOTICED_WITHIN_S)
+    if is_lost:
+        loss.nodes.update(contact.silent)
+    if is_own:
+        loss.is_own, loss.since = True, min(loss.since, fleet.line.down_since)
+    missing = sorted(loss.nodes.intersection(fleet.nodes).difference(_reporting(fleet, now)))
+    if len(missing) == len(loss.nodes):
+        loss.first_back_at, loss.has_seen_quorum = None, False
+    elif loss.first_back_at is None:
+        loss.first_back_at = now
+    if contact.contact is not Contact.CONNECTED:
+        return contact
+    if loss.first_back_at is None:
+        # The nodes have turned out to have failed themselves.
+        fleet.contact_loss = None
+    elif missing and loss.is_reconnecting(now):
+        return ControllerContact(Contact.RECONNECTING, silent=tuple(missing))
+    else:
+        loss.ended_at = now
+    return contact
 
 
 def missing_since(fleet: Fleet, state: NodeState) -> float:

@@ -6,6 +6,7 @@ from enum import Enum, StrEnum, auto
 from typing import Literal, NamedTuple
 
 from vagus_controller.core.detect.certificates.facts import ExpiringCertificate
+from vagus_controller.core.fleet.line import LineWitness
 from vagus_protocol.messages import LinkState
 
 
@@ -27,6 +28,10 @@ class Contact(Enum):
     SETTLING = auto()
     OFFLINE = auto()
     MASS_SILENCE = auto()
+    # Some of the silent nodes are back, and the others still have time to follow.
+    RECONNECTING = auto()
+    # The controller's home has lost its line, but no node is silent because of that.
+    NO_LINE = auto()
     CONNECTED = auto()
 
 
@@ -47,6 +52,9 @@ class ControllerContact(NamedTuple):
     is_online: bool = False
     are_reached: bool = False
     expired: ExpiringCertificate | None = None
+    # Without the line: the witnesses that show it, and whether the silent nodes are on the controller's own LAN.
+    witnesses: tuple[LineWitness, ...] = ()
+    has_lost_lan: bool = False
 
 
 class PathObservation(NamedTuple):

@@ -17,12 +17,20 @@ from vagus_controller.core.detect.liveness.facts import (
     Rebooted,
 )
 from vagus_controller.core.detect.verdict import ControllerFacts, Facts
+from vagus_controller.core.fleet.line import LineWitness
 from vagus_controller.core.fleet.text import duplicates
 from vagus_controller.models.labels import node_label, node_labels, site_label
-from vagus_controller.models.phrases import join_limited, limit_lines, path_label
+from vagus_controller.models.phrases import join_and, join_limited, limit_lines, path_label
 from vagus_protocol.durations import seconds
 
 OWN_LINE: Final = "no other home reports, so vagus cannot rule out a fault of the controller's own internet connection"
+_LOST_LINE: Final = "the controller lost its internet connection"
+_LOST_CONTACT: Final = "the controller lost contact with the fleet"
+_WITNESSES: Final = {
+    LineWitness.SERVERS: "the servers of the notification channels do not answer",
+    LineWitness.DNS: "DNS lookups fail",
+    LineWitness.TAILSCALE: "Tailscale cannot reach its coordination server",
+}
 
 
 def describe(state: LivenessState, detail: LivenessDetail) -> tuple[str, tuple[str, ...]]:
@@ -112,7 +120,7 @@ def describe_observer(observer: ControllerContact) -> tuple[str, tuple[str, ...]
             reason = f"waiting for the nodes' reports for {seconds(observer.lasted_s)}" + (
                 f": {cause}" if cause else ""
             )
-        case Contact.OFFLINE:
+        case Contact.OFFLINE | Contact.NO_LINE | Contact.RECONNECTING:
             reason = observer_brief(observer)
         case Contact.MASS_SILENCE:
             cause = cause or _likely_cause(observer)
@@ -130,16 +138,32 @@ def _likely_cause(observer: ControllerContact) -> str:
     return "vagus cannot tell whether they have failed, or the network of the controller's machine"
 
 
-def lost(observer: ControllerContact) -> str:
-    """Return the words that follow "the controller lost"."""
-    if observer.contact is Contact.MASS_SILENCE and observer.home:
-        return f"contact with {join_limited(node_labels(observer.silent))}"
-    phrases = {Contact.DISCONNECTED: "its MQTT broker", Contact.OFFLINE: "its internet connection"}
-    return phrases.get(observer.contact, "contact with the fleet")
+def title(observer: ControllerContact) -> str:
+    match observer.contact:
+        case Contact.MASS_SILENCE if observer.home:
+            return f"the controller lost contact with {join_limited(node_labels(observer.silent))}"
+        case Contact.NO_LINE if observer.home:
+            return f"{site_label(observer.home)} lost its internet connection"
+        case Contact.OFFLINE if observer.has_lost_lan:
+            return "the controller lost its local network"
+        case Contact.OFFLINE | Contact.NO_LINE:
+            return _LOST_LINE
+        case Contact.DISCONNECTED:
+            return "the controller lost its MQTT broker"
+    return _LOST_CONTACT
 
 
-def contact_title(facts: Facts) -> str:
-    return f"the controller lost {facts.lost if isinstance(facts, ControllerFacts) else 'contact with the fleet'}"
+def contact_title(state: str, facts: Facts) -> str:
+    """A trouble has no facts after a restart. If its state is "connected", only the line is down."""
+    if isinstance(facts, ControllerFacts):
+        return facts.title
+    return _LOST_LINE if state == "connected" else _LOST_CONTACT
+
+
+def contact_recovery(state: str) -> str:
+    return (
+        "the internet connection is back" if state == "connected" else "the controller has contact with the fleet again"
+    )
 
 
 def observer_brief(observer: ControllerContact) -> str:
@@ -147,8 +171,14 @@ def observer_brief(observer: ControllerContact) -> str:
         return certificates.brief(observer.expired)
     silent = join_limited(node_labels(observer.silent))
     match observer.contact:
+        case Contact.OFFLINE if observer.has_lost_lan:
+            return f"it reaches neither the internet nor {silent}, which may be fine"
         case Contact.OFFLINE:
-            return f"it cannot reach the servers of its notification channels, and the state of {silent} is unknown"
+            return f"it cannot reach the internet, and the state of {silent} is unknown"
+        case Contact.RECONNECTING:
+            return f"waiting for {silent}"
+        case Contact.NO_LINE:
+            return join_and([_WITNESSES[each] for each in observer.witnesses])
         case Contact.MASS_SILENCE:
             return f"{silent} stopped reporting at once: {_likely_cause(observer)}"
     return f"the last error was: {observer.session}" if observer.contact is Contact.DISCONNECTED else ""
@@ -158,8 +188,12 @@ def observer_remedy(observer: ControllerContact) -> str:
     """Return what to check, the likelier cause first, or "" if the controller is not connected to its broker."""
     if observer.expired is not None:
         return certificates.remedy(observer.expired)
+    if observer.has_lost_lan:
+        return "check the switch, the router, and the network cable of the controller's machine"
     if observer.contact is Contact.OFFLINE:
         return "check the router and the internet connection of the controller's machine"
+    if observer.contact is Contact.NO_LINE:
+        return "check the router, and whether your provider reports an outage"
     if observer.contact is not Contact.MASS_SILENCE:
         return ""
     place = site_label(observer.home) if observer.home else join_limited(node_labels(observer.silent))
