@@ -141,7 +141,7 @@ def title(
     else:
         text = recovered(cause, next(iter(causes), None))
     quorum = next((trouble for trouble in active if trouble.key[0] == "quorum"), None)
-    if cause.kind == "controller":
+    if cause.kind == "controller" and (whole or active_causes):
         # The other problems are only what the controller saw as it lost or regained contact.
         return text
     clauses = [text]

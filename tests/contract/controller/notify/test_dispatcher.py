@@ -14,7 +14,7 @@ import wording
 from contract.webhook_receiver import SECRET, WebhookReceiver
 from vagus_controller.config import Channel
 from vagus_controller.core.notifications.notification import Notification
-from vagus_controller.models.records import Severity
+from vagus_controller.models.records import CauseView, Severity
 from vagus_controller.models.views import ChannelView
 from vagus_controller.notify import dispatcher
 from vagus_controller.notify.dispatcher import Dispatcher
@@ -310,3 +310,18 @@ def test_critical_ntfy_message_is_urgent_unless_the_url_sets_a_priority(
     harness.dispatcher.send([make_notification(1), make_notification(2, severity=Severity.WARNING)])
     until(lambda: len(harness.sent) == 2, "both are sent")
     assert [headers.get("X-Priority") for headers in webhook.headers] == priorities
+
+
+def test_alert_about_the_line_waits_for_its_recovery_while_other_alerts_are_retried(webhook, make_harness):
+    harness = make_harness(Channel(name="ops", url=webhook.url))
+    line = CauseView(kind="controller", scope="fleet", target="", path="", state="connected")
+    webhook.mode = "fails"
+    harness.dispatcher.on_line(is_down=True, holds_alerts=True)
+    harness.dispatcher.send([make_notification(1, cause=line), make_notification(2)])
+    until(lambda: harness.dispatcher.count_failures() >= 2, "both have failed")
+    webhook.mode = "takes"
+    harness.dispatcher.on_line(is_down=False, holds_alerts=True)
+    until(lambda: bool(harness.sent), "the other alert is sent")
+    harness.dispatcher.send([make_notification(1, "over", cause=line, text_if_missed="the whole story")])
+    until(lambda: len(harness.sent) == 2, "the recovery is sent")
+    assert [(each.incident, each.text) for each in harness.sent] == [(2, "Cause: a cable"), (1, "the whole story")]

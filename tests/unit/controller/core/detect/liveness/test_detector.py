@@ -205,7 +205,7 @@ def test_node_states_are_unknown_while_the_broker_is_disconnected() -> None:
     harness.fleet.on_session(False, harness.now, "timed out")
     harness.advance(60.0)
     assert harness.observer() == "blind"
-    assert harness.liveness.controller(harness.fleet, harness.now).facts.lost == "its MQTT broker"
+    assert harness.liveness.controller(harness.fleet, harness.now).facts.title == "the controller lost its MQTT broker"
     assert "timed out" in harness.liveness.controller(harness.fleet, harness.now).reason
     assert {harness.state(name) for name in NODES} == {"unknown"}
 
@@ -239,7 +239,7 @@ def test_controller_suspects_its_own_connection_when_all_other_sites_go_silent_a
     harness.run(6.0)
     harness.run(11.0, "a", "b", links=links("c", "d", "e", state="down"))
     assert harness.observer() == "blind"
-    assert harness.liveness.controller(harness.fleet, harness.now).facts.lost != "its MQTT broker"
+    assert harness.liveness.controller(harness.fleet, harness.now).facts.title != "the controller lost its MQTT broker"
     assert "3 of 5" in harness.liveness.controller(harness.fleet, harness.now).reason
     assert [harness.state(name) for name in "cde"] == ["unknown"] * 3
     harness.run(2.0, "a", "b", "c", "d")
