@@ -35,7 +35,10 @@ class Homes:
 
     def hears_outside(self, since: float) -> bool:
         """Return whether two different homes have reported after `since`. One of them is not the broker's home."""
-        heard = {name for name, state in self._fleet.nodes.items() if (state.report_at or 0.0) > since}
+        return self.are_several({name for name, state in self._fleet.nodes.items() if (state.report_at or 0.0) > since})
+
+    def are_several(self, heard: set[str]) -> bool:
+        """Return whether the nodes are known to be in more than one home."""
         named = sorted(filter(self._fleet.site_of, heard))
         pairs = (*((named[0], other) for other in named[1:]), *filter(heard.issuperset, self._fleet.pairs()))
         return any(self.are_apart(*pair) for pair in pairs)

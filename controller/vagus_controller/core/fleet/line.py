@@ -32,6 +32,8 @@ class LineWitness(Enum):
 _LAG_S: Final = {LineWitness.DNS: 330.0, LineWitness.TAILSCALE: 180.0}
 # The first witness notices a dead line within this many seconds.
 _NOTICED_WITHIN_S: Final = 150.0
+# Seconds that another home gets to report after a witness has failed, unless its reports are overdue before then.
+_REPORTS_S: Final = 30.0
 # Seconds between tests while a symptom lasts and the line seems to work. A result expires after two such periods.
 _RETEST_S: Final = 60.0
 # Seconds for which a request for a test stands. A controller without a channel cannot test.
@@ -151,7 +153,10 @@ class OwnLine:
         failing_s = now - min(self.failing.values())
         if any(works[witness] and failing_s >= lag_s for witness, lag_s in _LAG_S.items()):
             return True
-        return self._fleet.homes.hears_outside(max(*self.failing.values(), now - _RETEST_S))
+        fleet, latest = self._fleet, max(self.failing.values())
+        if now - latest < _REPORTS_S:
+            return fleet.homes.are_several({name for name, state in fleet.nodes.items() if fleet.is_fresh(state, now)})
+        return fleet.homes.hears_outside(max(latest, now - _RETEST_S))
 
 
 def _are_enough(works: dict[LineWitness, bool | None], test: LineTest | None) -> bool:

@@ -147,7 +147,7 @@ def test_quorum_that_does_not_return_with_the_lan_is_reported():
     fleet = LineHarness(HOME, etcd=MEMBERS)
     fleet.lose_lan(120)
     fleet.failing = {"election"}
-    assert any(each.quorum_lost for each in fleet.run(55))
+    assert any(each.quorum_lost for each in fleet.run(60))
 
 
 def test_quorum_that_is_lost_in_sight_just_after_the_lan_is_back_is_sent_at_once():
