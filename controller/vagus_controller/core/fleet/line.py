@@ -79,6 +79,7 @@ class OwnLine:
         # The nodes whose latest report has a symptom, and when a new symptom last appeared.
         self._with_symptoms: set[str] = set()
         self._suspected_at = -math.inf
+        self._health: dict[str, tuple[str, ...]] = {}
         # Whether the servers have failed in the present outage, and so are known to lie beyond the line.
         self._servers_need_line = False
 
@@ -96,6 +97,11 @@ class OwnLine:
         return now - self._fleet.offline_at < _CLOSES_WITHIN_S
 
     def observe(self, report: Report, now: float) -> None:
+        # Tailscale warns when it has lost its relays, among other things.
+        health = report.tailscale.health if report.tailscale is not None else ()
+        if health != self._health.get(report.node, ()):
+            self._health[report.node] = health
+            self._suspected_at = now if health else self._suspected_at
         if report.dns is False or _has_coordination(report) is False or any(map(_is_unreached, report.services)):
             if report.node not in self._with_symptoms:
                 self._with_symptoms.add(report.node)

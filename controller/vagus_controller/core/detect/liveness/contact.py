@@ -137,11 +137,13 @@ class ContactDetector:
             return ControllerContact(Contact.CONNECTED)
         self.wants_internet_check |= is_offline or fleet.online_at <= since
         if is_offline and since > earliest:
-            own_homes = set(map(fleet.homes.of, _reporting(fleet, now))) - {""}
+            reporting = _reporting(fleet, now)
+            own_homes = set(map(fleet.homes.of, reporting)) - {""}
             return ControllerContact(
                 Contact.OFFLINE,
                 silent=tuple(state.name for state in silent),
                 has_lost_lan=any(fleet.homes.of(state.name) in own_homes for state in silent),
+                host=reporting[0] if len(reporting) == 1 else "",
             )
         if not names or self._have_failed(fleet, names, is_online=fleet.online_at > since, now=now):
             return ControllerContact(Contact.CONNECTED)

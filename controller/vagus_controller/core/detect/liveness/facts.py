@@ -55,6 +55,8 @@ class ControllerContact(NamedTuple):
     # Without the line: the witnesses that show it, and whether the silent nodes are on the controller's own LAN.
     witnesses: tuple[LineWitness, ...] = ()
     has_lost_lan: bool = False
+    # The only node that still reports then, which is the controller's own machine.
+    host: str = ""
 
 
 class PathObservation(NamedTuple):

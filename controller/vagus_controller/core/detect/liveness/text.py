@@ -145,7 +145,7 @@ def title(observer: ControllerContact) -> str:
         case Contact.NO_LINE if observer.home:
             return f"{site_label(observer.home)} lost its internet connection"
         case Contact.OFFLINE if observer.has_lost_lan:
-            return "the controller lost its local network"
+            return f"the controller{f' on {node_label(observer.host)}' * bool(observer.host)} lost its local network"
         case Contact.OFFLINE | Contact.NO_LINE:
             return _LOST_LINE
         case Contact.DISCONNECTED:
@@ -189,7 +189,8 @@ def observer_remedy(observer: ControllerContact) -> str:
     if observer.expired is not None:
         return certificates.remedy(observer.expired)
     if observer.has_lost_lan:
-        return "check the switch, the router, and the network cable of the controller's machine"
+        machine = node_label(observer.host) or "the controller's machine"
+        return f"check the switch, the router, and the network cable of {machine}"
     if observer.contact is Contact.OFFLINE:
         return "check the router and the internet connection of the controller's machine"
     if observer.contact is Contact.NO_LINE:

@@ -19,6 +19,7 @@ class LineHarness(HomesHarness):
 
     def __init__(self, homes, *, servers=1, **options):
         self.servers, self.failing, self.changes, self.tests = servers, set(), {}, []
+        self.health = ()
         super().__init__(homes, **options)
 
     def run(self, seconds):
@@ -32,7 +33,7 @@ class LineHarness(HomesHarness):
 
     def _publish(self, node, leaf, message):
         if leaf == "report":
-            tailscale = Tailscale(backend_state="Running", offline="tailscale" in self.failing)
+            tailscale = Tailscale(backend_state="Running", offline="tailscale" in self.failing, health=self.health)
             message = replace(message, dns="dns" not in self.failing, tailscale=tailscale, **self.changes.get(node, {}))
             if message.etcd and "election" in self.failing:
                 etcd = replace(message.etcd, read_s=None, read_error="timed out", leader_id="", reads_failing_s=100.0)
@@ -96,6 +97,13 @@ def test_line_is_tested_only_while_a_fault_could_be_its_own():
     assert len(fleet.tests) == 3
 
 
+def test_new_warning_from_tailscale_causes_one_test():
+    fleet = LineHarness(HOME)
+    fleet.health = ("Tailscale could not connect to the 'Tokyo' relay server.",)
+    fleet.run(150)
+    assert len(fleet.tests) == 1
+
+
 def test_dns_that_stays_broken_after_the_line_is_reported():
     fleet = LineHarness(HOME)
     fleet.failing = {"servers", "dns", "tailscale"}
@@ -136,7 +144,7 @@ def test_node_behind_the_dead_line_joins_its_incident_when_cached_names_delay_th
 def test_election_after_the_lan_is_back_belongs_to_the_outage():
     fleet = LineHarness(HOME, etcd=MEMBERS)
     [alert] = fleet.lose_lan(120)
-    assert alert.title.endswith("the controller lost its local network")
+    assert alert.title.endswith("the controller on pi1 lost its local network")
     fleet.failing = {"election"}
     assert not fleet.run(20)
     fleet.failing = set()
