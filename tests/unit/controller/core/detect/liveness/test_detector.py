@@ -12,6 +12,7 @@ from hypothesis import strategies as st
 import wording
 from vagus_controller.core.detect.liveness.detector import LivenessDetector
 from vagus_controller.core.detect.verdict import Hysteresis, Verdict, next_verdict
+from vagus_controller.core.fleet.contact_loss import RECONNECT_S
 from vagus_controller.core.fleet.local_health import LocalHealth
 from vagus_controller.models.phrases import limit_lines
 from vagus_controller.models.profiles import NodeProfile
@@ -243,6 +244,8 @@ def test_controller_suspects_its_own_connection_when_all_other_sites_go_silent_a
     assert "3 of 5" in harness.liveness.controller(harness.fleet, harness.now).reason
     assert [harness.state(name) for name in "cde"] == ["unknown"] * 3
     harness.run(2.0, "a", "b", "c", "d")
+    assert harness.observer() == "settling"
+    harness.run(RECONNECT_S, "a", "b", "c", "d")
     assert harness.observer() == "connected"
 
 
