@@ -36,7 +36,7 @@ class IncidentFault(Struct, frozen=True, gc=False):
     lingers: bool
     is_cause: bool
     in_use: bool
-    is_obvious: bool
+    is_obvious: bool = field(name="implied")
     began: float
     facts: Facts
     severity: Severity
