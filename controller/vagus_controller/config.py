@@ -224,6 +224,21 @@ class HealthRule(ScopedSection, frozen=True, kw_only=True):
     action: Literal["ignore", "require"] = "ignore"
 
 
+class CheckConfig(Section, frozen=True, kw_only=True):
+    """A check of a service, with the options of `vagusctl checks add`."""
+
+    name: str
+    target: str
+    # The only node that runs the check. If empty, vagus chooses one, and another can take over.
+    node: str = ""
+    status: int | None = None
+    text: str = ""
+    timeout_s: float | None = None
+    accept_self_signed: bool = False
+    critical: bool = False
+    public: bool = False
+
+
 class DampingConfig(Section, frozen=True, kw_only=True):
     # Flap damping works as in BGP: a pair that changes paths too often collects a penalty. Each move adds 1000. Each
     # failure of the primary path adds 500 if the pair is waiting to fail back. When the penalty exceeds `suppress`, the
@@ -425,6 +440,7 @@ class Config(Section, frozen=True, kw_only=True):
     load: LoadConfig = LoadConfig()
     thresholds: tuple[Threshold, ...] = ()
     health: tuple[HealthRule, ...] = ()
+    checks: tuple[CheckConfig, ...] = ()
     failover: FailoverConfig = FailoverConfig()
     drill: DrillConfig = DrillConfig()
     report: ReportConfig = ReportConfig()

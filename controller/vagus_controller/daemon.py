@@ -31,6 +31,7 @@ from vagus_controller.api.health import ControllerHealth
 from vagus_controller.api.join_site import serve_joining
 from vagus_controller.api.operator import LiveOperator
 from vagus_controller.api.stream import ChangeFeed
+from vagus_controller.checks.declared import DeclaredChecks
 from vagus_controller.checks.editor import CheckEditor
 from vagus_controller.checks.listing import CheckListing
 from vagus_controller.clock.drill_schedule import DrillSchedule
@@ -214,6 +215,10 @@ class Controller:
         self._check_listing = CheckListing(
             self._engine, self._checks, self.state.check_uptime, monotonic, self.clock, self._archive.collect_checks
         )
+        self._check_editor = CheckEditor(self._engine, self._checks, self._settings, self.state.check_uptime, monotonic)
+        self._declared_checks = DeclaredChecks(
+            self._engine, self._checks, self._settings, self._check_editor, self.state.check_uptime, monotonic
+        )
         self._checklist = Checklist(
             self._engine,
             lambda state: self._store.save_state("upgrade-steps", state),
@@ -346,6 +351,7 @@ class Controller:
             asyncio.ensure_future(self._settle_loop()),
             asyncio.ensure_future(self._home_assistant_loop()),
             asyncio.ensure_future(self._reload_loop()),
+            asyncio.ensure_future(self._declared_checks.run()),
             asyncio.ensure_future(self._certificates.run()),
             asyncio.ensure_future(self._broker_saves.run()),
             asyncio.ensure_future(self._files.run()),
@@ -426,7 +432,6 @@ class Controller:
             access.on_clock_jump(gap_s)
         self._health.access = self._former_operators.access = access
         http = self.config.http
-        check_editor = CheckEditor(self._engine, self._checks, self._settings, self.state.check_uptime, monotonic)
         app = create_app(
             self.operator,
             self._store,
@@ -447,10 +452,10 @@ class Controller:
             upgrades=self._upgrades,
             rollout=self._rollout,
             profiles=ProfileEditor(
-                self._engine, self._profiles, self._settings, self._membership, monotonic, check_editor.move_all
+                self._engine, self._profiles, self._settings, self._membership, monotonic, self._check_editor.move_all
             ),
             checks=self._check_listing,
-            check_editor=check_editor,
+            check_editor=self._check_editor,
         )
         await serve(app, http)
 

@@ -21,6 +21,7 @@ from browser.gallery.situations import Situation
 from browser.reference_fleet import ONE_HOME
 from vagus_controller.api import status_page
 from vagus_controller.api.app import create_app
+from vagus_controller.models.service_checks import StoredCheck
 from vagus_controller.models.views import HistoryQuery
 from vagus_protocol.messages import CheckFailure, CheckHint, Service
 
@@ -289,6 +290,26 @@ def test_owner_accepts_a_changed_certificate(context: BrowserContext, home: Gall
     page.get_by_role("button", name="Save", exact=True).click()
     expect(page.get_by_role("dialog").get_by_role("status")).to_contain_text("The check is saved")
     assert pinned() == "c"
+
+
+def test_check_from_the_settings_file_offers_only_a_mute_and_a_new_certificate(
+    context: BrowserContext, home: GallerySite
+) -> None:
+    def ctl(command: str) -> str:
+        return " ".join(run_vagusctl(f"checks {command}", home.url).split())
+
+    check = StoredCheck(target=ROUTER, node="pi-1", accept_self_signed=True, certificate="b" * 64, declared_by="brain")
+    home.fleet.checks.store.declare({"Router": check})
+    home.advance(20)
+    page = open_fleet(context, home)
+    expect(page.locator("#checks")).to_contain_text("set in controller.toml")
+    expect(page.get_by_role("button", name="Change Router")).to_have_count(0)
+    page.get_by_role("link", name="Router").click()
+    expect(page.locator("#actions button")).to_have_text(["Mute for an hour"])
+    assert "in controller.toml" in ctl("")
+    assert "is set in controller.toml on brain: change it there" in ctl("change Router --timeout 20")
+    assert ctl("change Router --self-signed").endswith("Router changed")
+    assert ctl("mute Router").startswith("Router is muted until")
 
 
 def test_vagusctl_adds_each_kind_and_keeps_a_text_from_viewers(

@@ -7,7 +7,9 @@ from __future__ import annotations
 
 import json
 import os
+import re
 import shutil
+import signal
 import subprocess
 import sys
 import time
@@ -210,6 +212,63 @@ def test_rollback_and_second_upgrade_keep_everything(
         assert published_peering(controller, broker).every_pair is False
 
 
+def test_checks_and_their_uptime_survive_the_upgrade_the_settings_file_and_a_rollback(
+    fleet: tuple[ControllerProcess, ScriptedNodes], old_tree: Path
+) -> None:
+    controller, nodes = fleet
+    api, old = ApiRecorder(controller), (previous_release.VERSION, previous_release.environment(old_tree))
+    file, up_s = controller.folder / "controller.toml", {}
+    expected = {"Local": ("b", "127.0.0.1:22", None, False), "NAS": ("a", "https://nas.example/?key=1", 401, True)}
+
+    def read_checks() -> dict[str, Any]:
+        return {each["name"]: each for each in api.get("/checks?range=30d")}
+
+    def read_up_s() -> dict[str, float]:
+        return {name: sum(slot["up_s"] for slot in each["slots"]) for name, each in read_checks().items()}
+
+    def assert_checks_run_on() -> None:
+        """The uptime must be there at once, and then grow."""
+        checks, start_s = read_checks(), read_up_s()
+        fields = ("node", "target", "status", "public")
+        assert {name: tuple(each[field] for field in fields) for name, each in checks.items()} == expected
+        assert all(start_s[name] >= seconds for name, seconds in up_s.items()), (start_s, up_s)
+        # Two samples make it impossible to reach this figure again just after a restart.
+        until(lambda: all(now_s > start_s[name] + 6 for name, now_s in read_up_s().items()), read_checks, every_s=0.5)
+        up_s.update(read_up_s())
+
+    switch_release(controller, api, *old)
+    for name in SITES:
+        nodes.claim(name, api.send("POST", "/joining", name=name)["line"])
+    nodes.start(api.get("/joining")["nodes"])
+    until(lambda: len(api.get("/links")) == len(SITES), "all pairs are known")
+    for name, (node, target, status, public) in expected.items():
+        api.send("POST", "/checks", name=name, node=node, target=target, status=status, public=public)
+    assert_checks_run_on()
+
+    switch_release(controller, api, __version__, {})
+    assert_checks_run_on()
+    assert {name: each["pinned"] for name, each in read_checks().items()} == {"Local": True, "NAS": False}
+
+    viewer = {"Authorization": f"Bearer {api.send('POST', '/tokens', name='wall', role='viewer')['secret']}"}
+    assert api.send("GET", "/settings/toml", viewer)["toml"] == ""
+    old_settings = file.read_text()
+    new_check = '[[checks]]\nname = "Router"\ntarget = "router.example:22"\nnode = "c"\n'
+    file.write_text(old_settings + api.get("/settings/toml")["toml"] + new_check)
+    controller.process.send_signal(signal.SIGHUP)
+    until(lambda: [each["declared_by"] for each in read_checks().values()] == ["brain"] * 3, lambda: controller.log)
+    expected["Router"] = ("c", "router.example:22", None, False)
+    assert_checks_run_on()
+
+    # The installer puts back the last settings that the previous release accepts.
+    file.write_text(old_settings)
+    switch_release(controller, api, *old)
+    assert_checks_run_on()
+
+    switch_release(controller, api, __version__, {})
+    until(lambda: not any(each["declared_by"] for each in read_checks().values()), "the checks can be changed again")
+    assert_checks_run_on()
+
+
 def assert_new_files_are_protected(controller: ControllerProcess, before: set[Path]) -> None:
     """Every route has been used by now, so this also finds a file that test_damaged_files.py never creates."""
     written = {path for path in controller.folder.rglob("[!.]*") if path.is_file() and ".db" not in path.name}
@@ -248,6 +307,8 @@ def read_settings(api: ApiRecorder) -> dict[str, Any]:
         return [without(part, names) for part in value] if isinstance(value, list) else value
 
     settings = {path: without(api.get(path), changing.split()) for path, changing in SETTINGS.items()}
+    # The previous release exports no checks.
+    settings["/settings/toml"] = re.sub(r"\[\[checks]]\n(.+\n)+\n?", "", settings["/settings/toml"]["toml"])
     assert all(settings.values()), settings
     return settings
 

@@ -115,7 +115,7 @@ def create_app(
                     api_routes(operator, history, changes),
                     history_routes(operator, charts, availability, clock, checks),
                     account_routes(access),
-                    settings_routes(operator, settings),
+                    settings_routes(operator, settings, check_editor),
                     channel_routes(operator, settings),
                     heartbeat_routes(heartbeat or HeartbeatSender(clock), settings),
                     guide_routes(guide or Guide()),

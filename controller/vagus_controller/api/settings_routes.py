@@ -11,8 +11,9 @@ from litestar.params import FromPath, QueryParameter, RequestBody
 from msgspec import Meta
 from msgspec.structs import asdict, replace
 
-from vagus_controller.api.auth import ApiRequest, require_manager
+from vagus_controller.api.auth import ApiRequest, get_identity, require_manager
 from vagus_controller.api.routes import RequestModel, find_target, get_actor, not_found
+from vagus_controller.checks.editor import CheckEditor
 from vagus_controller.config import HealthRule, Threshold, Window, with_limits
 from vagus_controller.core.detect.machine.text import coverage
 from vagus_controller.models.hours import zones
@@ -124,7 +125,9 @@ class RestoreAsk(RequestModel, frozen=True, kw_only=True):
     newest: Annotated[int, Meta(ge=0, le=2**53)] | None = None
 
 
-def settings_routes(operator: Operator, settings: SettingsStore) -> tuple[HTTPRouteHandler, ...]:
+def settings_routes(
+    operator: Operator, settings: SettingsStore, checks: CheckEditor | None
+) -> tuple[HTTPRouteHandler, ...]:
     @get("/windows", sync_to_thread=False, summary="All maintenance windows")
     def windows() -> tuple[WindowView, ...]:
         return settings.windows()
@@ -183,8 +186,10 @@ def settings_routes(operator: Operator, settings: SettingsStore) -> tuple[HTTPRo
         return [*settings.problems, *settings.notes, *unmatched_warnings(settings.config, sites)]
 
     @get("/settings/toml", sync_to_thread=False, summary="Settings changed at runtime, as TOML for the settings file")
-    def toml() -> TomlView:
-        return TomlView(toml=settings.toml)
+    def toml(request: ApiRequest) -> TomlView:
+        """Only operators get the checks, because a URL may contain a token."""
+        is_operator = get_identity(request).role == "operator"
+        return TomlView(toml=settings.toml(checks.exported() if checks and is_operator else ()))
 
     @post("/settings/restore", status_code=200, summary="Restore an earlier version of the settings")
     async def restore(request: ApiRequest, data: RequestBody[RestoreAsk]) -> list[VersionView]:

@@ -2,19 +2,18 @@
 
 from __future__ import annotations
 
-import unicodedata
 from asyncio import Lock, sleep
 from collections import Counter, defaultdict
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from typing import Final
 
 from msgspec.structs import replace
 
-from vagus_controller.checks.definition import ascii_target, with_changes
 from vagus_controller.checks.listing import safe_address
 from vagus_controller.checks.rules import copy_rules, remove_rules
 from vagus_controller.checks.store import REMOVED, CheckStore
 from vagus_controller.checks.suggestion import CheckRunner, is_loopback, suggest_node
+from vagus_controller.config import CheckConfig
 from vagus_controller.core.checks.advice_text import advise
 from vagus_controller.core.checks.status import CheckState
 from vagus_controller.core.checks.text import describe_state
@@ -23,15 +22,14 @@ from vagus_controller.history.uptime import Uptime
 from vagus_controller.models.labels import node_label
 from vagus_controller.models.names import fold
 from vagus_controller.models.records import Refused
-from vagus_controller.models.service_checks import CheckTrialView, StoredCheck
+from vagus_controller.models.service_checks import DECLARED_FIELDS, CheckTrialView, StoredCheck
+from vagus_controller.settings.check_definition import as_config, ascii_target, clean_name, host_of, with_changes
 from vagus_controller.settings.store import SettingsStore
 from vagus_protocol.checks import (
     MAX_CHECKS,
     MAX_CHECKS_PER_NODE,
     TIMEOUT_S,
-    CheckTarget,
     level_of,
-    parse_target,
     split_text,
     validate,
 )
@@ -66,6 +64,11 @@ class CheckEditor:
         if not self._store.is_loaded:
             raise Refused(self._store.problem)
         return self._store.checks
+
+    def exported(self) -> list[CheckConfig]:
+        """Return the checks that are not in the settings file yet."""
+        present = {fold(each.name) for each in self._settings.file_config.checks}
+        return [as_config(name, check) for name, check in sorted(self.checks.items()) if fold(name) not in present]
 
     def labels(self) -> dict[str, str]:
         """Return the label of every node, or "" if it has none."""
@@ -113,7 +116,11 @@ class CheckEditor:
         async with self._lock:
             if (before := self.checks.get(old_name)) is None:
                 raise Refused(f'the check "{old_name}" has just been removed or renamed')
-            name, check = self._validated(name, with_changes(before, fields))
+            check = with_changes(before, fields)
+            is_same = name == old_name and all(getattr(check, key) == getattr(before, key) for key in DECLARED_FIELDS)
+            if before.declared_by and not is_same:
+                raise _declared_refusal(old_name, before, "change")
+            name, check = self._validated(name, check)
             if (name, check.node) != (old_name, before.node):
                 self._require_free_name(name, check.node, old_name)
             order = check.order(name)
@@ -134,6 +141,9 @@ class CheckEditor:
 
     async def remove(self, name: str, *, who: str) -> None:
         async with self._lock:
+            # Another controller may never lead again, so its checks can be removed. They return if it does.
+            if self._store.get(name).declared_by == self._engine.config.name:
+                raise _declared_refusal(name, self._store.get(name), "remove")
             node, check_id = self._store.get(name).node, self._store.ids.get(name, "")
             await self._store.commit(lambda: {name: REMOVED})
             self._uptime.forget(check_id)
@@ -153,11 +163,12 @@ class CheckEditor:
                 await self._store.commit(lambda: moved)
 
     def _validated(self, name: str, check: StoredCheck) -> tuple[str, StoredCheck]:
-        name = " ".join(unicodedata.normalize("NFC", name).split())
+        name = clean_name(name)
         check = replace(check, target=ascii_target(check.target))
         if problem := validate(check.order(name)):
             raise InvalidCheckError(problem.message[0].lower() + problem.message[1:])
-        return name, check if check.node else replace(check, node=self._suggest(check.order(name)))
+        node = check.node or self.suggest(check.order(name), self.labels(), self._counts())
+        return name, replace(check, node=node)
 
     def _require_free_name(self, name: str, node: str, old_name: str = "") -> None:
         for other in self.checks:
@@ -187,20 +198,21 @@ class CheckEditor:
     def _counts(self) -> Counter[str]:
         return Counter(check.node for check in self._store.checks.values())
 
-    def _suggest(self, order: CheckOrder) -> str:
-        engine, counts, target = self._engine, self._counts(), order.target
-        obstacles = {node: self._find_obstacle(node, order, counts) for node in sorted(self.labels())}
+    def suggest(self, order: CheckOrder, nodes: Collection[str], counts: Counter[str]) -> str:
+        """Return the best of `nodes` for a new check. `counts` has the number of checks on each."""
+        engine, target = self._engine, order.target
+        obstacles = {node: self._find_obstacle(node, order, counts) for node in sorted(nodes)}
         if not obstacles:
             raise Refused("a check runs on a node, and the fleet has none: add a node first")
         if all(obstacles.values()):
             raise Refused(f"no node can run the check. {next(iter(obstacles.values()))}")
-        host = _host(target)
+        host = host_of(target)
         if is_loopback(host) and len(obstacles) > 1:
             raise Refused(f"{host} is a different machine on every node: choose the node that runs the service")
         reached = defaultdict(list)
         for status in engine.checks.statuses(self._now()):
             if status.state is CheckState.UP:
-                reached[status.node].append(_host(status.target))
+                reached[status.node].append(host_of(status.target))
 
         def candidate(node: str) -> CheckRunner:
             return CheckRunner(node, engine.fleet.homes.of(node), engine.fleet.is_frugal(node), tuple(reached[node]))
@@ -213,9 +225,8 @@ class CheckEditor:
         self._engine.outbox.decision(who, "settings", node, text)
 
 
-def _host(target: str) -> str:
-    parsed = parse_target(target)
-    return parsed.host if isinstance(parsed, CheckTarget) else ""
+def _declared_refusal(name: str, check: StoredCheck, verb: str) -> Refused:
+    return Refused(f'the check "{name}" is set in controller.toml on {check.declared_by}: {verb} it there')
 
 
 def _describe_changes(before: StoredCheck, after: StoredCheck, new_name: str) -> str:

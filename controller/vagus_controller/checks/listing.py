@@ -22,6 +22,7 @@ from vagus_controller.models.names import fold
 from vagus_controller.models.records import Severity
 from vagus_controller.models.service_checks import CheckDetailView, ServiceCheckView, UptimeRange
 from vagus_controller.models.views import EventEntry
+from vagus_controller.settings.check_definition import stays_on_node
 from vagus_protocol.checks import CheckTarget, is_fingerprint, parse_target, split_text
 from vagus_protocol.machine.check_names import CHECK_PREFIX, file_check_id
 
@@ -167,7 +168,8 @@ class CheckListing:
             muted_until=stored.muted_until if stored.muted_until > self._clock() else None,
             name=status.name,
             node=status.node,
-            pinned=status.order is None or stored.pinned,
+            pinned=status.order is None or stays_on_node(stored),
+            declared_by=stored.declared_by,
             address=safe_address(status.target),
             in_file=status.order is None,
             accept_self_signed=stored.accept_self_signed,

@@ -63,6 +63,10 @@ class CheckStore(ReplicatedTable[StoredCheck]):
         """Give the named checks to other nodes. The change is saved in the background, or at the shutdown."""
         self._adopt(self._stamped({name: replace(self.get(name), node=node) for name, node in nodes.items()}))
 
+    def declare(self, changes: Mapping[str, StoredCheck]) -> None:
+        """Apply changes from the settings file. They are saved in the background."""
+        self._adopt(self._stamped(changes))
+
     def pin_certificates(self, seen: Mapping[str, str]) -> None:
         """Give the named checks these fingerprints, unless they have one. The change is saved in the background."""
         new = {name: self.get(name) for name in seen if self.get(name).accept_self_signed}

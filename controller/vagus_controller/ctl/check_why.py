@@ -48,6 +48,7 @@ def print_check(console: Console, check: CheckDetailView) -> None:
         check.response_s is not None and f"It answers in {tables.duration(check.response_s)}",
         check.uptime is not None
         and f"Its uptime is {uptime_percent(check.uptime)} over {tables.duration(check.observed_s)}",
+        check.declared_by and f"It is set in controller.toml on {check.declared_by}",
         check.critical and "Its alert is critical",
         check.muted_until is not None and f"It is {describe_mute(check)}",
     )

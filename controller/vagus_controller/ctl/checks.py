@@ -146,6 +146,9 @@ def checks_change(
     if not force and not body.keys().isdisjoint(_TRIED):
         for check in decode(client.request("GET", "/checks"), tuple[ServiceCheckView, ...]):
             if fold(check.name) == fold(name) and not check.in_file:
+                if check.declared_by and body.keys() != {"accept_self_signed", "certificate"}:
+                    # The controller will refuse the change, and say where to make it.
+                    break
                 present = {field: value for field in _TRIED if (value := getattr(check, field))}
                 if not is_same_server(check.target, body.get("target", check.target)):
                     present.pop("certificate", None)
@@ -218,7 +221,12 @@ def _uptime(share: float, observed_s: float) -> str:
 
 
 def _notes(view: ServiceCheckView) -> tuple[str, ...]:
-    flags = {"in agent.toml": view.in_file, "public": view.public, "critical": view.critical}
+    flags = {
+        "in agent.toml": view.in_file,
+        "in controller.toml": view.declared_by,
+        "public": view.public,
+        "critical": view.critical,
+    }
     return (*(flag for flag, is_set in flags.items() if is_set), describe_mute(view), view.reason)
 
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Literal
+from typing import Final, Literal
 
 from msgspec import Struct
 
@@ -12,6 +12,8 @@ from vagus_protocol.messages import CheckOrder
 UptimeRange = Literal["24h", "30d"]
 # The option of a check that a trial suggests, if any.
 CheckOption = Literal["", "self-signed", "certificate", "status", "timeout", "text", "node"]
+# The fields of a `StoredCheck` that `[[checks]]` in the settings file decides.
+DECLARED_FIELDS: Final = ("target", "node", "pinned", "accept_self_signed", "status", "timeout_s", "public", "critical")
 
 
 class StoredCheck(Struct, frozen=True, kw_only=True, omit_defaults=True):
@@ -33,6 +35,8 @@ class StoredCheck(Struct, frozen=True, kw_only=True, omit_defaults=True):
     critical: bool = False
     # The Unix time until which the check sends no notifications.
     muted_until: float = 0.0
+    # The controller whose settings file has the check, or "" if it was added on the page or with vagusctl.
+    declared_by: str = ""
     # When the check last changed, in Unix milliseconds. Between controllers, the later change wins.
     changed_ms: int = 0
 
@@ -71,7 +75,7 @@ class ServiceCheckView(View, frozen=True, kw_only=True):
     # The ID outlasts a rename. For a check from agent.toml, it is "NAME@NODE".
     id: str = ""
     name: str
-    # The node that runs the check now, and whether the owner has chosen it.
+    # The node that runs the check now, and whether it is the only one that may.
     node: str
     pinned: bool = False
     # The target without its path and query, which may contain a token.
@@ -82,6 +86,8 @@ class ServiceCheckView(View, frozen=True, kw_only=True):
     text: str = ""
     # Whether the check comes from the node's agent.toml, and so cannot be changed here.
     in_file: bool = False
+    # The controller whose controller.toml has the check, if any. Only its mute and certificate can be changed here.
+    declared_by: str = ""
     accept_self_signed: bool = False
     # The fingerprint of the self-signed certificate that is accepted.
     certificate: str = ""

@@ -5,6 +5,7 @@ from __future__ import annotations
 import importlib.util
 import ipaddress
 import re
+from collections import Counter
 from pathlib import Path
 from urllib.parse import urlsplit
 
@@ -16,6 +17,7 @@ from vagus_controller.clock.drill_schedule import DrillSchedule
 from vagus_controller.config import (
     BrokerConfig,
     Channel,
+    CheckConfig,
     Config,
     DampingConfig,
     DrillConfig,
@@ -43,9 +45,11 @@ from vagus_controller.config import (
 from vagus_controller.core.detect.machine.variants import VARIANTS, parse_rule
 from vagus_controller.core.failover.damping import max_penalty
 from vagus_controller.models.hours import parse as parse_hours
-from vagus_controller.models.names import name_key
+from vagus_controller.models.names import fold, name_key
 from vagus_controller.notify.heartbeat import heartbeat_url
 from vagus_controller.notify.sender import channel_url, create_service
+from vagus_controller.settings.check_definition import as_stored, clean_name, stays_on_node
+from vagus_protocol.checks import MAX_CHECKS, MAX_CHECKS_PER_NODE, validate
 from vagus_protocol.codec import Rejected
 from vagus_protocol.machine.checks import CHECKS
 from vagus_protocol.metrics import LIMITS
@@ -198,9 +202,37 @@ def _check_config(config: Config, report_error: ErrorSink) -> None:
             report_error(f"{key}.target", f"{format_value(section.target)} is not in nodes")
     for scope, target in checks.duplicates((section.scope, section.target) for section in config.thresholds):
         report_error("thresholds", f"{f'{scope} {target}'.strip()} is listed twice")
+    _check_service_checks(config, report_error)
     if not config.fleet_key_file:
         report_error("fleet_key_file", "must not be empty")
     checks.check_absolute(config.fleet_key_file, "fleet_key_file", report_error)
+
+
+def _check_service_checks(config: Config, report_error: ErrorSink) -> None:
+    names = {fold(check.name): check.name for check in config.checks}
+    for name in checks.duplicates(fold(check.name) for check in config.checks):
+        report_error("checks", f"{format_value(names[name])} is listed twice: give each check a name of its own")
+    if len(config.checks) > MAX_CHECKS:
+        report_error("checks", f"a fleet can have at most {MAX_CHECKS} checks: remove some")
+    for index, check in enumerate(config.checks):
+        if check.node and config.nodes and config.join is None and check.node not in config.nodes:
+            report_error(element("checks", index, check.name) + ".node", f"{format_value(check.node)} is not in nodes")
+    for node, count in Counter(check.node for check in config.checks if check.node).items():
+        if count > MAX_CHECKS_PER_NODE:
+            report_error(
+                "checks", f"{format_value(node)} can run at most {MAX_CHECKS_PER_NODE}: move some to another node"
+            )
+
+
+def _check_service_check(entry: CheckConfig, report_error: ErrorSink) -> None:
+    check = as_stored(entry)
+    if problem := validate(check.order(clean_name(entry.name))):
+        is_text = problem.field == "target" and not validate(as_stored(replace(entry, text="")).order("check"))
+        report_error("text" if is_text else problem.field, problem.message[0].lower() + problem.message[1:])
+    if entry.node:
+        check_name(entry.node, "node", report_error)
+    elif stays_on_node(check):
+        report_error("node", "is required, because a loopback target is a different machine on every node")
 
 
 def _check_http(http: HttpConfig, report_error: ErrorSink) -> None:
@@ -610,6 +642,7 @@ _CHECKS: dict[type, settings.Check] = {
     LoadConfig: _check_load,
     Threshold: _check_threshold,
     HealthRule: _check_health_rule,
+    CheckConfig: _check_service_check,
     FailoverConfig: _check_failover,
     DampingConfig: _check_damping,
     QualityConfig: _check_quality,

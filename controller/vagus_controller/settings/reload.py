@@ -13,7 +13,19 @@ from vagus_runtime.reload import ReloadPlan, changed_keys
 # sessions, sockets and databases. `failover.quality` also needs a restart, although the rest of `failover` does not:
 # the recent measurements of path quality were collected with the old settings.
 _RELOADABLE: Final = frozenset(
-    {"liveness", "load", "thresholds", "health", "failover", "drill", "report", "notify", "heartbeat", "log_level"}
+    {
+        "liveness",
+        "load",
+        "thresholds",
+        "health",
+        "checks",
+        "failover",
+        "drill",
+        "report",
+        "notify",
+        "heartbeat",
+        "log_level",
+    }
 )
 
 

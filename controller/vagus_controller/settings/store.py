@@ -20,7 +20,7 @@ from typing import Final, Literal, Protocol, TypeVar
 
 from msgspec.structs import replace
 
-from vagus_controller.config import Channel, Config, HealthRule, HeartbeatConfig, Threshold, Window
+from vagus_controller.config import Channel, CheckConfig, Config, HealthRule, HeartbeatConfig, Threshold, Window
 from vagus_controller.core.failover.windows import Windows
 from vagus_controller.core.failover.windows_text import covered
 from vagus_controller.models.hours import parse, with_zone
@@ -183,10 +183,9 @@ class SettingsStore:
 
     # --- versions ------------------------------------------------------------------------------------------------
 
-    @property
-    def toml(self) -> str:
-        """The stored settings as TOML, ready to be pasted into the settings file."""
-        return as_toml(self._versions.current)
+    def toml(self, checks: Collection[CheckConfig] = ()) -> str:
+        """Return the stored settings and `checks` as TOML, ready to be pasted into the settings file."""
+        return as_toml(self._versions.current, checks)
 
     @property
     def versions(self) -> tuple[SettingsVersion, ...]:

@@ -36,6 +36,7 @@ def _targets(config: Config) -> Iterator[tuple[str, str, str]]:
     for channel in config.notify.channel:
         yield from ((f"notification channel {channel.name}", "site", site) for site in channel.sites)
     yield from (("thresholds", section.scope, section.target) for section in config.thresholds)
+    yield from ((f"check {check.name}", "node", check.node) for check in config.checks if check.node)
     yield from (("health", section.scope, section.target) for section in config.health)
     yield from (
         (f"maintenance window {section.at}", section.scope, section.target) for section in config.failover.windows

@@ -2,20 +2,24 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
+
 import msgspec
 
+from vagus_controller.config import CheckConfig
 from vagus_controller.settings.additions import Additions
 from vagus_install import toml_text
 from vagus_runtime.config import Section
 
 
-def as_toml(additions: Additions) -> str:
-    """Return `additions` as TOML, omitting values that equal their defaults."""
+def as_toml(additions: Additions, checks: Iterable[CheckConfig] = ()) -> str:
+    """Return `additions` and `checks` as TOML, omitting values that equal their defaults."""
     tables = {
         "failover.windows": [_changed(section) for section in additions.windows.values()],
         "notify.channel": [_changed(section) for section in additions.channels],
         "thresholds": [_changed(section) for section in additions.thresholds],
         "health": [_changed(section) for section in additions.health],
+        "checks": [_changed(section) for section in checks],
         "heartbeat": None if additions.heartbeat is None else _changed(additions.heartbeat),
     }
     return toml_text.dumps({name: table for name, table in tables.items() if table != []}).removeprefix("\n")

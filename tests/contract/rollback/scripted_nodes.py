@@ -18,6 +18,7 @@ from vagus_lab.offline import messages as build
 from vagus_lab.polling import DEFAULT_TIMEOUT_S
 from vagus_protocol import __version__, topics, upgrades
 from vagus_protocol import messages as m
+from vagus_protocol.checks import revision
 from vagus_protocol.codec import encode
 from vagus_protocol.signing import node_key, open_sealed, seal_card
 
@@ -38,6 +39,7 @@ class ScriptedNodes:
         self.system: dict[str, dict[str, Any]] = {node: {} for node in SITES}
         self.report: dict[str, dict[str, Any]] = {node: {} for node in SITES}
         self._trials: dict[str, tuple[m.Service, ...]] = dict.fromkeys(SITES, ())
+        self._results: dict[str, tuple[m.Service, ...]] = dict.fromkeys(SITES, ())
         self._folder, self._mqtt, self._join_url = controller.folder, mqtt, join_url
         fleet_key = bytes.fromhex((controller.folder / "fleet.key").read_text())
         self._keys = {node: node_key(fleet_key, node) for node in SITES}
@@ -110,7 +112,7 @@ class ScriptedNodes:
             links=links,
             system=build.system(**self.system[node]),
             check_trials=self._trials[node],
-            **self.report[node],
+            **{"services": self._results[node]} | self.report[node],
         )
         self._mqtt.send(topics.node(_FLEET, node, "report"), encode(report))
 
@@ -121,6 +123,9 @@ class ScriptedNodes:
             return
         trials = (m.Service(name=trial.check.name, order=trial.id, ok=True) for trial in desired.check_trials)
         self._trials[node] = tuple(trials)
+        if desired.checks is not None:
+            results = (m.Service(name=order.name, order=revision(order), ok=True) for order in desired.checks)
+            self._results[node] = tuple(results)
         term = {"epoch": desired.epoch, "generation": desired.generation}
         observed = build.observed(
             node,

@@ -301,6 +301,15 @@ def test_preflight_validates_controller_settings_with_the_controller_parser() ->
     assert problems == ['vps: controller.toml: failover.mode: must be one of "auto", "recommend", not "manual"']
 
 
+def test_inventory_can_hold_checks() -> None:
+    checks = [{"name": "Mum's NAS", "target": "nas.lan:445", "node": "tokyo"}, {"name": "Local", "target": "[::1]:22"}]
+    [problem] = inventory_settings.validate(valid_fleet({"vps": {"vagus_controller_settings": {"checks": checks}}}))
+    assert problem.startswith('vps: controller.toml: checks[2] "Local".node: is required')
+    fleet = valid_fleet({"vps": {"vagus_controller_settings": {"checks": checks[:1]}}})
+    written = plan.host_plan(fleet, fleet.hosts["vps"], _secrets(fleet), "")["controller"]["toml"]
+    assert tomllib.loads(written)["checks"] == checks[:1]
+
+
 @given(name=st.text(alphabet="abz09._-/+# Ä", min_size=1, max_size=70))
 @settings(max_examples=examples(100))
 @pytest.mark.slow

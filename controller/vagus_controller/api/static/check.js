@@ -78,7 +78,7 @@ function draw() {
   place('known').hidden = !check;
   if (!check) return;
   const labels = { mute: check.muted_until ? 'Unmute' : 'Mute for an hour', critical: check.critical ? 'Make it a warning' : 'Make it critical', change: 'Change' };
-  const offered = check.in_file ? [] : Object.entries(labels);
+  const offered = check.in_file ? [] : Object.entries(labels).filter(([action]) => !check?.declared_by || action === 'mute');
   replaceChildren(place('actions'), offered.map(([action, label]) => h('button', { type: 'button', 'data-command': true, 'data-key': action }, label)));
   replaceChildren(place('state'), row(check, { isAlone: true }));
   const outages = check.outages ?? [];

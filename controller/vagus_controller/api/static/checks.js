@@ -123,7 +123,7 @@ export function row(check, { isAlone = false } = {}) {
   const [shape, word] = STATES[check.state];
   const severity = known(check.severity);
   const node = h('a', { href: `/nodes/${encodeURIComponent(check.node)}` }, labelOf(check.node));
-  const source = [check.address, ' from ', node, check.in_file && ', set in agent.toml'];
+  const source = [check.address, ' from ', node, check.in_file && ', set in agent.toml', check.declared_by && ', set in controller.toml'];
   const name = isAlone ? check.name : h('a', { href: `/checks/${encodeURIComponent((check.in_file && check.id) || check.name)}` }, check.name);
   const tags = [
     check.public && h('a.tag', { href: '/status' }, 'public'),
@@ -138,7 +138,7 @@ export function row(check, { isAlone = false } = {}) {
     uptimeBar(check),
     h('span.check-figure.check-uptime', {}, percent(check.uptime), h('span.muted.below', {}, check.observed_s ? `up over ${duration(check.observed_s)}` : 'uptime')),
     h('span.check-figure.check-response', {}, duration(check.response_s), h('span.muted.below', {}, 'response')),
-    !(check.in_file || isAlone) && h('button.small.quiet', { type: 'button', 'data-command': true, 'data-check': check.name, 'aria-label': `Change ${check.name}` }, 'Change'),
+    !(check.in_file || check.declared_by || isAlone) && h('button.small.quiet', { type: 'button', 'data-command': true, 'data-check': check.name, 'aria-label': `Change ${check.name}` }, 'Change'),
     check.reason ? h(`p.check-reason.text-${severity}`, {}, withAdvice(closed(check.reason))) : null,
   );
 }

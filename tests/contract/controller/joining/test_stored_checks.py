@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import json
 from pathlib import Path
 
 import pytest
@@ -92,6 +93,23 @@ def test_checks_follow_a_replacement_and_outlast_a_removal(tmp_path: Path) -> No
     checks.store.hand_over(engine.checks.heirs(fleet.controller.process.now))
     asyncio.run(checks.store.flush())
     assert open_store(tmp_path, []).checks["NAS"].node == "pi-3"
+
+
+def test_checks_of_release_0_9_are_taken_over_unless_their_target_is_loopback(tmp_path: Path) -> None:
+    targets = {"NAS": "nas.example:80", "address": "http://127.0.0.1:3000/", "name": "localhost:22", "v6": "[::1]:22"}
+    stored = {name: {"target": target, "node": "pi-1", "changed_ms": 1} for name, target in targets.items()}
+    (tmp_path / FILE_NAME).touch(0o600)
+    (tmp_path / FILE_NAME).write_text(json.dumps({"v": 1, "checks": stored}))
+    fleet = SimulatedFleet(ONE_HOME)
+    listing, engine = fleet.open_checks(tmp_path).listing, fleet.controller.engine
+    fleet.run(60)
+    assert {(view.node, view.state) for view in listing.current()} == {("pi-1", "up")}
+    fleet.power_off("pi-1")
+    fleet.run(120)
+    states = {view.name: (view.node, view.state, view.pinned) for view in listing.current()}
+    assert states == dict.fromkeys(targets, ("pi-1", "unseen", True)) | {"NAS": ("pi-2", "up", False)}
+    engine.remove("pi-1")
+    assert engine.checks.heirs(fleet.controller.process.now) == {"NAS": "pi-2"}
 
 
 def test_full_node_is_refused_and_not_suggested(tmp_path: Path) -> None:

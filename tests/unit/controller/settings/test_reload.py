@@ -34,6 +34,7 @@ RELOADABLE: dict[str, dict[str, Any]] = {
     "report.mounts": {"report": config.ReportConfig(mounts=("/data",))},
     "notify.channel": {"notify": config.NotifyConfig(channel=(config.Channel(name="ops", url="json://x"),))},
     "heartbeat": {"heartbeat": config.HeartbeatConfig(url_file="/url")},
+    "checks": {"checks": (config.CheckConfig(name="NAS", target="nas:445"),)},
     "log_level": {"log_level": "debug"},
 }
 NEEDS_RESTART: dict[str, dict[str, Any]] = {

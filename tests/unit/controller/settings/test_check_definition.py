@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from vagus_controller.checks.definition import ascii_target, with_changes
 from vagus_controller.models.service_checks import StoredCheck
+from vagus_controller.settings.check_definition import ascii_target, with_changes
 from vagus_protocol.checks import CheckTarget, parse_target, split_text, with_text
 
 PIN = "a" * 64

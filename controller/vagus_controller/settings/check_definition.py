@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+import unicodedata
 from collections.abc import Mapping
 from contextlib import suppress
 from typing import Any, Final
@@ -10,12 +11,57 @@ from urllib.parse import quote
 
 from msgspec.structs import replace
 
+from vagus_controller.config import CheckConfig
+from vagus_controller.core.checks.reach import Reach, reach_of
 from vagus_controller.models.service_checks import StoredCheck
-from vagus_protocol.checks import is_same_server, split_text, with_text
+from vagus_protocol.checks import CheckTarget, is_same_server, parse_target, split_text, with_text
 
 # A target's scheme, host, port, path and the rest. An IPv6 address counts as a port, and so stays as it is.
 _PARTS: Final = re.compile(r"(\w+://|)([^/:?#]*)([^/?#]*)(/?)([^?#]*)(.*)", re.DOTALL)
 _UNENCODED: Final = re.compile(r"[^\0-\x1f!-\x7f]+")
+
+
+def clean_name(name: str) -> str:
+    return " ".join(unicodedata.normalize("NFC", name).split())
+
+
+def host_of(target: str) -> str:
+    parsed = parse_target(target)
+    return parsed.host if isinstance(parsed, CheckTarget) else ""
+
+
+def stays_on_node(check: StoredCheck) -> bool:
+    """A loopback target is another service on every node. Release 0.9 has not recorded who chose a check's node."""
+    return check.pinned or reach_of(host_of(check.target)) is Reach.MACHINE
+
+
+def as_stored(entry: CheckConfig, controller: str = "") -> StoredCheck:
+    return StoredCheck(
+        target=ascii_target(with_text(entry.target.strip(), entry.text)),
+        node=entry.node,
+        pinned=bool(entry.node),
+        accept_self_signed=entry.accept_self_signed,
+        status=entry.status,
+        timeout_s=entry.timeout_s,
+        public=entry.public,
+        critical=entry.critical,
+        declared_by=controller,
+    )
+
+
+def as_config(name: str, check: StoredCheck) -> CheckConfig:
+    target, text = split_text(check.target)
+    return CheckConfig(
+        name=name,
+        target=target,
+        node=check.node if stays_on_node(check) else "",
+        status=check.status,
+        text=text,
+        timeout_s=check.timeout_s,
+        accept_self_signed=check.accept_self_signed,
+        critical=check.critical,
+        public=check.public,
+    )
 
 
 def ascii_target(target: str) -> str:
