@@ -80,6 +80,7 @@ from vagus_controller.models.views import (
     is_about,
 )
 from vagus_controller.views.timeline_rows import decision_view, event_view, with_summaries
+from vagus_protocol.machine.check_names import CHECK_PREFIX
 from vagus_protocol.messages import Name
 
 ProblemSource = Callable[[], list[str]]
@@ -603,6 +604,8 @@ def _resolved(operator: Operator, wanted: HistoryQuery) -> HistoryQuery:
     """Spell the typed subject as the history stores it. A fleet-wide incident matches only names in the fleet."""
     if not wanted.subject:
         return wanted
+    if wanted.subject.startswith(CHECK_PREFIX):
+        return wanted._replace(fleet_wide=False)
     snapshot, typed = operator.snapshot(), wanted.subject.strip()
     subject = _node_with_label(snapshot, typed) or normalize_subject(typed.lower())
     is_in_fleet = set(subject.partition("/")[0].split("--")) <= set(snapshot.names)
