@@ -6,7 +6,7 @@ import functools
 import hashlib
 import ssl
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from contextlib import AsyncExitStack, asynccontextmanager
 from dataclasses import dataclass
 from typing import Any, Final
 
@@ -46,14 +46,24 @@ class CertificateRule:
                     yield _noting_expiry(streams, run) if is_watched else streams
                     return
         # A pinned certificate may be replaced with a valid one.
-        try:
-            async with run.connection(target, _verifying_context(self.ca_file)) as streams:
-                yield _noting_expiry(streams, run) if is_watched else streams
-        except ssl.SSLCertVerificationError:
-            if not self.accepts_untrusted:
-                raise
-            reason = f"{run.where} has another certificate than the one that was accepted"
-            raise CheckFailed(CheckFailure.CHANGED_CERTIFICATE, reason) from None
+        async with AsyncExitStack() as stack:
+            try:
+                streams = await stack.enter_async_context(run.connection(target, _verifying_context(self.ca_file)))
+            except (ssl.SSLError, ConnectionResetError) as error:
+                if self.accepts_untrusted:
+                    reason = f"{run.where} has another certificate than the one that was accepted"
+                    raise CheckFailed(CheckFailure.CHANGED_CERTIFICATE, reason) from None
+                if isinstance(error, ssl.SSLCertVerificationError) or not await _has_old_tls(target, run):
+                    raise
+                reason = f"{run.where}: its certificate is not accepted: its TLS is too old to prove who answers"
+                raise CheckFailed(CheckFailure.UNTRUSTED_CERTIFICATE, reason) from None
+            yield _noting_expiry(streams, run) if is_watched else streams
+
+
+async def _has_old_tls(target: CheckTarget, run: CheckRun) -> bool:
+    """Repeat a failed handshake with old protocols allowed, and send nothing after it."""
+    async with run.connection(target, _unverified_context()) as (_, writer):
+        return bool(writer.get_extra_info("ssl_object").version() != "TLSv1.3")
 
 
 def _noting_expiry(streams: Streams, run: CheckRun) -> Streams:
@@ -83,23 +93,29 @@ def fingerprint(session: Any) -> str:
 
 @functools.cache
 def _unverified_context() -> ssl.SSLContext:
+    """Printers and routers keep the TLS that they were sold with. A newer server still gets the newest version."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
-    return _with_old_protocols(context)
+    context.minimum_version = ssl.TLSVersion.MINIMUM_SUPPORTED
+    return _with_old_ciphers(context, security_level=0)
 
 
 @functools.cache
 def _verifying_context(ca_file: str) -> ssl.SSLContext:
-    """The context is cached, because loading the system's CA certificates takes about 10 ms."""
+    """The context is cached, because loading the system's CA certificates takes about 10 ms.
+
+    It keeps the system's security level. The level that allows TLS 1.0 also trusts certificates that can be forged,
+    such as those signed with MD5.
+    """
     try:
-        return _with_old_protocols(tls.context(ca_file))
+        context = tls.context(ca_file)
     except UnusableFile as error:
         raise CheckFailed(CheckFailure.INVALID, f"ca_file: {error}") from None
+    return _with_old_ciphers(context, context.security_level)
 
 
-def _with_old_protocols(context: ssl.SSLContext) -> ssl.SSLContext:
-    """Printers and routers keep the TLS that they were sold with. A newer server still gets the newest version."""
-    context.minimum_version = ssl.TLSVersion.MINIMUM_SUPPORTED
-    context.set_ciphers("DEFAULT:!aNULL:!eNULL:@SECLEVEL=0")
+def _with_old_ciphers(context: ssl.SSLContext, security_level: int) -> ssl.SSLContext:
+    """Like a browser, accept servers without forward secrecy or secure renegotiation."""
+    context.set_ciphers(f"DEFAULT:!aNULL:!eNULL:@SECLEVEL={security_level}")
     context.options |= _LEGACY_SERVER_CONNECT
     return context

@@ -8,8 +8,9 @@ import gzip
 import socket
 import ssl
 import struct
+import subprocess
 import warnings
-from collections.abc import AsyncIterator, Iterator
+from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import asynccontextmanager, closing
 from ipaddress import ip_address
 from pathlib import Path
@@ -250,9 +251,9 @@ def server_context(folder: Path, issuer: str = "nas", days: int = 2) -> ssl.SSLC
     return context
 
 
-async def visit(context: ssl.SSLContext, pin: str = "") -> tuple[Service, list[bytes]]:
+async def visit(context: ssl.SSLContext, pin: str = "", *, accepts: bool = True) -> tuple[Service, list[bytes]]:
     async with serving(http_response("200 OK"), context=context) as server:
-        result = await run(f"https://127.0.0.1:{server.port}/token", accept_self_signed=True, certificate=pin)
+        result = await run(f"https://127.0.0.1:{server.port}/token", accept_self_signed=accepts, certificate=pin)
         return result, server.requests
 
 
@@ -287,12 +288,72 @@ def test_pinned_certificate_may_be_replaced_with_a_valid_one(tmp_path: Path, mon
     assert asyncio.run(visit(context, "0" * 64))[0].ok
 
 
-def test_printer_with_tls_1_0_is_up(tmp_path: Path) -> None:
-    context = server_context(tmp_path)
+def with_tls_1_0(context: ssl.SSLContext) -> ssl.SSLContext:
     context.set_ciphers("DEFAULT:@SECLEVEL=0")
     with warnings.catch_warnings(action="ignore", category=DeprecationWarning):
         context.minimum_version = context.maximum_version = ssl.TLSVersion.TLSv1
-    assert asyncio.run(visit(context))[0].ok
+    return context
+
+
+def test_printer_with_tls_1_0_is_up_until_its_certificate_changes(tmp_path: Path) -> None:
+    result, _ = asyncio.run(visit(with_tls_1_0(server_context(tmp_path))))
+    assert result.ok
+    result, requests = asyncio.run(visit(with_tls_1_0(server_context(tmp_path)), result.certificate))
+    assert (result.failure, requests) == (CheckFailure.CHANGED_CERTIFICATE, [])
+
+
+@pytest.fixture
+def issue(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Callable[..., ssl.SSLContext]]:
+    """Yield a function that returns a server's context, with a certificate from a CA that the node trusts."""
+
+    def openssl(*options: str) -> None:
+        argv = ["openssl", "req", "-x509", "-nodes", "-days", "200", *options]
+        subprocess.run(argv, cwd=tmp_path, capture_output=True, check=True)
+
+    def context(key: str = "rsa:2048", digest: str = "-sha256", ciphers: str = "DEFAULT") -> ssl.SSLContext:
+        openssl(
+            *("-CA", "ca.crt", "-CAkey", "ca.key", "-newkey", key, digest, "-subj", "/CN=nas"),
+            *("-addext", "subjectAltName=IP:127.0.0.1", "-keyout", "nas.key", "-out", "nas.crt"),
+        )
+        server = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+        server.maximum_version = ssl.TLSVersion.TLSv1_2
+        server.set_ciphers(f"{ciphers}:@SECLEVEL=0")
+        server.load_cert_chain(tmp_path / "nas.crt", tmp_path / "nas.key")
+        return server
+
+    openssl("-newkey", "rsa:2048", "-subj", "/CN=CA", "-keyout", "ca.key", "-out", "ca.crt")
+    monkeypatch.setenv("SSL_CERT_FILE", str(tmp_path / "ca.crt"))
+    tls._verifying_context.cache_clear()
+    yield context
+    tls._verifying_context.cache_clear()
+
+
+@pytest.mark.parametrize("ciphers", ["DEFAULT", "AES128-SHA"])
+def test_valid_certificate_is_trusted_with_the_ciphers_that_browsers_accept(
+    issue: Callable[..., ssl.SSLContext], ciphers: str
+) -> None:
+    assert asyncio.run(visit(issue(ciphers=ciphers), accepts=False))[0].ok
+
+
+@pytest.mark.parametrize(
+    "weaken",
+    [
+        lambda issue: issue(digest="-md5"),
+        lambda issue: issue(digest="-sha1"),
+        lambda issue: issue(key="rsa:1024"),
+        lambda issue: with_tls_1_0(issue()),
+    ],
+    ids=["MD5", "SHA-1", "short key", "TLS 1.0"],
+)
+def test_server_that_could_be_forged_gets_no_request_until_the_owner_accepts_it(
+    issue: Callable[..., ssl.SSLContext], weaken: Callable[..., ssl.SSLContext]
+) -> None:
+    context = weaken(issue)
+    result, requests = asyncio.run(visit(context, accepts=False))
+    assert (result.failure, requests) == (CheckFailure.UNTRUSTED_CERTIFICATE, [])
+    result, requests = asyncio.run(visit(context, "0" * 64))
+    assert (result.failure, requests) == (CheckFailure.CHANGED_CERTIFICATE, [])
+    assert asyncio.run(visit(context, result.certificate))[0].ok
 
 
 # --- DNS and ping ----------------------------------------------------------------------------------------------------
