@@ -15,6 +15,7 @@ from vagus_controller.ctl.tables import duration
 from vagus_controller.models.phrases import count, sentence
 from vagus_controller.models.records import IncidentView, Severity, rank
 from vagus_controller.models.views import FaultView, FleetView, HealthFaultView, NodeView
+from vagus_protocol.machine.check_names import CHECK_PREFIX
 
 # The fleet overview shows at most this many faults per machine, to leave room for the faults of other nodes.
 _MAX_OF_A_MACHINE: Final = 3
@@ -94,7 +95,11 @@ def _describe_rule(node: NodeView, rule: str) -> str:
 def incident_faults(view: IncidentView) -> list[FaultLines]:
     """Return the machine faults of an incident. Records from before release 0.7 have none."""
     entries = []
+    # Checks that fail together share one title.
+    titles = {trouble.title for trouble in view.troubles if trouble.is_cause}
     for fault in (trouble for trouble in view.troubles if trouble.title):
+        if fault.title in titles and not fault.is_cause and fault.name.startswith(CHECK_PREFIX):
+            continue
         if is_current := view.state == "open" and not fault.over:
             details = [
                 fault.detail,

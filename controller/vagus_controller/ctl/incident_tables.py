@@ -29,6 +29,7 @@ from vagus_controller.ctl.tables import ABSENT, duration, empty_message, format_
 from vagus_controller.models.phrases import count, join_and, rescued_packets, sentence
 from vagus_controller.models.records import IncidentView, Severity, rank
 from vagus_controller.models.views import ChannelView, FaultView
+from vagus_protocol.machine.check_names import CHECK_PREFIX, named
 
 _MAX_OCCURRENCES: Final = 5
 
@@ -200,7 +201,7 @@ def _print_findings(console: Console, view: IncidentView) -> None:
     )
     rows = [
         (
-            f"{trouble.kind} {trouble.subject}",
+            named(trouble.name) if trouble.name.startswith(CHECK_PREFIX) else f"{trouble.kind} {trouble.subject}",
             text("over") if trouble.over else text(state_label(trouble.state), trouble.severity),
             duration(trouble.since_s),
             "(the cause)" if trouble.is_cause else trouble.because or ABSENT,

@@ -75,7 +75,9 @@ export const isMachineFault = ({ kind }) => kind === 'machine';
 
 // Return the rows of `faultList` for an incident's machine faults. Records from before release 0.7 have only a `reason`.
 export function machineRows(incident, fleet) {
-  const faults = incident.troubles.filter(isMachineFault);
+  // Checks that fail together share one title.
+  const repeatsCause = (one) => !one.is_cause && one.name?.startsWith('check:') && incident.troubles.some((other) => other.is_cause && other.title === one.title);
+  const faults = incident.troubles.filter((one) => isMachineFault(one) && !repeatsCause(one));
   return faults.map((one) => {
     const node = named(fleet.nodes, one.subject);
     const isOver = one.over || incident.state === 'over';

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
-from typing import Final
+from collections.abc import Callable, Collection, Mapping
+from typing import Final, TypeVar
 
 from vagus_controller.core.checks.evidence import FailedRun, SeenCertificate, failing_together, sharing
 from vagus_controller.core.checks.hosts import find_host
@@ -19,6 +19,7 @@ from vagus_protocol.messages import CheckFailure, Report, Service
 # Seconds after the end of an outage of DNS or the line until each check has run again.
 _NEXT_RUN_S: Final = checks.INTERVAL_S + 2 * checks.TIMEOUT_S
 _DNS_PORT: Final = 53
+_T = TypeVar("_T")
 
 
 class NodeResults:
@@ -29,6 +30,10 @@ class NodeResults:
         self.certificates: dict[str, SeenCertificate] = {}
         # The failures that say nothing about the service, each with the reason and when that last applied.
         self.blind: dict[str, tuple[CheckState, float]] = {}
+        # The failures and certificates that were current a moment ago, and when. The checks of one device run at
+        # different moments, and their common title must not shrink while they recover one by one.
+        self.recent_failures: dict[str, tuple[FailedRun, float]] = {}
+        self.recent_certificates: dict[str, tuple[SeenCertificate, float]] = {}
 
 
 class FleetResults:
@@ -61,6 +66,9 @@ class FleetResults:
                 since = before.failed[key].since if key in before.failed else now
                 place = self._fleet.homes.of(node) or node
                 own.failed[key] = FailedRun(result.name, node, place, host, port, result, since)
+        expiring = {key: each for key, each in own.certificates.items() if _is_expiring(each, now)}
+        own.recent_failures = _with_recent(own.failed, before.recent_failures, results, now)
+        own.recent_certificates = _with_recent(expiring, before.recent_certificates, results, now)
         if results:
             self.by_node[node] = own
 
@@ -93,21 +101,24 @@ class FleetResults:
         if (own := self.by_node.get(report.node)) is None:
             return {}
         current = [self.by_node[node] for node in nodes]
-        runs = [run for each in current for run in each.failed.values()]
-        certificates = [certificate for each in current for certificate in each.certificates.values()]
-        # The margin covers a wrong clock on the node.
+        runs = [run for each in current for run, _ in each.recent_failures.values()]
+        certificates = [certificate for each in current for certificate, _ in each.recent_certificates.values()]
         notes = {
             key: CheckNote(same_certificate=sharing(certificate, certificates))
             for key, certificate in own.certificates.items()
-            if certificate.ends_at - now < 2 * CERTIFICATE_NOTICE_S
+            if _is_expiring(certificate, now)
         }
         for key, run in own.failed.items():
             check = running.get(key) if run.result.order else None
             second = self._second_result(check) if check else None
+            if check and second and not second.ok:
+                check.second_failed_at = now
+            # When a service recovers, the second node may notice it first.
+            is_passing = check is not None and now - check.second_failed_at >= _NEXT_RUN_S
             notes[key] = notes.get(key, CheckNote())._replace(
                 is_critical=check is not None and check.options.critical,
                 second=check.second if check and second else "",
-                passes_second=second is not None and second.ok,
+                passes_second=second is not None and is_passing,
                 address=run.result.address,
                 group=run.group,
                 together=failing_together(run, runs),
@@ -121,3 +132,15 @@ class FleetResults:
         state = self._fleet.nodes.get(check.second)
         results = state.report.services if state is not None and state.report is not None else ()
         return next((each for each in results if each.order == check.revision and is_evidence(each)), None)
+
+
+def _is_expiring(certificate: SeenCertificate, now: float) -> bool:
+    """The margin covers a wrong clock on the node."""
+    return certificate.ends_at - now < 2 * CERTIFICATE_NOTICE_S
+
+
+def _with_recent(
+    present: Mapping[str, _T], earlier: Mapping[str, tuple[_T, float]], existing: Collection[str], now: float
+) -> dict[str, tuple[_T, float]]:
+    recent = {key: each for key, each in earlier.items() if key in existing and now - each[1] < _NEXT_RUN_S}
+    return recent | {key: (each, now) for key, each in present.items()}

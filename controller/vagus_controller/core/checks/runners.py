@@ -6,6 +6,7 @@ While a check fails, a *second* node runs it too. Both must be where the target 
 
 from __future__ import annotations
 
+import math
 from collections import Counter
 from collections.abc import Callable, Collection
 from dataclasses import dataclass, field
@@ -37,6 +38,7 @@ class RunningCheck:
     node: str
     second: str = ""
     failing_since: float | None = None
+    second_failed_at: float = -math.inf
     # The nodes from which the check has passed.
     passed_from: set[str] = field(default_factory=set)
 

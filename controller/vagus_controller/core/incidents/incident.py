@@ -17,7 +17,7 @@ from vagus_controller.core.detect.store.facts import FileFaultKind
 from vagus_controller.core.detect.verdict import LoadFacts, QuorumFacts, stuck_tailscaled
 from vagus_controller.core.fleet.fleet import Fleet
 from vagus_controller.core.incidents import incident_text as text
-from vagus_controller.core.incidents import machine_causes, recurrence_text, spikes
+from vagus_controller.core.incidents import machine_causes, recurrence_text, service_text, spikes
 from vagus_controller.core.incidents import timeline_text as timeline
 from vagus_controller.core.incidents.occurrences import NO_SERIES, Occurrence, OccurrenceSeries, Repeat
 from vagus_controller.core.incidents.report import Ending, IncidentEvent, IncidentFault, IncidentReport, RestartNote
@@ -795,7 +795,8 @@ class Incident:
         return self._cause_ending() + recurrence_text.after_crash(self.cause, self.record.crashed)
 
     def _cause_ending(self) -> str:
-        return text.ending(self.cause, list(filter(self.is_cause, self.troubles.values())))
+        causes = list(filter(self.is_cause, self.troubles.values()))
+        return service_text.recovered(causes, self.troubles.values()) or text.ending(self.cause, causes)
 
     def _title(self, active: list[Trouble], *, whole: bool = False) -> str:
         causes = list(filter(self.is_cause, self.troubles.values()))

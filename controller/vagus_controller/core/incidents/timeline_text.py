@@ -8,6 +8,7 @@ from vagus_controller.core.assessment import conditions_text
 from vagus_controller.core.assessment.problem import parse_link
 from vagus_controller.core.detect.link.status import Condition
 from vagus_controller.core.detect.verdict import Verdict
+from vagus_controller.core.incidents import service_text
 from vagus_controller.core.incidents.incident_text import describe_cause, link_problem, machine_fault, recovered
 from vagus_controller.core.incidents.report import Ending, IncidentEvent, ResponseCounts
 from vagus_controller.core.incidents.scopes import Trouble, own_cause
@@ -68,7 +69,8 @@ def problem(trouble: Trouble) -> tuple[str, str]:
     reason = trouble.verdict.reason if trouble.verdict is not None else ""
     name = describe_cause(own_cause(trouble.key), trouble.state, 1, trouble)
     if kind == "machine":
-        return name, name
+        line = service_text.own_title(trouble) or name
+        return line, line
     if kind == "link":
         heading = f"{path_name(parse_link(subject)[1])} {link_problem(trouble.state)}"
         reason = "" if trouble.state in (Condition.DOWN, Condition.DIRECT_BUT_DEAD) else reason

@@ -112,6 +112,8 @@ def _remedy(check: FailingCheck) -> str:
         return "check that the device is on and connected"
     if check.failure in _REMEDIES:
         return _REMEDIES[check.failure]
+    if not check.host and check.failure == CheckFailure.REFUSED:
+        return "start the service, and read its log. Its device answers, but nothing listens on this port"
     if not check.host:
         return "check that the device is on and connected, and that the service runs"
     return f"on {node_label(check.host)}, run `sudo ss -ltnp` to see whether the service listens, and check its log"

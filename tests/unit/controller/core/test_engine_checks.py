@@ -117,7 +117,7 @@ def test_owner_learns_that_a_node_does_not_run_its_checks(accepts: bool | None, 
 
 @pytest.mark.parametrize(
     ("order", "title", "advice"),
-    [(PHOTOS, "warning: Photos is down", "On b, run `sudo ss"), (ROUTER, "warning: Router is down", "device is on")],
+    [(PHOTOS, "warning: Photos is down", "On b, run `sudo ss"), (ROUTER, "warning: Router is down", "nothing listens")],
 )
 def test_failing_check_sends_one_alert_and_one_recovery(order: CheckOrder, title: str, advice: str) -> None:
     fleet = CheckFleet(order)
