@@ -123,7 +123,9 @@ def _report_parts(node: NodeTrace, at: float) -> _ReportParts:
     episode = next((period for period in node.episodes if period.at <= at < period.at + period.lasts_s), None)
     metrics = load_traces.other_metrics(spike, episode, node.cores)
     shares = {name: metrics[name] for name in ("cpu_user", "cpu_system", "cpu_iowait", "cpu_steal", "cpu_idle")}
-    disk = DiskIo(device=metrics["device"], busy=metrics["disk_busy"], await_s=metrics["await_s"])
+    disk = DiskIo(
+        device=metrics["device"], busy=metrics["disk_busy"], await_s=metrics["await_s"], write_bps=metrics["write_bps"]
+    )
     relay = Relay.DERP if metrics["relayed"] else Relay.DIRECT
     system = {
         **shares,

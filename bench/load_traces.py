@@ -369,7 +369,7 @@ def other_metrics(spike: Spike | None, episode: Episode | None, cores: int) -> d
     metrics: dict[str, Any] = {
         "cpu_user": 0.15, "cpu_system": 0.04, "cpu_iowait": 0.01, "cpu_steal": 0.0, "cpu_idle": 0.8,
         "device": "mmcblk0", "disk_busy": 0.03, "await_s": 0.004, "memory_left": 0.5, "retransmits": 0.3,
-        "temperature_c": 55.0, "throttled": False, "undervoltage": False, "relayed": False,
+        "temperature_c": 55.0, "throttled": False, "undervoltage": False, "relayed": False, "write_bps": 0.0,
         "processes": {"tailscaled": 0.05, "etcd": 0.1, "k3s": 0.25},
     }  # fmt: skip
     if episode is not None and episode.steal:
@@ -388,6 +388,8 @@ def other_metrics(spike: Spike | None, episode: Episode | None, cores: int) -> d
         metrics["processes"] = metrics["processes"] | {spike.process: min(3.4, 0.12 * spike.tasks + 1.0)}
     elif spike.kind == "io":
         metrics |= {"cpu_user": 0.08, "cpu_iowait": 0.72, "cpu_idle": 0.1, "disk_busy": 0.99, "await_s": 1.4}
+        # Each task writes 64 kB at a time. A disk that moves nothing has stalled, which is a fault and not a spike.
+        metrics["write_bps"] = spike.tasks * 65536 / metrics["await_s"]
     elif spike.kind == "memory":
         metrics |= {"cpu_user": 0.2, "cpu_system": 0.4, "cpu_iowait": 0.3, "memory_left": 0.015, "disk_busy": 0.9,
                   "await_s": 0.3}  # fmt: skip

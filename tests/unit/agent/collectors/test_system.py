@@ -541,7 +541,8 @@ def test_zombie_process_is_not_reported(host: FakeHost) -> None:
 def test_importing_the_metrics_collector_loads_no_large_modules() -> None:
     code = (
         "import sys;"
-        "from vagus_agent.collectors import etcd, services, system;"
+        "from vagus_agent.collectors import etcd, system;"
+        "from vagus_agent.collectors.checks import configured, ordered;"
         "from vagus_agent.overlay import localapi;"
         "sys.exit(', '.join({'grpc', 'etcd3', 'google.protobuf', 'pyroute2', 'http.client'} & sys.modules.keys()) or 0)"
     )
