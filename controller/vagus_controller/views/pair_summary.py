@@ -108,8 +108,8 @@ def _advice(fleet: Fleet, link: LinkStatus) -> str:
     if lockouts := tailnet.lockouts(fleet, link):
         return " ".join(sentence(tailnet_text.lockout_remedy(fleet, each), link.pair) for each in lockouts)
     hung, forgetful = tailnet.hung_ends(fleet, link), tailnet.forgetful_ends(fleet, link)
-    if hung or forgetful:
-        return f"{tailnet_text.restart_tailscaled(fleet, hung, forgetful)}."
+    if restart := tailnet_text.restart_tailscaled(fleet, hung, forgetful, tailnet.trafficless_ends(fleet, link)):
+        return f"{restart}."
     if link.outage is not None and (unlisted := tailnet_text.unlisted_remedy(fleet, link.pair)):
         return f"{unlisted}."
     node = _node_to_check(fleet, link)

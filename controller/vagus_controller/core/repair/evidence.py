@@ -42,8 +42,6 @@ class Objection(Enum):
     REFUSED_RECENTLY = auto()
     # A new tailscaled carried nothing either, so the cause is elsewhere.
     DID_NOT_HELP = auto()
-    # The tunnels to the node's peers fail their test, but Tailscale still receives something.
-    SOME_PACKETS = auto()
     # The unit has failed, but the node answers as for a stopped one.
     LEAVES_FAILED_UNIT = auto()
 

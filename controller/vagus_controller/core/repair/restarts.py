@@ -284,8 +284,7 @@ class Restarts:
     def _automatic_hindrance(self, report: Report, situation: Situation, now: float) -> Hindrance | None:
         node = report.node
         if hindrance := self._node_hindrance(node, now) or self._hold(node, situation) or self._limit(node, now):
-            is_partial = hindrance is RestartOutcome.CARRIES_TRAFFIC and symptom_of(report) == NO_TRAFFIC
-            return Objection.SOME_PACKETS if is_partial else hindrance
+            return hindrance
         if symptom_of(report) == NO_TRAFFIC and node in self._uncured:
             return Objection.DID_NOT_HELP
         if symptom_of(report) == LOST_SETUP:

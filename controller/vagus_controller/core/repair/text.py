@@ -39,7 +39,6 @@ _HINDRANCES: Final[dict[Hindrance, tuple[str, str]]] = {
         "the last restart did not help",
         "if the fault remains, check whether a firewall or the provider of {node} blocks WireGuard",
     ),
-    Objection.SOME_PACKETS: ("{node} still receives some packets from the tailnet, which a restart would cut off", ""),
     Objection.LEAVES_FAILED_UNIT: (
         "the unit is disabled or failed during a stop",
         "",
@@ -63,7 +62,11 @@ _HINDRANCES: Final[dict[Hindrance, tuple[str, str]]] = {
         "{node} cannot reach the internet or Tailscale's coordination server",
         "check the internet connection of {node}",
     ),
-    RestartOutcome.CARRIES_TRAFFIC: ("Tailscale on {node} still carries traffic", ""),
+    # This can follow the diagnosis that the tunnels to the node's peers carry no traffic, and must not contradict it.
+    RestartOutcome.CARRIES_TRAFFIC: (
+        "{node} still receives some packets from the tailnet, which a restart would cut off",
+        "",
+    ),
     RestartOutcome.UNCHECKED: ("{node} could not check that a restart is safe", _DOCTOR),
 }
 _UNKNOWN: Final = ("{node} gave no reason", _DOCTOR)

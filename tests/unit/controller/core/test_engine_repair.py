@@ -446,7 +446,7 @@ def test_operator_restarts_at_once_and_during_a_pause():
         (lambda fleet: fleet.set_repair("a", allowed=False), TURN_ON),
         (lambda fleet: fleet.set_repair("a", attempts_left=0), "2 attempts in 6 h"),
         (lambda fleet: fleet.set_repair("a", refusal=RestartOutcome.SWITCHED_OFF), "`sudo tailscale up`"),
-        (lambda fleet: fleet.recover("a"), "still carries traffic"),
+        (lambda fleet: fleet.recover("a"), "still receives some packets"),
     ],
     ids=["old", "offline", "not allowed", "limit", "tailscale down", "healthy"],
 )

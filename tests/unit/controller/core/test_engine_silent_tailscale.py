@@ -121,6 +121,15 @@ def test_alert_does_not_contradict_itself_if_the_node_still_receives_packets() -
     assert ("still carries traffic" in alert, fleet.orders) == (False, [])
 
 
+def test_refused_order_does_not_contradict_the_alert() -> None:
+    fleet = SilentFleet()
+    fleet.answer_with = RestartOutcome.CARRIES_TRAFFIC
+    fleet.break_tunnels("b")
+    fleet.run(470)
+    assert "the node refused, because b still receives some packets" in fleet.texts[-1]
+    assert "still carries traffic" not in str(fleet.texts)
+
+
 def test_owner_is_not_asked_to_restart_a_tailscaled_that_vagus_is_restarting() -> None:
     fleet = SilentFleet()
     fleet.cures = False
@@ -174,6 +183,15 @@ def test_pages_give_the_command_for_a_stopped_tailscaled_once(nodes: str) -> Non
     [incident] = fleet.engine.incidents.tracker.reports(fleet.now)
     for advice in (view.faults[0].advice, view.pairs[0].summary.advice, remedy(incident)):
         assert advice.count(BY_HAND) == 1
+
+
+def test_pair_and_fault_agree_on_a_tailscaled_that_carries_nothing() -> None:
+    fleet = SilentFleet()
+    fleet.break_tunnels("b")
+    fleet.run(90)
+    view = EngineSnapshot(fleet.engine, fleet.now).full_view()
+    for advice in (view.faults[0].advice, view.pairs[0].summary.advice):
+        assert "vagus will restart tailscaled on b" in advice
 
 
 def test_restart_that_brings_no_traffic_is_not_repeated_until_traffic_has_returned(monkeypatch) -> None:
