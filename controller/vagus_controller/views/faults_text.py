@@ -474,8 +474,10 @@ def _missing_members(etcd: EtcdSummary, facts: QuorumFacts) -> list[str]:
         clauses.append(clause)
     if etcd.replaced and not (facts.finding_leads and "stranger" in facts.problems):
         clauses.append(f"a different etcd member runs on {join_names(node_labels(etcd.replaced))}")
-    if etcd.unreported:
-        clauses.append(f"the state of etcd on {join_names(node_labels(etcd.unreported))} is unknown")
+    if facts.uninstalled:
+        clauses.append(f"vagus finds no etcd on {join_names(node_labels(facts.uninstalled))}")
+    if unknown := [name for name in etcd.unreported if name not in facts.uninstalled]:
+        clauses.append(f"the state of etcd on {join_names(node_labels(unknown))} is unknown")
     return clauses
 
 

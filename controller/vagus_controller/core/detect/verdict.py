@@ -228,6 +228,8 @@ class QuorumFacts(Facts, frozen=True, gc=False, kw_only=True):
     write_alarms: tuple[str, ...] = ()
     # The etcd members that the kernel has probably killed for lack of memory.
     oom_killed: tuple[str, ...] = ()
+    # The members whose node reports, but has no etcd any more.
+    uninstalled: tuple[str, ...] = ()
     # What vagus cannot see: a "majority" that may still be together, or the members that would give a "margin".
     doubt: QuorumDoubt = ""
     # How long an ordinary election can take with the cluster's timers.

@@ -15,7 +15,7 @@ from msgspec.structs import replace
 
 from vagus_controller.config import Channel
 from vagus_controller.core.assessment.problem import PairTraffic
-from vagus_controller.core.detect.verdict import LinkFacts, lockouts_of, successor_of, unrepaired
+from vagus_controller.core.detect.verdict import LinkFacts, QuorumFacts, lockouts_of, successor_of, unrepaired
 from vagus_controller.core.incidents.lifecycle import HOLD_S
 from vagus_controller.core.incidents.occurrences import REMEMBER_S
 from vagus_controller.core.incidents.report import IncidentChanges, IncidentFault, IncidentReport, NotificationKind
@@ -349,6 +349,8 @@ def advice_keys(view: IncidentReport) -> set[str]:
     }
     diagnoses |= {each.key for each in view.restarts if each.is_final}
     diagnoses |= {f"same-board:{node}" for each in view.faults.values() if (node := successor_of(each.facts))}
+    quorums = (each.facts for each in view.faults.values() if isinstance(each.facts, QuorumFacts))
+    diagnoses |= {f"uninstalled:{name}" for facts in quorums for name in facts.uninstalled}
     if view.unstable:
         diagnoses.add(UNSTABLE)
     return diagnoses | {f"approve:{pair}" for pair in view.awaiting}

@@ -219,7 +219,8 @@ class QuorumDetector:
         facts = _build_facts(tally, voters, causes, findings, severity, self.election_timers)
         listed = {self._name(member.id): member for member in self._membership}
         if (leftovers := self._leftovers.find(voters, listed, now)) and not facts.remedy:
-            facts = msgspec.structs.replace(facts, remedy=text.removal(leftovers[0]))
+            uninstalled = tuple(voter.name for voter, _ in leftovers if voter.status is VoterStatus.NOT_INSTALLED)
+            facts = msgspec.structs.replace(facts, remedy=text.removal(leftovers[0]), uninstalled=uninstalled)
         severity = max((severity, *map(members.finding_severity, findings)), key=SEVERITY_ORDER.index)
         leader, term = self._leadership if self._leadership is not None else ("", None)
         self.findings = QuorumFindings(
@@ -577,6 +578,8 @@ def _build_facts(
         others.insert(0, text.state_summary(tally, voters))
     known = text.election_cause(causes) if tally.churn and cause is None else None
     brief, remedy = known or (text.brief(tally, voters, cause), text.remedy(cause))
+    if not remedy and tally.outcome is QuorumOutcome.NO_MARGIN and [each.condition for each in voters] == ["reads"] * 2:
+        remedy = text.ADD_MEMBER
     impact = text.impact(leading or next((each for each in findings if isinstance(each, Stranger)), None))
     return QuorumFacts(
         brief=brief,

@@ -113,6 +113,7 @@ STATES: Final = {
 # These names replace those above if the state rests on members that nobody can see.
 DOUBTS: Final = {"majority": "etcd's majority is out of sight", "margin": "etcd quorum may be at risk"}
 OOM_KILLED: Final = "probably killed for lack of memory"
+ADD_MEMBER: Final = "add a third member, because two members tolerate no failure"
 WRITES_REFUSED: Final = "writes are refused"
 _SHRINK: Final = "compact etcd's history and run `etcdctl defrag` on one member at a time, or raise quota-backend-bytes"
 _ETCDCTL: Final = "For etcdctl, you need the member's endpoint and certificates"
