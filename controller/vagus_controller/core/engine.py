@@ -40,6 +40,7 @@ from vagus_controller.core import engine_text
 from vagus_controller.core.assessment.conditions import Conditions
 from vagus_controller.core.assessment.problem import NODE_CONDITIONS, Assessment
 from vagus_controller.core.assessment.rating import Assessor
+from vagus_controller.core.assessment.reboots import CleanReboots
 from vagus_controller.core.checks.orders import CheckSurroundings, FleetChecks
 from vagus_controller.core.checks.targets import hide_targets
 from vagus_controller.core.detect.certificates.detector import CertificateDetector
@@ -259,7 +260,7 @@ class Engine:
             self._on_new_key,
         )
         self._conditions = Conditions(self.fleet, self.failover, self.cluster)
-        self._assessor = Assessor(self.fleet, self.failover)
+        self._assessor = Assessor(self.fleet, self.failover, CleanReboots(self.fleet, self.quorum, self.cluster))
         self._grace = GracePeriods(self.fleet, self.quorum, now)
         tracker = Incidents(
             self.fleet,
@@ -949,7 +950,7 @@ class Engine:
             return
         self._assessor.update(verdicts, now)
         self.incidents.policy.on_assessment(self.assessment)
-        self._report(self._grace.filter(verdicts, now))
+        self._report(self._grace.filter(verdicts, now, self._assessor.planned))
         self._all_well.keep(None, verdicts, math.inf, self._assessor.is_calm and not self._grace.held)
 
     def _peer_evidence(self) -> PeerEvidence:

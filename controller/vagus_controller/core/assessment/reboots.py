@@ -11,6 +11,7 @@ from typing import Final
 
 from vagus_controller.core.assessment.problem import Key, parse_link
 from vagus_controller.core.detect.kubernetes.detector import KubernetesDetector
+from vagus_controller.core.detect.liveness.detector import ARRIVAL_S
 from vagus_controller.core.detect.liveness.evidence import OFFLINE_S, is_restarting
 from vagus_controller.core.detect.machine.fault import MachineFault
 from vagus_controller.core.detect.quorum.detector import QuorumDetector
@@ -95,16 +96,19 @@ class CleanReboots:
     def _booted_at(self, node: str, now: float) -> float | None:
         """Return when the node booted after a clean shutdown, or None if it has not done so within `STARTUP_S`."""
         state = self._fleet.nodes.get(node)
-        if state is None or (at := _boot_time(state)) is None or now - at >= STARTUP_S or state.crashed_at >= at:
+        if state is None or (at := _boot_time(state, now)) is None or now - at >= STARTUP_S or state.crashed_at >= at:
             return None
-        # A controller does not see the shutdown of its own machine.
-        is_first_sight = state.known is not None and state.first_seen is not None and state.first_seen >= at
-        return at if is_first_sight or (state.started_at is not None and state.started_at >= at) else None
+        if (state.first_seen or 0.0) >= at:
+            # The node is new, or else the controller was stopped, as it is while its own machine reboots.
+            return at if state.known is not None else None
+        return at if state.started_at is not None and state.started_at >= at else None
 
 
-def _boot_time(state: NodeState) -> float | None:
-    report = state.report
-    if report is None or state.report_at is None or report.boot_id != state.boot_id:
-        # The agent has announced itself, and its first report is still to come.
-        return state.started_at if state.started_at is not None else state.first_seen
-    return state.report_at - report.system.uptime_s if report.system is not None and report.system.uptime_s else None
+def _boot_time(state: NodeState, now: float) -> float | None:
+    report, presence = state.report, state.presence
+    if report is not None and state.report_at is not None and report.boot_id == state.boot_id:
+        return state.report_at - report.system.uptime_s if report.system and report.system.uptime_s else None
+    # The agent may have announced itself, with its first report still to come.
+    if presence is not None and presence.online and now - (state.presence_at or 0.0) < ARRIVAL_S:
+        return state.first_seen if report is None else state.started_at
+    return None

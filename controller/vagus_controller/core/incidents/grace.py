@@ -10,7 +10,7 @@ Only new problems are held back. Once a problem has been reported, all of its ch
 from __future__ import annotations
 
 import math
-from collections.abc import Iterable
+from collections.abc import Container, Iterable
 from typing import Final
 
 from vagus_controller.core.assessment.problem import ALERTING, NODE_CONDITIONS, Key, parse_link
@@ -49,8 +49,11 @@ class GracePeriods:
         # The results of `_is_excused` in the current tick.
         self._excused: dict[str, bool] = {}
 
-    def filter(self, verdicts: Iterable[Verdict], now: float) -> list[Verdict]:
-        """Return the verdicts to report now, including earlier ones whose grace period has ended."""
+    def filter(self, verdicts: Iterable[Verdict], now: float, planned: Container[Key]) -> list[Verdict]:
+        """Return the verdicts to report now, including earlier ones whose grace period has ended.
+
+        `planned` has the keys that a clean reboot explains. A link is still reported, because its traffic may move.
+        """
         self._excused = {}
         if self._awaited:
             arrivals = (state.first_seen for state in self._fleet.nodes.values() if state.first_seen is not None)
@@ -59,7 +62,9 @@ class GracePeriods:
         self.held = {}
         passed = []
         for key, verdict in pending.items():
-            if self._is_left_over(verdict, now) or (key not in self._reported and self._is_expected(verdict, now)):
+            is_planned = key in planned and verdict.kind != "link"
+            is_excused = key not in self._reported and (is_planned or self._is_expected(verdict, now))
+            if is_excused or self._is_left_over(verdict, now):
                 self.held[key] = verdict
                 continue
             if verdict.severity in ALERTING or (verdict.kind, verdict.severity) == ("quorum", Severity.UNKNOWN):
