@@ -51,13 +51,13 @@ argument_specs:
         type: str
         default: ""
         description: >-
-          For drill.yml and rollback.yml, the controller's URL as seen from its own host. Defaults to
+          For drill.yml, reboot.yml and rollback.yml, the controller's URL as seen from its own host. Defaults to
           `http://127.0.0.1:8118`.
       vagus_api_token_file:
         type: path
         default: ""
         description: >-
-          For drill.yml and rollback.yml, the operator's token file on the controller's host. Defaults to
+          For drill.yml, reboot.yml and rollback.yml, the operator's token file on the controller's host. Defaults to
           `/var/lib/vagus-controller/token`.
       vagus_drill_pair:
         type: str
@@ -71,3 +71,10 @@ argument_specs:
         type: str
         default: ""
         description: The reason for the drill, recorded in the ledger.
+  reboot:
+    short_description: reboot.yml
+    options:
+      vagus_reboot_timeout_s:
+        type: int
+        default: 900
+        description: How long to wait until a node may go down, until it has booted, and until it is fully up.

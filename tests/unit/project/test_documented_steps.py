@@ -28,6 +28,7 @@ SECTIONS_NOT_RUN = {
     ("install.md", "Turn failover on"): "test_home.py runs it",
     ("reference/releases.md", "Install with pip"): "it has placeholders for the repository and the version",
     ("maintenance.md", "Remove a node"): "tests/rollout/test_joining.py runs it",
+    ("maintenance.md", "Reboot for updates"): "it needs Ansible and etcd: test_reboot.py runs these commands",
     ("recipes/move-controller.md", "Restore on a new machine"): "test_maintenance.py runs it",
     ("recipes/standby-controller.md", "Add a standby controller"): "test_maintenance.py runs it",
     ("configuration.md", "Change what agents report"): "test_maintenance.py runs it",
