@@ -209,6 +209,7 @@ class Controller:
             monotonic(),
             version=__version__,
             removed=self._joiner.removed,
+            boot=self.clock.boot,
         )
         self.state = StatePersistence(self._store, self._engine, self._availability)
         self._guide = self.state.guide
@@ -337,7 +338,7 @@ class Controller:
         self._checklist.restore(load_state("upgrade-steps"), first_start=load_state("controller") is None)
         self._upgrades.backlog.restore(load_state("upgrade-backlog"))
         self._rollout.resume(load_state("upgrade-rollout"))
-        self.state.restore()
+        self.state.restore(self.clock.last_ran_at)
         self._deliveries.restore(self._settings.url_set_at())
         if restored.done() and restored.result():
             self._engine.on_restored_from_backup()

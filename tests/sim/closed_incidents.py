@@ -6,6 +6,7 @@ from collections.abc import Iterator
 
 from msgspec.structs import asdict
 
+from vagus_controller.core.incidents.absences import is_absence
 from vagus_controller.core.notifications.notification import Notification
 from vagus_controller.models.records import IncidentView
 from vagus_protocol.durations import seconds
@@ -35,5 +36,5 @@ class ClosedIncidents:
         view = self.latest.get(sent.incident)
         if view is None or view.state == "open" or sent.what != "over" or view.recurring or sent.other_incidents:
             return
-        if f" after {seconds(view.duration_s)}" not in sent.title:
+        if not is_absence(view) and f" after {seconds(view.duration_s)}" not in sent.title:
             yield f"incident {view.id} lasted {seconds(view.duration_s)}, but its notification is '{sent.title}'"

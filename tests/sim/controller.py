@@ -12,6 +12,7 @@ from sim.broker import SimBroker, SimClient
 from sim.scheduler import Fuse, Scheduler, SimProcess
 from vagus_controller.clock.drill_schedule import DrillSchedule
 from vagus_controller.config import Config
+from vagus_controller.core.clock import JUMP_S, SAVE_INTERVAL_S
 from vagus_controller.core.commands import Commands
 from vagus_controller.core.detect.verdict import Verdict
 from vagus_controller.core.engine import TICK_S, Engine
@@ -66,6 +67,7 @@ class SimDisk(NamedTuple):
     engine: bytes = b""
     incidents: bytes = b""
     incident_id: int = 0
+    ran_at: float | None = None
 
 
 class SimController:
@@ -106,6 +108,8 @@ class SimController:
         # The last incident ID that was allocated, and its value at the last save.
         self._incident_id = self._incident_id_at_save = 0
         self.runs = 0
+        # The boot ID of the controller's machine, if the simulation has such a machine.
+        self.boot = ""
         # How many times the disk was lost or restored from a backup.
         self.disk_generation = 0
         # Notifications use a separate random generator, so that sending them does not change the rest of the run.
@@ -142,7 +146,9 @@ class SimController:
         session = f"{self._rng.getrandbits(32):08x}"
         now = self.process.now
         self._schedule = DrillSchedule(self._config.drill.schedule) if self._config.drill.schedule else None
-        self.engine = Engine(self._config, settings.FLEET_KEY, session, self._make_outbox(), now, version="sim")
+        outbox = self._make_outbox()
+        self.engine = Engine(self._config, settings.FLEET_KEY, session, outbox, now, version="sim", boot=self.boot)
+        self._started_wall, self._clock_saved_at = self.clocks[1], -inf
         if self.reverses_verdicts:
             _reverse_verdicts(self.engine)
         self.unsent, self._held = [], []
@@ -152,7 +158,7 @@ class SimController:
             assert not error, error
         self._observer.incidents_restored(self, [view.id for view in self.engine.incidents.tracker.reports(now)])
         if self.disk.engine:
-            error = self.engine.restore(self.disk.engine, now)
+            error = self.engine.restore(self.disk.engine, now, self.disk.ran_at)
             assert not error, error
         self._topic, will = self.engine.presence(online=False)
         self._client = SimClient(
@@ -170,6 +176,13 @@ class SimController:
 
     def _make_outbox(self) -> SimOutbox:
         return SimOutbox(self)
+
+    def prepare_to_stop(self) -> None:
+        """Publish and save what the daemon does when it stops."""
+        if self.engine is not None:
+            self.engine.shut_down(self.process.now)
+            self.save()
+            self.engine.incidents.save(self.process.now, final=True)
 
     def crash(self, silent: bool = False) -> None:
         self.output_fuse.left = None
@@ -229,6 +242,13 @@ class SimController:
         else:
             self._wall_ahead += moment
 
+    def correct_clock(self, by_s: float) -> None:
+        """Shift the wall clock as NTP does. Like the daemon, correct the timestamps of this run after a jump."""
+        self.set_clock(by_s)
+        if self.engine is not None and abs(by_s) > JUMP_S:
+            self.engine.shift_time(by_s, self._started_wall)
+            self._clock_saved_at = -inf
+
     def freeze(self) -> None:
         if self.process.awake and self._client is not None:
             self.process.freeze()
@@ -276,6 +296,8 @@ class SimController:
         if self.tick_s > TICK_S:
             # The engine would take a long step for a suspension or an overload of its process.
             self.engine._last_call_at = self.engine._local_health._at = now
+        if now - self._clock_saved_at >= SAVE_INTERVAL_S:
+            self.disk, self._clock_saved_at = self.disk._replace(ran_at=wall), now
         self.engine.tick(now, wall)
         if self.checks_internet and self.engine.liveness.contact.wants_internet_check:
             self._check_internet()

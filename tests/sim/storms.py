@@ -92,6 +92,7 @@ class StormFleet(Faults):
             self.agents[node] = SimAgent(
                 self.scheduler, self.broker, links, agent, self.etcd.facts, rng, observer, self.trace
             )
+            self.agents[node].boot_id = f"{node}-0"
             SimHost(self.agents[node], self.network, rng)
         defaults = replace(
             settings.controller_config(layout.host or "north"),
@@ -165,13 +166,15 @@ class StormFleet(Faults):
     def _inject(self, fault: TimedFault) -> None:
         self.trace("fault", str(fault))
         self._active.append(fault)
+        if fault.kind == "power-shutdown" and self.layout.host in fault.nodes:
+            self.controller.prepare_to_stop()
         for node in sorted(nodes_with([fault], NO_AGENT)):
             agent = self.agents[node]
             if fault.kind in ("agent-stop", "power-shutdown"):
                 agent.stop()
             if fault.kind.startswith(POWERED_OFF):
                 agent.crash(reboot=True)
-                agent.boot_id = f"boot-{fault.end}"
+                agent.boot_id = f"{node}-{fault.start}-{fault.end}"
             else:
                 agent.crash()
         self._apply_faults()
@@ -206,6 +209,7 @@ class StormFleet(Faults):
         if "controller-kill" in kinds or host in powered_off:
             self.controller.crash()
         else:
+            self.controller.boot = self.agents[host].boot_id if host else ""
             self.controller.start()
         self._connect_channel(is_online=host not in without_internet)
 

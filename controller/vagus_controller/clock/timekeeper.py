@@ -10,14 +10,13 @@ from typing import Final, NamedTuple
 
 import msgspec
 
-from vagus_controller.core.clock import MAX_AHEAD_S, MIN_VALID_TIME, Clock, ClockChange, ClockState
+from vagus_controller.core.clock import MAX_AHEAD_S, MIN_VALID_TIME, SAVE_INTERVAL_S, Clock, ClockChange, ClockState
 from vagus_controller.history.store import HistoryStore
 from vagus_protocol.durations import duration
 from vagus_protocol.json_text import from_json
 from vagus_runtime import system_files
 
 _STATE_KEY: Final = "clock"
-_SAVE_INTERVAL_S: Final = 600.0
 
 
 # A function that returns the machine's (wall clock, boot clock) times in seconds.
@@ -45,9 +44,11 @@ class Timekeeper:
         """Set up the timekeeper. `boot` is the ID of the machine's current boot; by default, the kernel provides it."""
         self._store = store
         self._read_clocks = read_clocks or _read_clocks
-        self._boot = system_files.boot_id() if boot is None else boot
+        self.boot = system_files.boot_id() if boot is None else boot
         self.clock = Clock(*self._read_clocks())
         self._first_id = 0
+        # The last time at which the previous run is known to have been running.
+        self.last_ran_at: float | None = None
         # If the previous run's clock state is read late, `expiry_time` must not jump ahead of the time in that state.
         # This holds (saved time, boot-clock time when it was read). `expiry_time` may advance from there at twice the
         # speed of the boot clock. None until the state has been read.
@@ -97,9 +98,9 @@ class Timekeeper:
         state = self._load_state() if self._store.is_open else None
         if self._store.is_open:
             self._limit = (math.inf, now)
-        self.clock = Clock(wall, now, self._boot, state)
+        self.clock, self.last_ran_at = Clock(wall, now, self.boot, state), None if state is None else state.at
         self._mark_trusted()
-        if state is not None and state.boot == self._boot != "" and state.now <= now and state.rows:
+        if state is not None and state.boot == self.boot != "" and state.now <= now and state.rows:
             self._trusted_at, self._rows = state.sure_at, state.rows
 
     def check(self) -> tuple[ClockChange, CorrectionRange | None] | None:
@@ -115,7 +116,7 @@ class Timekeeper:
         now = self._read_clocks()[1]
         if self._limit is not None:
             self.clock.aged = self.expiry_time()
-        if change is not None or now - self._saved_at >= _SAVE_INTERVAL_S:
+        if change is not None or now - self._saved_at >= SAVE_INTERVAL_S:
             self._saved_at = now
             self.save()
         return None if change is None else (change, correction if change.rows else None)

@@ -34,6 +34,9 @@ MAX_AHEAD_S: Final = 10 * 365.25 * 86_400
 _MAX_BEHIND_S: Final = 3_600.0
 # Smallest clock change in seconds that counts as a jump. Smaller changes are drift, which NTP corrects.
 JUMP_S: Final = 60.0
+# Seconds between two saves of the clock's state. After a power cut, the last save shows until when the controller ran.
+# A shorter interval dates the cut more exactly, and costs more writes to an SD card.
+SAVE_INTERVAL_S: Final = 120.0
 # A clock that has not jumped for this many seconds is trusted to be correct.
 _TRUST_AFTER_S: Final = 86_400.0
 

@@ -37,6 +37,8 @@ from msgspec.structs import replace
 
 from vagus_controller.config import Config
 from vagus_controller.core import engine_text
+from vagus_controller.core.absence.facts import SavedRun
+from vagus_controller.core.absence.watch import AbsenceWatch
 from vagus_controller.core.assessment.conditions import Conditions
 from vagus_controller.core.assessment.problem import NODE_CONDITIONS, Assessment
 from vagus_controller.core.assessment.rating import Assessor
@@ -164,6 +166,7 @@ class _EngineState(msgspec.Struct):
     watching_since: float | None = None
     saved_monotonic: float | None = None
     saved_at: float | None = None
+    run: SavedRun = SavedRun()
 
 
 class Engine:
@@ -177,6 +180,7 @@ class Engine:
         *,
         version: str = "",
         removed: Collection[str] = (),
+        boot: str = "",
     ) -> None:
         """Create the controller's core.
 
@@ -185,6 +189,8 @@ class Engine:
 
         `removed` names the nodes that were removed from the fleet. The broker may still hold retained messages from
         those nodes.
+
+        `boot` is the boot ID of the controller's machine, or "" if that is unknown.
         """
         self.config = config
         self.session = session
@@ -261,7 +267,8 @@ class Engine:
         )
         self._conditions = Conditions(self.fleet, self.failover, self.cluster)
         self._assessor = Assessor(self.fleet, self.failover, CleanReboots(self.fleet, self.quorum, self.cluster))
-        self._grace = GracePeriods(self.fleet, self.quorum, now)
+        self._absence = AbsenceWatch(self.fleet, boot, outbox.save, now)
+        self._grace = GracePeriods(self.fleet, self.quorum, self._absence, now)
         tracker = Incidents(
             self.fleet,
             self.failover,
@@ -349,8 +356,8 @@ class Engine:
 
     # --- Saving and restoring state ----------------------------------------------------------------------------------
 
-    def restore(self, saved: bytes, now: float) -> str:
-        """Restore the state that `dump_state` returned in a previous run.
+    def restore(self, saved: bytes, now: float, ran_at: float | None = None) -> str:
+        """Restore the state that `dump_state` returned in a previous run, which ran until the Unix time `ran_at`.
 
         Return "" on success. If the state is corrupt, restore nothing and return the error.
         """
@@ -377,7 +384,9 @@ class Engine:
         last_drills = {pair: last for name, last in state.drills.items() if (pair := parse_pair(name))}
         self.drills.restore(last_drills, state.finished_drills, now)
         self.plans.records = state.plans
-        self._memory.restore({name: known for name, known in state.nodes.items() if name not in self.removed})
+        nodes = {name: known for name, known in state.nodes.items() if name not in self.removed}
+        self._memory.restore(nodes)
+        self._absence.restore(state.run, nodes, None if ran_at is None else max(ran_at, state.saved_at or ran_at))
         return ""
 
     def _add_downtime(self, downtime_s: float) -> None:
@@ -391,6 +400,7 @@ class Engine:
     def on_restored_from_backup(self) -> None:
         """Give the nodes time to reconnect, and notify nobody of the restore unless a problem remains."""
         self._grace.restored = True
+        self._absence.on_restored_from_backup()
         self.incidents.policy.skip_empty_summary()
 
     def dump_state(self, now: float) -> bytes:
@@ -407,6 +417,7 @@ class Engine:
             watching_since=self.watching_since,
             saved_monotonic=now,
             saved_at=self._downtime.saved_at(now),
+            run=self._absence.run,
         )
         return msgspec.json.encode(saved)
 
@@ -793,6 +804,7 @@ class Engine:
             self.handover.publish_orders(now)
         self.handover.step_down(engine_text.STOPS, now)
         self.outbox.publish(*self.presence(online=False))
+        self._absence.on_stop()
 
     def _lead_or_wait(self, now: float) -> None:
         if not self.leadership.leads:
@@ -930,6 +942,7 @@ class Engine:
             self.outbox.event("controller", "quorum", self.config.fleet, text, Severity.INFO)
         restored = self.incidents.tracker.pop_restored()
         self.machines.adopt(restored)
+        self._absence.on_restored_problems(restored)
         verdicts = (
             *(self.observer, self.quorum_verdict, *self.liveness.updates, *self.links.updates),
             *(*self.load.pop_updates(), *self.machines.pop_updates(), self.certificates.verdict),
@@ -939,9 +952,20 @@ class Engine:
         self.incidents.uncounted = count_elections(
             self.config.fleet, self.quorum, self.assessment, self.incidents.tracker, now
         )
+        if wall is not None:
+            self._explain_absence(now, wall)
         self.incidents.tick(now, wall, leads=self.leadership.leads, epoch=self.leadership.epoch)
         self._unchanged_since = self.fleet.state_inputs if self.leadership.leads else None
         self.outbox.changed()
+
+    def _explain_absence(self, now: float, wall: float) -> None:
+        if self._absence.run.gap is not None:
+            # The notification about the gap lists the open incidents.
+            self.incidents.policy.cancel_summaries()
+        absence = self._absence.tick(now, wall, is_holding=bool(self._grace.held))
+        # A standby stays silent, because the leader reports its machine like any other.
+        if absence is not None and self.leadership.leads:
+            self.incidents.on_absence(absence, now, wall)
 
     def _assess(self, verdicts: tuple[Verdict, ...], now: float) -> None:
         """Rate the verdicts and pass them on, unless they only repeat that all is well."""
@@ -1057,6 +1081,9 @@ class Engine:
         Return the IDs of the incidents that changed.
         """
         self.drills.shift_time(by_s, since)
+        if downtime_s := self._absence.on_clock_set(by_s):
+            self._add_downtime(downtime_s)
+            self.incidents.tracker.add_downtime(downtime_s)
         return self.incidents.tracker.shift_time(by_s, since)
 
     # --- Checks for running plans (transaction.Checks) ---------------------------------------------------------------

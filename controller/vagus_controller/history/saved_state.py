@@ -35,13 +35,16 @@ class StatePersistence:
         self._baselines_due = monotonic() + _BASELINE_SAVE_INTERVAL_S
         self._joined_saved, self._joined_due = 0, 0.0
 
-    def restore(self) -> None:
-        """Restore the state that the controller saved before it stopped. Log and skip any part that is corrupt."""
+    def restore(self, ran_at: float | None = None) -> None:
+        """Restore the state that the controller saved before it stopped. Log and skip any part that is corrupt.
+
+        `ran_at` is the last Unix time at which the controller is known to have been running.
+        """
         load, engine = self._store.load_state, self._engine
         self.guide.restore(load("guide"), first_start=load("controller") is None)
         if (saved := self._load_incidents()) is not None and (error := engine.incidents.restore(saved, monotonic())):
             self._skip("the saved incidents are corrupt (%s): ongoing ones will be reopened", error)
-        if (saved := load("controller")) is not None and (error := engine.restore(saved, monotonic())):
+        if (saved := load("controller")) is not None and (error := engine.restore(saved, monotonic(), ran_at)):
             self._skip("the saved state is corrupt (%s): starting from the broker's retained messages", error)
         engine.interrupted.add(self._store.open_entries(OPEN))
         if (saved := load("load")) is not None and (error := engine.load.restore(saved, monotonic())):

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import random
+from collections import Counter
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from functools import partial
@@ -71,6 +72,13 @@ class NetworkStory(Story):
             scheduler.run(min(scheduler.now + 1, until))
             self._read_page()
 
+    def set_clock(self, text: str) -> None:
+        """Correct the clocks of all machines that stood still without power."""
+        if text:
+            self.tell(text)
+        self.fleet.controller.correct_clock(self.fleet.clock_behind_s[self.layout.host])
+        self.fleet.clock_behind_s.clear()
+
     @property
     def elapsed_s(self) -> float:
         return self.fleet._now + self._skipped_s
@@ -86,19 +94,12 @@ class NetworkStory(Story):
 
     def _begin(self, fault: TimedFault) -> None:
         assert fault.kind in self._kinds, f"The kinds of fault are {sorted(self._kinds)}."
-        if fault.kind == CONTROLLER_STOP or (fault.kind == "power-shutdown" and self.layout.host in fault.nodes):
-            self._stop_controller()
+        if fault.kind == CONTROLLER_STOP:
+            self.fleet.controller.prepare_to_stop()
         self.fleet._inject(_as_in_storms(fault))
 
     def _end(self, fault: TimedFault) -> None:
         self.fleet._repair(_as_in_storms(fault))
-
-    def _stop_controller(self) -> None:
-        """Save what the daemon saves when it stops."""
-        if self.engine is not None:
-            self.engine.shut_down(self.clocks[0])
-            self.fleet.controller.save()
-            self.engine.incidents.save(self.clocks[0], final=True)
 
     def _wait_for_next_day(self) -> None:
         shortest_s, longest_s = _AFTERMATH_S
@@ -116,6 +117,7 @@ class _StoryFleet(StormFleet):
     def __init__(self, layout: Layout, story: Story) -> None:
         self._story = story
         self._booted_at = dict.fromkeys(layout.nodes, -9.0 * DAY)
+        self.clock_behind_s: Counter[str] = Counter()
         self._dns_back_at: dict[str, float] = {}
         self._coordination_back_at: dict[str, float] = {}
         super().__init__(0, layout, rng=_SteadyRandom())
@@ -123,7 +125,10 @@ class _StoryFleet(StormFleet):
             agent.complete_report = partial(self._with_machine, agent.complete_report)
 
     def _with_machine(self, complete: Callable[[Report], Report], report: Report) -> Report:
-        return replace(complete(report), system=build.system(uptime_s=self._now - self._booted_at[report.node]))
+        system = build.system(uptime_s=self._now - self._booted_at[report.node])
+        return replace(
+            complete(report), system=system, clock=round(START + self._now) - self.clock_behind_s[report.node]
+        )
 
     def _with_internet(self, no_dns_s: float, report: Report) -> Report:
         """Add the failures of single servers, and the time that a node needs to recover."""

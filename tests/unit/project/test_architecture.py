@@ -107,7 +107,7 @@ LAYERS = {
     CONTROLLER: "models config core views storage history clock notify mqtt accounts upgrade settings joining "
     "checks recovery api ctl maintenance daemon __main__",
     f"{CONTROLLER}.core": "clock downtime skipping fleet detect outbox failover moves repair leader assessment checks "
-    "incidents notifications engine_text engine commands_text commands survival",
+    "absence incidents notifications engine_text engine commands_text commands survival",
     f"{CONTROLLER}.core.detect": "verdict thresholds store certificates liveness machine quorum load link kubernetes",
 }
 

@@ -18,7 +18,7 @@ from __future__ import annotations
 
 import math
 from collections import deque
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping
 from typing import Final, Literal, NamedTuple
 
 from msgspec.structs import replace
@@ -105,6 +105,8 @@ class Fleet:
         self.online_at = self.offline_at = -math.inf
         # The Unix time minus the monotonic time, or None if the Unix time is unknown.
         self.wall_offset: float | None = None
+        # Whether the controller's machine has just booted. `core/absence` then explains the nodes' new boot IDs.
+        self.has_missed_boots = False
         self._known: Mapping[str, KnownNode] = {}
         self._expected = frozenset(config.nodes)
         self._nodes = {name: NodeState(name) for name in sorted(config.nodes)}
@@ -185,6 +187,12 @@ class Fleet:
         for name, state in self._nodes.items():
             state.remember(known.get(name))
         self.topology += 1
+
+    def recall(self, names: Iterable[str]) -> None:
+        """Expect the nodes that an earlier run knew, even if no message of theirs arrives."""
+        for name in () if self._expected else sorted(self._known.keys() & set(names) - self._nodes.keys()):
+            self._update_topology(self._add(name))
+            self._mark_dirty(name)
 
     def set_profiles(self, profiles: Mapping[str, NodeProfile]) -> None:
         self._profiles = profiles
@@ -666,6 +674,12 @@ class Fleet:
                 # A machine never returns to an earlier boot ID, so a second machine must be using this node's name.
                 if not returning:
                     self._record_duplicate(state, session, boot_id, now, notices)
+            elif self.has_missed_boots and state.report_at is None:
+                # The node's last message is from before the controller's own boot, and may not have been its last.
+                known = state.known or KnownNode()
+                if boot_id != known.boot_id:
+                    state.started_at = now
+                    state.crashed_at = now if known.reported_at and known.boot_id else state.crashed_at
             elif state.boot_id:
                 clean, away_s = state.stopped_cleanly, now - max(state.report_at or 0.0, state.presence_at or 0.0)
                 notices.append(

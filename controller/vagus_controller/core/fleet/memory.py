@@ -56,4 +56,6 @@ class NodeMemory:
             if saved and saved.reported_at and reported_at and abs(saved.reported_at - reported_at) < 1.0:
                 reported_at = saved.reported_at
         neighbours = tuple(sorted(peer for peer, on_lan in state.on_lan.items() if on_lan))
-        return KnownNode(state.announced_site, state.runs_etcd, state.only_monitors, neighbours, reported_at)
+        last = state.report or state.known
+        boot_id = "" if last is None or state.stopped_cleanly else last.boot_id
+        return KnownNode(state.announced_site, state.runs_etcd, state.only_monitors, neighbours, reported_at, boot_id)

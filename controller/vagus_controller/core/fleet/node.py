@@ -54,6 +54,8 @@ class KnownNode(Struct, frozen=True, omit_defaults=True):
     neighbours: tuple[str, ...] = ()
     # The Unix time of the last report, if the node had fallen silent.
     reported_at: float | None = None
+    # The boot ID in the last report, or "" if the agent had announced a shutdown.
+    boot_id: str = ""
 
 
 class NodeState:

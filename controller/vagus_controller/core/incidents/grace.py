@@ -4,6 +4,8 @@ A node whose agent is not installed yet, or has not reconnected since the contro
 etcd member seems to be missing while its agent restarts. Such a verdict causes no event and no incident, unless it
 outlasts its grace period. The web page and the failover policy read the detectors directly.
 
+`core/absence/startup.py` adds the faults of a home that is coming up after the controller's machine has booted.
+
 Only new problems are held back. Once a problem has been reported, all of its changes are reported too.
 """
 
@@ -13,6 +15,7 @@ import math
 from collections.abc import Container, Iterable
 from typing import Final
 
+from vagus_controller.core.absence.watch import AbsenceWatch
 from vagus_controller.core.assessment.problem import ALERTING, NODE_CONDITIONS, Key, parse_link
 from vagus_controller.core.detect.liveness.detector import ARRIVAL_S, INSTALL_S
 from vagus_controller.core.detect.liveness.facts import LivenessState
@@ -32,10 +35,11 @@ SETTLING_S: Final = 45.0
 class GracePeriods:
     """Filters the detectors' verdicts. Set `restored` if the controller was just restored from a backup."""
 
-    def __init__(self, fleet: Fleet, quorum: QuorumDetector, now: float) -> None:
+    def __init__(self, fleet: Fleet, quorum: QuorumDetector, absence: AbsenceWatch, now: float) -> None:
         self.restored = False
         self._fleet = fleet
         self._quorum = quorum
+        self._absence = absence
         self._started_at = now
         self.held: dict[Key, Verdict] = {}
         # The subjects whose latest reported verdict is a problem.
@@ -62,8 +66,8 @@ class GracePeriods:
         self.held = {}
         passed = []
         for key, verdict in pending.items():
-            is_planned = key in planned and verdict.kind != "link"
-            is_excused = key not in self._reported and (is_planned or self._is_expected(verdict, now))
+            is_starting = self._absence.excuses(verdict) or (key in planned and verdict.kind != "link")
+            is_excused = key not in self._reported and (is_starting or self._is_expected(verdict, now))
             if is_excused or self._is_left_over(verdict, now):
                 self.held[key] = verdict
                 continue
@@ -135,7 +139,7 @@ class GracePeriods:
         state = self._fleet.nodes.get(node)
         if self.restored:
             return state is None or state.report_at is None
-        if state is not None and state.first_seen is not None:
+        if state is not None and (state.first_seen is not None or (state.known and self._fleet.has_missed_boots)):
             return False
         watchers = (self._fleet.nodes[name] for name in self._fleet.watchers(node))
         links = (seen for watcher in watchers for seen in watcher.links_to(node))

@@ -34,6 +34,7 @@ from typing import Final
 
 import msgspec
 
+from vagus_controller.core.absence.facts import Absence
 from vagus_controller.core.assessment.problem import (
     ALERTING,
     SELF_REPORTED,
@@ -52,7 +53,7 @@ from vagus_controller.core.detect.verdict import Facts, QuorumFacts, Verdict
 from vagus_controller.core.failover.policy import FailoverPolicy
 from vagus_controller.core.fleet.fleet import Fleet, Pair
 from vagus_controller.core.fleet.mesh import SMALL_FLEET_NODES
-from vagus_controller.core.incidents import acknowledgement, endings, incident_text, restarts, timeline_text
+from vagus_controller.core.incidents import absences, acknowledgement, endings, incident_text, restarts, timeline_text
 from vagus_controller.core.incidents.causes import CHURN_S, LINGERS_S, SETTLE_S
 from vagus_controller.core.incidents.correlation import Correlation
 from vagus_controller.core.incidents.dormancy import Dormancy, has_open_cause
@@ -132,6 +133,8 @@ class Incidents:
         self._recurrences = Recurrences(fleet, in_maintenance)
         self.occurrences = self._recurrences.memory
         self._brief_events: list[Trouble] = []
+        # The ID of the incident about the controller's absence: None before there is one, and 0 for a usual repeat.
+        self._absence_id: int | None = None
         self._dormant_reviewed_at = math.inf
         self._pending: dict[Key, FleetProblem] = {}
         # Some detectors measure over minutes. After a restart or a gap in the reports, they say "good" until they have
@@ -171,6 +174,28 @@ class Incidents:
         trouble = Trouble(verdict, now)
         trouble.ended_at = now
         self._brief_events.append(trouble)
+
+    def on_absence(self, absence: Absence, now: float, at: float) -> int | None:
+        """Record why the controller was absent, and return the incident's ID if it is news.
+
+        A second call corrects the times.
+        """
+        if self._absence_id is None:
+            occurrence = absences.as_occurrence(absence, lambda each: self._refresh(each, now, at), now, at)
+            if absences.is_usual(absence, occurrence):
+                self._announce(occurrence, now, at)
+                self._make_dormant(occurrence, now, at)
+                self._absence_id = 0
+        if self._absence_id == 0 and not absences.is_long(absence):
+            return None
+        if not self._absence_id:
+            self._absence_id = self._last_id = self._new_id(self._last_id)
+        incident = absences.as_story(absence, self._absence_id, now)
+        if (earlier := self._past.by_id.get(self._absence_id)) is not None:
+            incident.record.notes = earlier.record.notes
+        self._past.add(incident)
+        self._changed[self._absence_id] = incident
+        return self._absence_id if earlier is None or earlier.record.title != incident.record.title else None
 
     def on_action(self, entry: LedgerEntry, now: float) -> None:
         """Queue an entry from the controller's decision log, such as a failover, for an incident's timeline.

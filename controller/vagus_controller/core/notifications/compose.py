@@ -8,6 +8,7 @@ from functools import partial
 from msgspec.structs import replace
 
 from vagus_controller.config import Channel, SshTunnel
+from vagus_controller.core.incidents.absences import is_absence
 from vagus_controller.core.incidents.report import IncidentChanges, IncidentReport, NotificationKind
 from vagus_controller.core.notifications import machine_text, text, waves_text
 from vagus_controller.core.notifications.current import CurrentIncidents
@@ -57,7 +58,7 @@ class Composer:
             channel=channel.name,
             incident=view.id,
             what=kind,
-            severity=Severity.OK if kind == "over" else view.severity,
+            severity=view.worst if is_absence(view) else Severity.OK if kind == "over" else view.severity,
             title=f"[{self._fleet}] {title}",
             text=body,
             text_if_missed=describe(view, kind, changes._replace(missed=True))[1] if kind == "over" else "",

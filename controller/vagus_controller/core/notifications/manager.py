@@ -14,6 +14,7 @@ from typing import Final, Protocol
 
 import msgspec
 
+from vagus_controller.core.absence.facts import Absence
 from vagus_controller.core.downtime import Downtime
 from vagus_controller.core.incidents import migrations, timeline_text
 from vagus_controller.core.incidents.elections import ElectionNote
@@ -119,6 +120,10 @@ class IncidentManager:
         if is_significant or before != self._pending or (has_changes and now >= self._save_due):
             self._save_due = now + _SAVE_INTERVAL_S
             self.save(now)
+
+    def on_absence(self, absence: Absence, now: float, wall: float) -> None:
+        if (incident := self.tracker.on_absence(absence, now, wall)) is not None:
+            self.policy.on_ended_unseen(incident)
 
     def on_delivered(self, notification: Notification, wall: float) -> None:
         """Add a delivered notification to its incident's timeline."""

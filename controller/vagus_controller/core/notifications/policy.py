@@ -23,6 +23,7 @@ from msgspec.structs import replace
 from vagus_controller.config import Channel, NotifyConfig, SshTunnel
 from vagus_controller.core.assessment.problem import Assessment
 from vagus_controller.core.failover.windows import Windows
+from vagus_controller.core.incidents.absences import is_absence
 from vagus_controller.core.incidents.occurrences import Occurrences
 from vagus_controller.core.incidents.report import IncidentReport, NotificationKind
 from vagus_controller.core.incidents.scopes import Trouble
@@ -75,6 +76,7 @@ class NotificationPolicy:
         self._reminders = Reminders(self._incidents, self._sent, self._waves, self._standby)
         self._summaries = Summaries(self._incidents, self._holds)
         self._spikes = Spikes(occurrences or Occurrences())
+        self._ended_unseen: list[int] = []
         self.reconfigure(settings)
 
     def on_assessment(self, assessment: Assessment) -> None:
@@ -101,6 +103,7 @@ class NotificationPolicy:
         problems that have no incident yet.
         """
         self._apply_changes(list(changed))
+        self._record_unseen(now, wall)
         self._sent.track_losses(now)
         self._news.track(now)
         self._standby.set_role(now, leads=leads)
@@ -204,6 +207,8 @@ class NotificationPolicy:
 
     def _member(self, view: IncidentReport, kind: NotificationKind, sent: SentRecord | None) -> WaveMember | None:
         """Return the incident's part in a shared message, or None if it needs a message of its own."""
+        if is_absence(view):
+            return None
         if kind == "over" and sent is not None and not sent.missed:
             # A message shared by several nodes lists only those nodes. If this incident must also report that other
             # faults have cleared, it needs a message of its own.
@@ -268,6 +273,15 @@ class NotificationPolicy:
         if not self._channels:
             self._holds.explain_no_channel(changed)
 
+    def _record_unseen(self, now: float, wall: float | None) -> None:
+        """Make "over" due on each channel that would have been notified, had the controller seen the incident begin."""
+        while self._ended_unseen:
+            ended = self._incidents.by_id[self._ended_unseen.pop()]
+            view = replace(ended, state="open", severity=ended.worst)
+            for channel in self._channels:
+                if self._filter.wants(channel, view) and not self._holds.is_expected(channel, view, wall):
+                    self._sent.record_missed(channel.name, view, now)
+
     def _hand_over(self, channel: str, incident: int, into: int | None, *, has_recovered: bool = False) -> None:
         self._standby.forget(channel, incident)
         self._sent.hand_over(channel, incident, into, has_recovered=has_recovered)
@@ -302,6 +316,13 @@ class NotificationPolicy:
     @property
     def epoch(self) -> int | None:
         return self._standby.epoch
+
+    def on_ended_unseen(self, incident: int) -> None:
+        """Notify the channels of an incident that reaches the next tick as already ended."""
+        self._ended_unseen.append(incident)
+
+    def cancel_summaries(self) -> None:
+        self._summaries.reset((), 0.0)
 
     def skip_empty_summary(self) -> None:
         self._summaries.skip_empty = True

@@ -26,6 +26,7 @@ from vagus_controller.core.detect.verdict import (
 )
 from vagus_controller.core.fleet import unprotected_text
 from vagus_controller.core.incidents import spikes
+from vagus_controller.core.incidents.absences import is_absence
 from vagus_controller.core.incidents.incident_text import (
     describe_cause,
     link_problem,
@@ -89,6 +90,9 @@ def describe(
     that are `still_open`, so that nobody takes it for the end of all problems. `fixes` are the known diagnoses of the
     links that could end the outage, from any incident.
     """
+    if is_absence(view):
+        parts = {"To do": view.advice, "Still open": list_open(still_open)}
+        return _join(view.title, [view.why, *_labelled(parts), _reference(view, url)])
     if kind == "over":
         title, lines = _recovery(view, changes, still_open)
         return _join(title, [*lines, _reference(view, url)])
@@ -308,7 +312,7 @@ def _is_tailscale_down(view: IncidentReport) -> bool:
 def summary(incidents: Sequence[IncidentReport], url: str) -> tuple[str, str]:
     """Return the title and body of a notification that lists all open incidents."""
     lines = [
-        "A notification may have been lost, because the leading controller changed or this channel's queue was full.",
+        "vagus cannot be sure that every notification has reached this channel, so this is the present state.",
         *limit_lines([f"Incident {incident.id}: {incident.title}" for incident in incidents]),
         f"Everything {'else ' * bool(incidents)}that was reported earlier is resolved or closed.",
         *[url] * bool(url),
