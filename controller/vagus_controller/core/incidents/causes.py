@@ -14,11 +14,14 @@ past enters only as the standing blames, which can keep a cause but never start 
 
 from __future__ import annotations
 
+import math
 from collections.abc import Iterable
 from itertools import chain, islice
 from typing import Final, NamedTuple
 
+from vagus_controller.core.absence.findings import booted_at
 from vagus_controller.core.assessment.problem import Key, nodes_of
+from vagus_controller.core.assessment.reboots import STARTUP_S
 from vagus_controller.core.detect.verdict import QuorumFacts
 from vagus_controller.core.incidents import blame as places
 from vagus_controller.core.incidents import dependencies, lost_contact, machine_causes, service_causes
@@ -168,7 +171,17 @@ class _Derivation:
         if trouble.state == "lost" and trouble.detected_at > blame.recovered_at:
             return None
         deadline = max(blame.recovered_at + _grace_s(trouble), trouble.began + _FLAP_S)
+        if trouble.key[0] == "quorum" and trouble.state != "lost":
+            deadline = max(deadline, self._members_due(blame))
         return blame if situation.is_before(deadline if blame.is_announced else blame.since + SETTLE_S) else None
+
+    def _members_due(self, blame: Blame) -> float:
+        """Return when the missing etcd members must run, if they are on the nodes that have come back from a reboot."""
+        situation = self._situation
+        if not situation.missing <= {each.subject for each in blame.recovered if each.key[0] == "liveness"}:
+            return -math.inf
+        boots = (booted_at(situation.fleet.nodes.get(node)) for node in situation.missing)
+        return min((-math.inf if at is None else at + STARTUP_S for at in boots), default=-math.inf)
 
     def _reconnecting(self, trouble: Trouble) -> Blame | None:
         """Return the outage from which an end or relay of a newly failed link has just come back."""
