@@ -122,6 +122,8 @@ def _verdict(row: EventEntry, state: str, reason: str, names: Container[str]) ->
         return f"{_LOAD[state]}: {reason}" if state in _LOAD else row.text
     if (row.kind, state) == ("machine", IGNORED):
         return f"now ignored: {reason}"
+    if (row.kind, state, row.severity) == ("controller", "connected", Severity.WARNING):
+        return f"the internet connection is down: {reason}"
     # The reasons of all other verdicts already name the state.
     return reason
 

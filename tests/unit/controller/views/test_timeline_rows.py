@@ -33,6 +33,7 @@ def test_every_code_has_a_label() -> None:
         ("controller", "liveness", "rebooted: the machine rebooted", "the machine rebooted"),
         ("controller", "load", "normal: 0.2 tasks per core", "the load is normal again: 0.2 tasks per core"),
         ("controller", "quorum", "the leader changed: a to b", "the leader changed: a to b"),
+        ("controller", "controller", "connected: DNS fails", "the internet connection is down: DNS fails"),
         ("pi", "etcd", "etcd: term 4, leader none", "etcd has no leader in term 4"),
         ("pi", "tailscale", "tailscale: backend is NeedsLogin (3 s ago)", "Tailscale is logged out (3 s ago)"),
         ("pi", "tailscale", "tailscale: backend is Future", "Tailscale reports the state `Future`"),
