@@ -146,7 +146,7 @@ function drawForm() {
   from.disabled = to.disabled = !hasQuiet.checked;
   const others = form.querySelector('[data-other-hours]');
   others.hidden = !otherPeriods().length;
-  others.textContent = `${hasQuiet.checked ? 'Also quiet' : 'Still quiet'}: ${otherPeriods().map(withZone).join('; ')}. Use vagusctl to change that.`;
+  others.textContent = `${hasQuiet.checked ? 'Also quiet' : 'Still quiet'}: ${otherPeriods().map(withZone).join('; ')}. Only the command line can change that.`;
 }
 
 form.addEventListener('input', drawForm);
