@@ -40,7 +40,9 @@ def dormant_by_node(engine: Engine, faults: Iterable[FaultView]) -> dict[str, li
 
 
 def _has_returned(engine: Engine, cause: CauseView) -> bool:
-    """Return whether a machine has the fault again. Its incident takes some seconds to include it."""
+    """Return whether a machine or the line has the fault again. Its incident takes some seconds to include it."""
+    if cause.kind == "controller":
+        return engine.fleet.line.is_down
     return cause.kind == "machine" and any(each.state == cause.state for each in engine.machines.verdicts(cause.target))
 
 

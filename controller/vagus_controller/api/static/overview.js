@@ -70,6 +70,7 @@ function observer(fleet) {
     const names = silent.length > 2 ? `${silent[0]} and ${silent.length - 1} more` : joinAnd(silent);
     return ['observer', 'Controller', worst([known(seen.severity), 'warning']), word, `${names} ${silent.length === 1 ? 'is' : 'are'} not reporting.`];
   }
+  if (seen.state === 'connected' && seen.severity === 'warning') return ['observer', 'Controller', 'warning', word, `No internet connection: ${closed(seen.reason)}`];
   return ['observer', 'Controller', known(seen.severity), word, seen.state === 'connected' ? 'Connected to its MQTT broker.' : closed(sentence(seen.reason))];
 }
 

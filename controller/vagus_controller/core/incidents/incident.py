@@ -738,7 +738,9 @@ class Incident:
         is_plain = bool(self.active_troubles()) and (record.drops_out or self.occurrence is None)
         if is_plain or not record.recurring or series.times < 2:
             return record.title
-        title = recurrence_text.dropouts(self._series_cause, series, record.state) if record.drops_out else record.title
+        title = record.title
+        if record.drops_out:
+            title = recurrence_text.dropouts(self._series_cause, series, record.series, record.state)
         span_s = series.latest[-1].began - series.first_at
         return recurrence_text.with_count(title, series, self._wall_time(series.first_at), span_s)
 

@@ -51,6 +51,8 @@ _WORSE_FACTOR, _WORSE_MARGIN = 3.0, 5
 PRESENT: Final = 5
 # The known pace follows a calmer fault down with this half-life in seconds. A shorter one makes daily bursts news.
 _PACE_HALF_LIFE_S: Final = 2 * _DAY_S
+# Ends the key of the series in which the controller's home loses its line, while all nodes keep reporting.
+LINE_ONLY: Final = "line"
 _MAX_OCCURRENCES: Final = 30
 _MAX_SERIES: Final = 4000
 

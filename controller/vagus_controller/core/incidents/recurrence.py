@@ -23,6 +23,7 @@ from vagus_controller.core.incidents import recurrence_text
 from vagus_controller.core.incidents.incident import Incident
 from vagus_controller.core.incidents.occurrences import (
     BLIP_S,
+    LINE_ONLY,
     MIN_QUIET_S,
     NO_SERIES,
     SAME_OCCURRENCE_S,
@@ -233,6 +234,8 @@ def _variant(trouble: Trouble) -> str:
     """Tell apart the faults that share a cause. A rolling upgrade of etcd, for example, stops each member only once."""
     if trouble.state in ("churning", LivenessState.CLONED, LivenessState.DUPLICATE):
         return trouble.state
+    if (trouble.key[0], trouble.state) == ("controller", "connected"):
+        return LINE_ONLY
     if isinstance(trouble.facts, QuorumFacts):
         return ",".join(sorted({*trouble.facts.stopped, *trouble.facts.stuck, *trouble.facts.unheard}))
     return trouble.subject if trouble.key[0] in NODE_CONDITIONS else ""

@@ -12,7 +12,7 @@ from vagus_controller.core.detect.liveness.facts import LivenessState
 from vagus_controller.core.detect.machine import text as fault_text
 from vagus_controller.core.detect.machine.fault import MachineFault
 from vagus_controller.core.incidents.incident_text import location, time_of_day
-from vagus_controller.core.incidents.occurrences import OccurrenceSeries
+from vagus_controller.core.incidents.occurrences import LINE_ONLY, OccurrenceSeries
 from vagus_controller.core.incidents.scopes import IncidentCause, Trouble
 from vagus_controller.models.labels import node_label, node_labels, place_label, site_label
 from vagus_controller.models.phrases import count, join_limited, sentence
@@ -33,13 +33,13 @@ def with_count(title: str, series: OccurrenceSeries, first_at: float, span_s: fl
     return f"{title}, {count(series.times, 'time')} {period}"
 
 
-def dropouts(cause: IncidentCause, series: OccurrenceSeries, state: str) -> str:
+def dropouts(cause: IncidentCause, series: OccurrenceSeries, key: str, state: str) -> str:
     verb = "keeps" if state == "open" else "kept"
     place = site_label(cause.target) if cause.scope == "site" else node_label(cause.target) or "the fleet"
     if cause.kind == "link" and (cause.path or cause.scope not in ("node", "site")):
         place = location(cause)
     elif cause.kind == "controller":
-        place = "the controller's contact with the fleet"
+        place = "the internet connection" if key.endswith(LINE_ONLY) else "the controller's contact with the fleet"
     elif cause.kind == "machine":
         place = "the pod network"
     if not series.keeps_rebooting:
