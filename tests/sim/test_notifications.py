@@ -346,7 +346,7 @@ def test_return_of_a_node_is_notified_when_its_outage_continues_in_another_incid
 
 
 def test_etcd_member_that_is_shut_down_gets_its_critical_alert_in_time() -> None:
-    warning, alert, _ = play(*CASES["clean shutdown of an etcd member"]).notifications
-    assert not warning.critical
+    # No warning comes first, because the shutdown may be a reboot.
+    alert, _ = play(*CASES["clean shutdown of an etcd member"]).notifications
     assert alert.critical
     assert alert.at < OUTAGE_S
