@@ -89,7 +89,8 @@ def group_status(fleet: FleetView, nodes: tuple[NodeView, ...]) -> GroupStatus:
     if down_count:
         return GroupStatus.DOWN if down_count == len(nodes) else GroupStatus.PARTIAL_OUTAGE
     names = {node.name for node in nodes}
-    if any(_uses_dead_path(pair) for pair in fleet.pairs if names & set(pair.nodes)):
+    # A node that is down counts only against its own groups.
+    if any(_uses_dead_path(pair) for pair in fleet.pairs if names & set(pair.nodes) and not pair.unreachable):
         return GroupStatus.DISRUPTED
     has_unknown = any(node.liveness.state in _UNKNOWN_STATES for node in nodes)
     return GroupStatus.UNKNOWN if has_unknown else GroupStatus.OK

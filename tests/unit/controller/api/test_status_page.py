@@ -8,6 +8,7 @@ import pytest
 from msgspec.structs import replace
 
 from browser import incident_samples, node_samples, samples
+from browser.reference_fleet import THREE, SimulatedFleet
 from browser.samples import BERLIN, HOSTILE, LISBON, OSAKA, VPS, Severity
 from vagus_controller.api import status_page
 from vagus_controller.api.status_page import GroupStatus, StatusPage, group_members, group_status, render
@@ -64,6 +65,16 @@ def test_group_of_nodes_is_shown_as_disrupted_only_while_traffic_uses_a_dead_pat
     disrupted = replace(moved, pairs=stuck)
     assert group_status(disrupted, group_members(disrupted, HOME_GROUP)) is GroupStatus.DISRUPTED
     assert group_status(disrupted, group_members(disrupted, RENTED_GROUP)) is GroupStatus.OK
+
+
+def test_node_that_is_off_leaves_the_other_groups_working() -> None:
+    fleet = SimulatedFleet(THREE)
+    fleet.power_off("austin-1")
+    fleet.run(60)
+    view = fleet.view()
+    statuses = {node.name: group_status(view, (node,)) for node in view.nodes}
+    assert statuses.pop("austin-1") is GroupStatus.DOWN
+    assert set(statuses.values()) == {GroupStatus.OK}
 
 
 def test_status_is_unknown_when_the_controller_has_lost_the_broker() -> None:
