@@ -20,6 +20,7 @@ from vagus_controller.core.detect.machine.fault import MachineFault
 from vagus_controller.core.detect.verdict import Verdict
 from vagus_controller.core.engine import Engine
 from vagus_controller.core.fleet import access, access_text
+from vagus_controller.core.fleet.sight import Sight
 from vagus_controller.models.records import SEVERITY_ORDER, FaultScope, IncidentBrief, Severity
 from vagus_controller.models.views import FaultKind, FaultView
 from vagus_controller.views import faults_text as text
@@ -77,11 +78,9 @@ def headline(engine: Engine, faults: Sequence[FaultView], now: float) -> tuple[s
 
 
 def is_silent(engine: Engine, name: str, now: float) -> bool:
-    """Return whether the node's next report is overdue. A node that has never reported does not count as silent."""
+    """Return whether the node has stopped reporting. A node that has never reported does not count as silent."""
     state = engine.fleet.nodes.get(name)
-    return (
-        state is not None and state.report_at is not None and now - state.report_at > engine.fleet.silent_after(state)
-    )
+    return state is not None and engine.fleet.sight(state, now) in (Sight.SILENT, Sight.STOPPED)
 
 
 def _controller_fault(engine: Engine) -> FaultDraft:

@@ -103,6 +103,17 @@ def test_quorum_is_lost_at_once_if_one_member_saw_the_other_die():
     assert any(each.quorum_lost for each in fleet.run(30))
 
 
+def test_silent_members_last_report_of_a_dead_member_expires():
+    fleet = HomesHarness(ONE_HOME, etcd=("pi1", "pi2", "vps"))
+    fleet.off.add("pi1")
+    fleet.run(20)
+    fleet.offline.add("tokyo")
+    fleet.run(30)
+    assert "etcd has lost quorum" in fleet.page.summary
+    fleet.run(90)
+    assert "etcd's majority is out of sight" in fleet.page.summary
+
+
 def test_quorum_is_lost_at_once_if_two_homes_fail_while_the_controller_is_online():
     fleet = HomesHarness(SPREAD, etcd=("pi1", "pi3", "vps"), checks_internet=True)
     fleet.offline |= {"tokyo", "austin"}
