@@ -203,7 +203,7 @@ def _print_findings(console: Console, view: IncidentView) -> None:
         (
             named(trouble.name) if trouble.name.startswith(CHECK_PREFIX) else f"{trouble.kind} {trouble.subject}",
             text("over") if trouble.over else text(state_label(trouble.state), trouble.severity),
-            duration(trouble.since_s),
+            duration(trouble.since_s if trouble.lasted_s is None else trouble.lasted_s),
             "(the cause)" if trouble.is_cause else trouble.because or ABSENT,
             trouble.title or trouble.reason,
         )

@@ -11,11 +11,11 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import Final, NamedTuple
 
+from vagus_controller.core.detect.liveness.evidence import last_sign, links_to
 from vagus_controller.core.detect.liveness.facts import LivenessState
 from vagus_controller.core.engine import Engine
 from vagus_controller.core.fleet.fleet import Fleet
 from vagus_controller.core.fleet.node import NodeState
-from vagus_protocol.messages import Link
 
 _REPORTING: Final = (LivenessState.FRESH, LivenessState.REBOOTED, LivenessState.CLONED, LivenessState.DUPLICATE)
 # A machine that has answered pings for this many seconds runs without its agent. Before that, it may be booting.
@@ -110,23 +110,12 @@ def _judge_silence(
         record.until, record.boot_id = fleet.offline_at, ""
     if state == LivenessState.CUT_OFF:
         record.was_up = True
-        return _last_sign(fleet, node), was_up
-    if was_up and (alive_at := _last_sign(fleet, node)) > record.until:
+        return last_sign(fleet, node), was_up
+    if was_up and (alive_at := last_sign(fleet, node)) > record.until:
         return alive_at, True
     if state == LivenessState.DOWN:
         record.was_up = False
         return now, False
-    is_running = any((link.pinged_s or 0.0) >= _RUNNING_S for _, link in _links_to(fleet, node))
+    is_running = any((link.pinged_s or 0.0) >= _RUNNING_S for _, link in links_to(fleet, node))
     is_unexplained = node.stopped_cleanly and now - (node.presence_at or 0.0) > _REBOOT_S
     return now if is_running or is_unexplained else record.until, None
-
-
-def _last_sign(fleet: Fleet, node: NodeState) -> float:
-    """Return when the node's agent last answered a probe, or announced its shutdown."""
-    replies = (at - link.proven_s for at, link in _links_to(fleet, node) if link.proven_s is not None)
-    return max((node.presence_at or 0.0) * node.stopped_cleanly, max(replies, default=0.0))
-
-
-def _links_to(fleet: Fleet, node: NodeState) -> Iterator[tuple[float, Link]]:
-    peers = (fleet.nodes[name] for name in fleet.watchers(node.name) if name in fleet.nodes)
-    return ((seen.at, seen.link) for peer in peers for seen in peer.links_to(node.name))

@@ -259,6 +259,8 @@ class TroubleView(View, frozen=True, kw_only=True):
     advice: str = ""
     rule: str = ""
     recovered: bool = True
+    # The length of a problem that is over.
+    lasted_s: float | None = None
 
 
 class IncidentStep(View, frozen=True, kw_only=True):

@@ -55,6 +55,8 @@ class Grouping:
     def groups(self, pairs: Collection[Pair]) -> list[Group]:
         """Split `pairs` into groups, each of which has nearly all pairs of the places that it names."""
         remaining = list(pairs)
+        if len(remaining) > 1 and set(remaining).issuperset(self._all_pairs()):
+            return [Group("fleet", (), sorted(remaining))]
         named: Counter[Place] = Counter()
         by_place: dict[Place, list[Pair]] = {}
         for _ in range(_MAX_ROUNDS):

@@ -9,6 +9,7 @@ from __future__ import annotations
 import math
 from collections import defaultdict
 from collections.abc import Callable
+from statistics import median_high
 from typing import Final
 
 from vagus_controller.core.assessment.problem import Key, parse_link
@@ -172,8 +173,12 @@ class Correlation:
         released = [each for each in moved if not each.because and self._incident_by_key[each.key].record.id == 0]
         if not (blame.recovered and released):
             return
+        middle = median_high(each.started_at for each in released)
         for trouble in released:
             trouble.detected_at = now
+            if self._incident_by_key[trouble.key].cause[:2] == ("link", "node"):
+                # A link that failed before most of the node's others was down because of its other end.
+                trouble.started_at = max(trouble.started_at, middle)
         source.add_event(IncidentEvent.RELEASED, at, detail=join_limited([_name(each) for each in released]))
         if not source.active_troubles():
             source.quiet_since = blame.recovered_at

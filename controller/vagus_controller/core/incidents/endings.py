@@ -22,6 +22,8 @@ _FAULT_ENDINGS: Final = {
     REPLACED: Ending.REPLACED,
     ACCEPTED: Ending.ACCEPTED,
 }
+# A problem that is gone this many seconds after a longer gap in the controller's view may have ended within the gap.
+_GAP_S: Final = 30.0
 
 
 def reason(state: str, verdict: Verdict) -> Ending | None:
@@ -36,6 +38,12 @@ def reason(state: str, verdict: Verdict) -> Ending | None:
         return Ending.ACCEPTED
     # An OOM kill is an event, so no report can show that it is gone.
     return _FAULT_ENDINGS.get(verdict.state, Ending.QUIET if state == OUT_OF_MEMORY else None)
+
+
+def was_missed(trouble: Trouble, gone_at: float, gap_start: float, gap_end: float) -> bool:
+    """Return whether a problem from before a gap in the controller's view was gone when the gap ended."""
+    is_older = trouble.key[0] != "controller" and (trouble.verdict is None or trouble.started_at < gap_start - _GAP_S)
+    return is_older and trouble.ending is None and gone_at - gap_end < _GAP_S < gap_end - gap_start
 
 
 def is_disproved(trouble: Trouble, verdict: Verdict) -> bool:

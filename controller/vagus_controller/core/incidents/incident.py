@@ -41,7 +41,7 @@ from vagus_protocol.machine.oom import TAILSCALE
 _MAX_STEPS: Final = 200
 _FIRST_STEPS: Final = 20
 _MAX_NOTES: Final = 100
-_MAX_TROUBLES: Final = 50
+MAX_TROUBLES: Final = 50
 _MAX_UNGROUPED_STEPS: Final = 3
 # Similar steps about pairs share one timeline entry if they follow the first within this many seconds. The time is
 # shorter than the wait after a failed trial, so that a second attempt gets its own entry.
@@ -91,6 +91,8 @@ class IncidentRecord(msgspec.Struct, kw_only=True):
     # `why` describes how the root cause led to the other problems. `doubts` lists what vagus could not find out.
     why: str = ""
     doubts: tuple[str, ...] = ()
+    # Whether the cause ended while the controller was off or had no contact. The length is then an upper bound.
+    end_is_unseen: bool = False
     did: str = ""
     reopened: int = 0
     acknowledged_by: str = ""
@@ -191,8 +193,8 @@ class Incident:
         self._steps: dict[tuple[StepKind, str], list[IncidentStep]] = {}
         # The newest timeline entry of each (kind, topic) that concerns pairs, and the steps that it stands for.
         self._pair_entries: dict[tuple[StepKind, str], tuple[IncidentStep, dict[str, IncidentStep]]] = {}
-        # The topic of the newest step about each link.
-        self._link_topics: dict[str, str] = {}
+        # The topic of the newest step about each link, and the text of the newest about any other subject.
+        self._latest_news: dict[str, str] = {}
         # The number of links or nodes that the cause covers, including those that work.
         self._size = 0
         # How many of them were in the title's state at the worst moment. After a restart, that is unknown.
@@ -411,6 +413,7 @@ class Incident:
         record.title, record.why = record.peak_title or record.title, record.peak_why or record.why
         # A node that is back has shown whether it restarted.
         record.doubts = () if self.cause.kind == "liveness" else record.peak_doubts
+        record.doubts += (text.UNSEEN_END,) * record.end_is_unseen
         record.called = record.peak_called or record.called
         self.changed = True
 
@@ -511,7 +514,7 @@ class Incident:
         record = self.record
         record.state, record.reopened, record.ended_at, self.ended = "open", record.reopened + 1, None, None
         record.acknowledged_by, record.acknowledged_at, record.resolved_by, record.resolution = "", None, "", ""
-        record.restarts, self.closed = (), None
+        record.restarts, record.end_is_unseen, self.closed = (), False, None
 
     def is_worse_than_resolved(self) -> bool:
         return bool(self.active_troubles()) and (
@@ -529,9 +532,10 @@ class Incident:
         step = IncidentStep(at=at, kind=kind, subject=subject, text=text, severity=severity)
         if kind == "action":
             topic = timeline.action_heading(topic)
-        elif kind == "verdict" and "/" in subject:
-            previous, self._link_topics[subject] = self._link_topics.get(subject), topic
-            if previous == topic:
+        elif kind == "verdict":
+            news = topic if "/" in subject else text
+            previous, self._latest_news[subject] = self._latest_news.get(subject), news
+            if previous == news:
                 self.changed = True
                 return
             # A link that fails again must not join the entry of its earlier failure.
@@ -603,7 +607,7 @@ class Incident:
         record = self.record
         if self.closed is not None:
             return msgspec.structs.replace(self.closed, timeline=tuple(record.timeline), notes=tuple(record.notes))
-        shown = heapq.nsmallest(_MAX_TROUBLES, self.troubles.values(), key=self._sort_key)
+        shown = heapq.nsmallest(MAX_TROUBLES, self.troubles.values(), key=self._sort_key)
         stuck = {node for trouble in self.active_troubles() for node in stuck_tailscaled(trouble.facts)}
         return IncidentView(
             id=record.id,
@@ -684,6 +688,7 @@ class Incident:
             critical_at=self.critical_at,
             recovered=self._has_recovered(causes),
             went_quiet=_went_quiet(causes),
+            end_is_unseen=self.record.end_is_unseen,
             moved_out=tuple(sorted(map(":".join, self.moved_out))),
             can_be_blip=not self.record.crashed and all(trouble.can_be_blip for trouble in self.troubles.values()),
             repeat=self.repeat(),
@@ -761,6 +766,7 @@ class Incident:
             severity=trouble.severity,
             reason=timeline.NOT_REPORTED if trouble.reason is None else trouble.reason,
             since_s=max(now - trouble.started_at, 0.0),
+            lasted_s=None if trouble.ended_at is None else max(trouble.ended_at - trouble.started_at, 0.0),
             over=trouble.ended_at is not None,
             recovered=trouble.ending is None,
             is_cause=self.is_cause(trouble),

@@ -46,6 +46,7 @@ from vagus_controller.models.phrases import (
     format_ms,
     join_and,
     join_limited,
+    limit_lines,
     pair_name,
     path_name,
     path_of,
@@ -582,11 +583,23 @@ def _quorum(trouble: Trouble) -> str:
 def _load(group: list[Trouble]) -> str:
     facts, nodes = group[0].facts, join_limited(node_labels([trouble.key[1] for trouble in group]))
     if len(group) > 1 or not isinstance(facts, LoadFacts):
-        return f"the load on {nodes} is high"
+        cause = load_culprits((each.subject, each.facts) for each in group)
+        return f"the load on {nodes} is high" + f". Likely cause: {cause}" * bool(cause)
     if facts.subsiding:
         return f"the load on {nodes} was high, and has dropped"
     cause = join_and(facts.takers[:_MAX_NAMED]) or facts.brief
     return f"the load on {nodes} is high, with {facts.load:.0f} tasks running or waiting. Likely cause: {cause}"
+
+
+def load_culprits(spikes: Iterable[tuple[str, Facts]]) -> str:
+    """Name the likely cause of the spike on each node. The nodes are named only if their causes differ."""
+    by_cause: dict[str, list[str]] = {}
+    for node, facts in sorted(spikes, key=lambda each: each[0]):
+        if isinstance(facts, LoadFacts) and not facts.subsiding:
+            by_cause.setdefault(join_limited(facts.takers) or facts.brief, []).append(node_label(node))
+    if len(by_cause) == 1:
+        return next(iter(by_cause))
+    return "; ".join(limit_lines([f"{cause} on {join_limited(on)}" for cause, on in by_cause.items()], _MAX_NAMED))
 
 
 def _rtt_jump(facts: LinkFacts) -> tuple[float, float] | None:
@@ -610,6 +623,10 @@ def time_of_day(wall: float) -> str:
 
 
 # --- open questions --------------------------------------------------------------------------------------------------
+
+UNSEEN_END: Final = (
+    "when the problem ended, because the controller was off or disconnected. It may have been much shorter"
+)
 
 
 def doubts(

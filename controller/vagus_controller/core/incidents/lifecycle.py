@@ -46,6 +46,8 @@ from vagus_controller.core.assessment.problem import (
 )
 from vagus_controller.core.assessment.rating import is_removed
 from vagus_controller.core.detect.liveness.detector import INSTALL_S
+from vagus_controller.core.detect.liveness.evidence import last_sign
+from vagus_controller.core.detect.liveness.facts import LivenessState
 from vagus_controller.core.detect.machine.detector import MachineDetector
 from vagus_controller.core.detect.machine.fault import parse_fault
 from vagus_controller.core.detect.thresholds import NO_LIMITS, NO_THRESHOLDS, Limits, Thresholds
@@ -155,6 +157,8 @@ class Incidents:
         self._restored: list[Verdict] = []
         self._no_contact = True
         self._blind_at = -math.inf
+        # The start and the end of the latest period in which the controller was off or had no contact.
+        self._unwatched = (-math.inf, -math.inf)
         self._topology = 0
         self._ticked_at = -math.inf
         self._review_at = -math.inf
@@ -235,7 +239,7 @@ class Incidents:
                 self._correlation.invalidate()
             self._no_contact = observer.state != "connected"
             if observer.state == "blind" and now - observer.since >= MAX_SETTLE_S:
-                self._blind_at = now
+                self._blind_at, self._unwatched = now, (observer.since, now)
             self._apply(own, new_troubles, now, at)
         for key in list(self._pending) if self._no_contact else sorted(self._pending, key=self._correlation.order):
             problem = self._pending[key]
@@ -285,8 +289,8 @@ class Incidents:
         return msgspec.structs.replace(report, is_peripheral=peripheral, monitored=monitored, unrecovered=unrecovered)
 
     def _has_links_left(self, cause: IncidentCause) -> bool:
-        """Return whether a cause that covers every node or every path has links that another fault still keeps down."""
-        if cause.kind != "link" or cause.scope == "pair" or (cause.path and cause.scope != "fleet"):
+        """Return whether a cause that covers several nodes or all paths has links that another fault keeps down."""
+        if cause.kind != "link" or cause.scope == "pair" or (cause.path and cause.scope == "node"):
             return False
         others = (each for incident in self._correlation.live.values() for each in incident.active_troubles())
         return any(
@@ -325,7 +329,9 @@ class Incidents:
         trouble.limits = self._limits(trouble)
         node = self._fleet.nodes.get(verdict.subject) if verdict.kind == "liveness" else None
         if node is not None and node.report_at is not None:
-            trouble.started_at = min(trouble.started_at, node.report_at)
+            is_gone = verdict.state in (LivenessState.DOWN, LivenessState.OFFLINE)
+            alive_at = max(node.report_at, last_sign(self._fleet, node)) if is_gone else node.report_at
+            trouble.started_at = min(trouble.started_at, alive_at)
         trouble.rate(problem)
         return trouble
 
@@ -418,6 +424,9 @@ class Incidents:
             trouble.ended_at, trouble.ending = now, ending if isinstance(ending, Ending) else None
             if key[0] == "machine":
                 self._gone_at[key] = ending.since if isinstance(ending, Verdict) else now
+            if incident.is_cause(trouble):
+                gone_at = self._gone_at[key] if key[0] == "machine" else now
+                incident.record.end_is_unseen = endings.was_missed(trouble, gone_at, *self._unwatched)
             self._recurrences.on_eased(incident, trouble, trouble.rated_at, now)
             self._correlation.invalidate()
             heading, line = timeline_text.recovery(trouble, ending)
@@ -611,7 +620,10 @@ class Incidents:
         return intent is None or intent.path in self._fleet.paths_of(pair)[:1]
 
     def _close_as_over(self, incident: Incident, now: float, at: float) -> None:
-        event = IncidentEvent.QUIET if incident.record.recurring else IncidentEvent.OVER
+        continues = any(map(self._correlation.active_trouble, incident.moved_out))
+        is_unproven = continues or any(each.ending for each in incident.troubles.values())
+        event = IncidentEvent.EMPTY if is_unproven else IncidentEvent.OVER
+        event = IncidentEvent.QUIET if incident.record.recurring else event
         incident.add_event(event, at, Severity.OK, duration_s=incident.idle_s(now))
         self._close(incident, "over", now, at)
 
@@ -734,9 +746,8 @@ class Incidents:
         stuck = {parse_link(trouble.key[1])[0] for trouble in incident.active_troubles() if trouble.state == "stuck"}
         # Use the earliest start time. A link problem that was moved here from another incident may be older than this
         # incident.
-        started_at = min(
-            [incident.since, *(trouble.started_at for key, trouble in incident.troubles.items() if key[0] == "link")]
-        )
+        links = (trouble for key, trouble in incident.troubles.items() if key[0] == "link")
+        started_at = min([incident.since, *(min(each.started_at, each.active_since) for each in links)])
         for pair in incident.pairs:
             paths, intent = self._fleet.paths_of(pair), self._failover.intents.get(pair)
             waiting = self._failover.waiting(pair)
@@ -948,6 +959,7 @@ class Incidents:
     def add_downtime(self, downtime_s: float) -> None:
         """Make the restored incidents older by the time that passed between saving and restoring them."""
         self.occurrences.add_downtime(downtime_s)
+        self._unwatched = (self._restored_at - downtime_s, self._restored_at)
         for incident in (*self._correlation.live.values(), *self._past.by_id.values()):
             restored = [trouble for trouble in incident.troubles.values() if trouble.detected_at <= self._restored_at]
             for trouble in restored:
@@ -960,6 +972,7 @@ class Incidents:
                 incident.add_downtime(downtime_s)
                 for trouble in restored:
                     trouble.active_since -= downtime_s
+                    trouble.rated_at -= downtime_s
             if incident.is_open:
                 self._changed[incident.record.id] = incident
 

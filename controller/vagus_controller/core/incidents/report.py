@@ -93,6 +93,7 @@ class IncidentReport(IncidentView, frozen=True, kw_only=True):
     recovered: bool = True
     # Whether the cause was an event, such as an OOM kill, that has ended only by not happening again.
     went_quiet: bool = False
+    end_is_unseen: bool = False
     # The keys of the problems that have ended without being seen to recover.
     unrecovered: tuple[str, ...] = ()
     # The keys of the problems that have moved to other incidents.
@@ -226,6 +227,7 @@ class IncidentEvent(Enum):
     OUTGREW = auto()
     RETURNED = auto()
     OVER = auto()
+    EMPTY = auto()
     QUIET = auto()
     EXPLAINED = auto()
     MERGED = auto()

@@ -8,9 +8,9 @@ import msgspec
 
 from vagus_controller.core.detect.verdict import Verdict, VerdictKind
 from vagus_controller.core.fleet.fleet import Pair
-from vagus_controller.core.incidents.incident import Incident, IncidentRecord
+from vagus_controller.core.incidents.incident import MAX_TROUBLES, Incident, IncidentRecord
 from vagus_controller.core.incidents.report import Ending
-from vagus_controller.core.incidents.scopes import Trouble
+from vagus_controller.core.incidents.scopes import Because, Trouble
 from vagus_controller.models.records import IncidentView, Severity
 
 
@@ -27,6 +27,8 @@ class SavedTrouble(msgspec.Struct, array_like=True):
     variant: str = ""
     # The name of an `Ending`, or "" for a recovery.
     ending: str = ""
+    reason: str = ""
+    because: str = ""
 
 
 class SavedIncident(msgspec.Struct):
@@ -59,11 +61,13 @@ def from_saved(saved: SavedTrouble, now: float) -> Trouble:
         subject, _, fault = unescape(subject).partition("/")
     severity = saved.rated_as or saved.severity
     started_at = now - saved.age_s
-    verdict = Verdict(cast("VerdictKind", kind), subject, saved.state, severity, "", (), started_at, fault=fault)
+    verdict = Verdict(
+        cast("VerdictKind", kind), subject, saved.state, severity, saved.reason, (), started_at, fault=fault
+    )
     trouble = Trouble(verdict, started_at)
     trouble.verdict, trouble.severity, trouble.problems = None, saved.severity, saved.problems
     trouble.ended_at = None if saved.over_s is None else now - saved.over_s
-    trouble.saved_variant = saved.variant
+    trouble.saved_variant, trouble.because = saved.variant, cast("Because", saved.because)
     trouble.ending = Ending.__members__.get(saved.ending)
     return trouble
 
@@ -87,8 +91,10 @@ def to_saved(incident: Incident, now: float) -> SavedIncident:
                 rated_as=trouble.rated.severity,
                 variant=trouble.variant,
                 ending=trouble.ending.name if trouble.ending else "",
+                reason=trouble.worst.reason if incident.closed is None and index < MAX_TROUBLES else "",
+                because=trouble.because,
             )
-            for trouble in incident.troubles.values()
+            for index, trouble in enumerate(incident.troubles.values())
         ],
         moved=sorted(incident.moved),
         lasted_s=now - incident.since,

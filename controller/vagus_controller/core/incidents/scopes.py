@@ -29,7 +29,15 @@ from vagus_controller.core.assessment.rating import NOT_REPORTING
 from vagus_controller.core.detect.link.status import DEAD, UNUSABLE, Condition
 from vagus_controller.core.detect.machine.fault import MachineFault
 from vagus_controller.core.detect.thresholds import NO_LIMITS
-from vagus_controller.core.detect.verdict import Facts, LinkFacts, QuorumFacts, Verdict, lockouts_of, stuck_tailscaled
+from vagus_controller.core.detect.verdict import (
+    Facts,
+    LinkFacts,
+    LoadFacts,
+    QuorumFacts,
+    Verdict,
+    lockouts_of,
+    stuck_tailscaled,
+)
 from vagus_controller.core.fleet import monitoring
 from vagus_controller.core.fleet.fleet import Fleet, Pair
 from vagus_controller.core.incidents.report import Ending
@@ -150,13 +158,13 @@ class Trouble:
     @property
     def reason(self) -> str | None:
         """What the detector says, or None if it has said nothing since the controller's restart."""
-        if self.verdict is None:
-            return None
-        return (self.ended_at is not None and self.worst.reason) or self.verdict.reason
+        if self.ended_at is not None and self.worst.reason:
+            return self.worst.reason
+        return None if self.verdict is None else self.verdict.reason
 
     def update(self, verdict: Verdict) -> None:
         self.verdict, self.problems = verdict, verdict.facts.problems
-        self.worst = max(verdict, self.worst, key=lambda each: rank(each.severity))
+        self.worst = max(verdict, self.worst, key=_height)
 
     def rate(self, problem: FleetProblem) -> bool:
         """Take over the problem's rating, or keep the last one if it has none. Return whether anything changed."""
@@ -230,6 +238,12 @@ class Trouble:
     @property
     def brief(self) -> str:
         return self.facts.brief or (self.verdict.reason if self.verdict is not None else "")
+
+
+def _height(verdict: Verdict) -> tuple[int, float]:
+    """Rank the verdicts of one problem. A load spike is at its worst when its causes explain the most."""
+    facts = verdict.facts
+    return rank(verdict.severity), (-1.0 if facts.subsiding else facts.weight) if isinstance(facts, LoadFacts) else 0.0
 
 
 def without_witnesses(troubles: list[Trouble]) -> list[Trouble]:

@@ -28,8 +28,10 @@ from vagus_controller.core.fleet import unprotected_text
 from vagus_controller.core.incidents import spikes
 from vagus_controller.core.incidents.absences import is_absence
 from vagus_controller.core.incidents.incident_text import (
+    UNSEEN_END,
     describe_cause,
     link_problem,
+    load_culprits,
     quorum_name,
     tailscale_oom,
 )
@@ -156,6 +158,7 @@ def _recovery(
         lines = [repeats_text.stayed_away(EPISODE_S)]
     elif view.crashed:
         lines = [f"To do: {advice.liveness('rebooted', join_limited(node_labels(view.crashed)), view.crashed[0])}"]
+    lines += [f"vagus cannot tell {UNSEEN_END}."] * (view.end_is_unseen and not view.recurring)
     # "Tailscale on x has recovered" already says what was wrong. "x is back" does not.
     is_obvious = view.cause.kind in ("link", "load") and view.recovered and view.worst is not Severity.CRITICAL
     problem = view.title if changes.missed else changes.alert_title
@@ -176,6 +179,8 @@ def _recovery(
 def not_recovered(view: IncidentReport) -> str:
     if view.recurring:
         return repeats_text.stayed_away(view.idle_s)
+    if any(each.is_cause and each.recovered for each in view.troubles):
+        return "vagus has seen only a part of this problem recover."
     return repeats_text.stayed_away(EPISODE_S) if view.went_quiet else _NOT_SEEN_TO_RECOVER
 
 
@@ -271,8 +276,8 @@ def _details(view: IncidentReport, faults: Sequence[IncidentFault]) -> Iterator[
     causes = sorted((fault for fault in faults if fault.is_cause), key=lambda fault: -rank(fault.severity))
     for fault in causes[:1]:
         if isinstance(fault.facts, LoadFacts):
-            culprit = join_limited(fault.facts.takers) or fault.facts.brief
-            yield f"likely cause: {culprit}" if culprit and not fault.facts.subsiding else ""
+            culprit = load_culprits((each.subject, each.facts) for each in causes)
+            yield f"likely cause: {culprit}" * bool(culprit)
         elif isinstance(fault.facts, MachineFault):
             yield fault_text.detail(fault.facts)
         elif fault.kind not in ("link", "liveness", "quorum"):
@@ -424,7 +429,8 @@ def _check(view: IncidentReport, faults: list[IncidentFault]) -> str:
         case "liveness" if view.keeps_rebooting and first.state == "rebooted":
             return view.advice
         case "liveness":
-            place = site_label(view.cause.target) if view.cause.scope == "site" else join_limited(node_labels(same))
+            is_site = view.cause.scope == "site" and not any(each.is_cause and each.over for each in view.troubles)
+            place = site_label(view.cause.target) if is_site else join_limited(node_labels(same))
             return advice.liveness(first.state, place, first.subject) or f"check {node_label(first.subject)}: {reason}"
         case "stuck" if first.state in ("needs-approval", "forwarding-cut"):
             return ""

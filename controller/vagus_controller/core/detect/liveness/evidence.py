@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+from collections.abc import Iterator
 from typing import Final
 
 from vagus_controller.core.detect.liveness.facts import PathObservation, PeerObservation
@@ -178,3 +179,14 @@ def waited_since(fleet: Fleet, state: NodeState) -> float:
 def last_seen_at(state: NodeState) -> float:
     """Return the time of the node's last report, or of its presence message if it has not reported yet."""
     return (state.report_at if state.report_at is not None else state.presence_at) or 0.0
+
+
+def last_sign(fleet: Fleet, node: NodeState) -> float:
+    """Return when the node's agent last answered a probe, or announced its shutdown."""
+    replies = (at - link.proven_s for at, link in links_to(fleet, node) if link.proven_s is not None)
+    return max((node.presence_at or 0.0) * node.stopped_cleanly, max(replies, default=0.0))
+
+
+def links_to(fleet: Fleet, node: NodeState) -> Iterator[tuple[float, Link]]:
+    peers = (fleet.nodes[name] for name in fleet.watchers(node.name) if name in fleet.nodes)
+    return ((seen.at, seen.link) for peer in peers for seen in peer.links_to(node.name))
