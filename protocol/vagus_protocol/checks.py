@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import hashlib
 import re
+from contextlib import suppress
 from ipaddress import IPv4Address, IPv6Address, ip_address, ip_network
 from typing import Final, Literal, NamedTuple
 from urllib.parse import quote, unquote, urlsplit
@@ -84,7 +85,10 @@ class CheckTarget(NamedTuple):
     def question(self) -> tuple[str, str]:
         """The name and the record type of a DNS query."""
         name, _, query = self.path[1:].lower().partition("?")
-        return name, query.removeprefix("type=").upper() or "A"
+        kind = query.removeprefix("type=").upper() or "A"
+        with suppress(ValueError):
+            name = ip_address(name).reverse_pointer if kind == "PTR" else name
+        return name, kind
 
     @property
     def host_header(self) -> str:
@@ -107,7 +111,7 @@ def validate(order: CheckOrder) -> InvalidCheck | None:
     if isinstance(endpoint, InvalidCheck):
         return endpoint
     if order.status is not None and not endpoint.is_web:
-        return InvalidCheck("status", "Only an http(s) URL can have an expected status")
+        return InvalidCheck("status", "Only an http(s) URL can have an expected status. Remove the status")
     if order.status is not None and not 200 <= order.status <= 599:
         return InvalidCheck("status", "The expected status must be between 200 and 599")
     if order.timeout_s is not None and not MIN_TIMEOUT_S <= order.timeout_s <= MAX_TIMEOUT_S:
@@ -167,8 +171,11 @@ def parse_target(target: str) -> CheckTarget | InvalidCheck:
     except ValueError:
         return InvalidCheck("target", f"The target has an invalid host or port. Use a form {_EXAMPLES}")
     if "@" in url.netloc:
-        return InvalidCheck("target", "The target must not contain a username or password")
+        remedy = "Check a page that needs no login, such as a health page, or only host:port"
+        return InvalidCheck("target", f"The target must not contain a username or password. {remedy}")
     has_form = url.scheme in _PORTS if is_url else port is not None and url.netloc == target
+    if url.scheme == "udp":
+        return InvalidCheck("target", "A UDP port cannot be checked. Use ping://HOST, or a TCP port of the service")
     if not has_form or not host or port == 0:
         return InvalidCheck("target", f"The target must be a URL or host:port, {_EXAMPLES}")
     path = f"{url.path or '/'}{'?' if url.query else ''}{url.query}" if is_url else ""
@@ -184,7 +191,7 @@ def is_same_server(one: str, other: str) -> bool:
 
 def _check_kind(target: CheckTarget) -> InvalidCheck | None:
     if target.text and not target.is_web:
-        return InvalidCheck("target", "Only an http(s) URL can have an expected text")
+        return InvalidCheck("target", "Only an http(s) URL can have an expected text. Remove the text")
     if target.scheme == "ping" and (target.port or target.path != "/"):
         return InvalidCheck("target", "A ping has neither a port nor a path. Use a form such as ping://192.168.1.1")
     if target.scheme == "dns":

@@ -204,6 +204,8 @@ def _try(client: ApiClient, body: dict[str, Any]) -> dict[str, str]:
     client.set_timeout(_TRIAL_TIMEOUT_S)
     trial = decode(client.request("POST", "/check-trials", ask), CheckTrialView)
     advice = [f"{each}." for each in (trial.advice, _OFFERS.get(trial.offer, "").format(status=trial.status)) if each]
+    if trial.failure == CheckFailure.STATUS and body.get("status") and not trial.offer:
+        advice.append("To accept any status below 400, add --status 0.")
     if not trial.ok:
         is_down = trial.failure != CheckFailure.NOT_ALLOWED
         state = f"down from {trial.node}" if is_down else f"{trial.node} cannot run it"

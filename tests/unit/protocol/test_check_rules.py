@@ -127,3 +127,31 @@ def test_invalid_kind_or_option_is_refused(fields: dict) -> None:
 )
 def test_node_lan_and_tailnet_are_private(server: str, local: str, expected: bool) -> None:
     assert is_private(ip_address(server), ip_address(local)) == expected
+
+
+@pytest.mark.parametrize(
+    ("query", "name"),
+    [
+        ("192.168.1.20?type=ptr", "20.1.168.192.in-addr.arpa"),
+        ("::1?type=PTR", "1" + ".0" * 31 + ".ip6.arpa"),
+        ("20.1.168.192.in-addr.arpa?type=PTR", "20.1.168.192.in-addr.arpa"),
+    ],
+)
+def test_reverse_lookup_takes_an_address(query: str, name: str) -> None:
+    target = parse_target(f"dns://192.168.1.2/{query}")
+    assert isinstance(target, CheckTarget)
+    assert target.question == (name, "PTR")
+
+
+@pytest.mark.parametrize(
+    ("target", "remedy"),
+    [
+        ("http://ann:secret@nas/", "needs no login"),
+        ("udp://nas:51820", "ping://"),
+        (with_text("nas:22", "SSH"), "Remove the text"),
+    ],
+)
+def test_target_that_cannot_be_checked_gets_a_remedy(target: str, remedy: str) -> None:
+    problem = validate(CheckOrder(name="nas", target=target))
+    assert problem is not None
+    assert remedy in problem.message

@@ -66,7 +66,10 @@ def advise(order: CheckOrder, result: Service, *, has_other_homes: bool) -> Tria
         return TrialAdvice(_advise_on_broken_talk(target))
     if result.failure in (CheckFailure.TIMEOUT, CheckFailure.NO_ROUTE):
         return _advise_on_silence(order, target, result, has_other_homes)
-    return _ADVICE.get(result.failure, TrialAdvice())
+    advice = _ADVICE.get(result.failure, TrialAdvice())
+    if result.failure == CheckFailure.REFUSED and target.scheme == "tcp":
+        return TrialAdvice(f"{advice.text}. A check cannot test a UDP port, such as WireGuard's")
+    return advice
 
 
 def _warn(order: CheckOrder, target: CheckTarget, result: Service) -> TrialAdvice:

@@ -50,3 +50,8 @@ def test_passing_trial_warns_only_if_the_check_may_stay_up_without_the_service()
     for found in (advice(hint=CheckHint.OTHER_SERVER), advice(hint=CheckHint.DEFAULT_PAGE), advice(expected=401)):
         assert "stays up when the service dies" in found.text
     assert advice().text == advice(expected=204).text == advice(target=with_text(URL, "NAS"), expected=401).text == ""
+
+
+def test_refused_port_may_be_a_udp_port():
+    assert "UDP" in advice(CheckFailure.REFUSED, "nas:51820").text
+    assert "UDP" not in advice(CheckFailure.REFUSED).text
