@@ -318,6 +318,8 @@ def test_vagusctl_adds_each_kind_and_keeps_a_text_from_viewers(
     for arguments in ("'Pi-hole (DNS)' dns://nas/küche.lan", "प्रिंटर ping://nas", "Photos http://photos --text s3cret"):
         assert "added" in run_vagusctl(f"checks add {arguments}", home.url)
     assert "warning: If a proxy sends this 401" in run_vagusctl("checks add NAS http://nas --status 401", home.url)
+    home.fleet.controller.failures["http://moved"] = Service(name="", ok=False, failure=CheckFailure.STATUS, status=200)
+    assert "--status 0" in " ".join(run_vagusctl("checks change NAS --target http://moved", home.url).split())
     assert "between 1 and 30" in run_vagusctl("checks change NAS --timeout 60", home.url)
     home.advance(20)
     assert {each["state"] for each in api.get("/checks").json()} == {"up"}
@@ -326,3 +328,12 @@ def test_vagusctl_adds_each_kind_and_keeps_a_text_from_viewers(
     for path in ("checks", "checks/Photos", "ledger", "events"):
         response = context.request.get(f"{home.url}/api/v1/{path}")
         assert (response.ok, "s3cret" in response.text()) == (True, False), path
+
+
+def test_node_that_only_confirms_an_outage_is_not_marked(context: BrowserContext, home: GallerySite) -> None:
+    run_vagusctl("checks add SSH nas:22 --force", home.url)
+    home.advance(200)
+    assert "also fails from pi-2" in " ".join(run_vagusctl("incident 1", home.url).split())
+    assert "is failing" not in run_vagusctl("nodes", home.url)
+    row = open_fleet(context, home).get_by_role("row").filter(has_text="berlin").filter(has_text="pi-2")
+    expect(row.locator(".status-line")).to_have_text("Up")

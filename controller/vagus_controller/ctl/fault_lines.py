@@ -95,11 +95,13 @@ def _describe_rule(node: NodeView, rule: str) -> str:
 def incident_faults(view: IncidentView) -> list[FaultLines]:
     """Return the machine faults of an incident. Records from before release 0.7 have none."""
     entries = []
-    # Checks that fail together share one title.
+    # Checks that fail together share one title, which is out of date once they have recovered.
     titles = {trouble.title for trouble in view.troubles if trouble.is_cause}
     for fault in (trouble for trouble in view.troubles if trouble.title):
-        if fault.title in titles and not fault.is_cause and fault.name.startswith(CHECK_PREFIX):
+        is_companion = not fault.is_cause and fault.name.startswith(CHECK_PREFIX) and fault.state == view.cause.state
+        if is_companion and (fault.over or fault.title in titles):
             continue
+        titles.add(fault.title)
         if is_current := view.state == "open" and not fault.over:
             details = [
                 fault.detail,
@@ -111,7 +113,8 @@ def incident_faults(view: IncidentView) -> list[FaultLines]:
             details = [fault.detail and f"Last time: {fault.detail}", _ignore(fault.subject, fault.rule, "")]
         else:
             details = [fault.detail and f"At the time: {fault.detail}", "It has ended." * (view.state == "open")]
-        headline = sentence(fault.title, [fault.subject]) if fault.is_cause else f"As a result, {fault.title}"
+        is_own = fault.is_cause or is_companion
+        headline = sentence(fault.title, [fault.subject]) if is_own else f"As a result, {fault.title}"
         entries.append(FaultLines(headline, fault.severity if is_current else None, details))
     return entries
 

@@ -71,7 +71,8 @@ def _notes_cell(node: NodeView, age: float) -> Text:
     notes += [_describe_unread(item) for item in system.unread] if system is not None else []
     notes += describe_problems(node)
     if node.report is not None:
-        notes += [f"{item.name} is failing: {item.reason}" for item in node.report.services if not item.ok]
+        own = (item for item in node.report.services if not item.order)
+        notes += [f"{item.name} is failing: {item.reason}" for item in own if not item.ok]
     return text("; ".join([*notes, *describe_relaying(node)]))
 
 

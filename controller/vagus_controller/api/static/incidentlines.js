@@ -75,8 +75,10 @@ export const isMachineFault = ({ kind }) => kind === 'machine';
 
 // Return the rows of `faultList` for an incident's machine faults. Records from before release 0.7 have only a `reason`.
 export function machineRows(incident, fleet) {
-  // Checks that fail together share one title.
-  const repeatsCause = (one) => !one.is_cause && one.name?.startsWith('check:') && incident.troubles.some((other) => other.is_cause && other.title === one.title);
+  // Checks that fail together share one title, which is out of date once they have recovered.
+  const isCompanion = (one) => !one.is_cause && one.name?.startsWith('check:') && one.state === incident.cause.state;
+  const shown = incident.troubles.filter((one) => !(isCompanion(one) && one.over));
+  const repeatsCause = (one) => isCompanion(one) && one !== shown.find((other) => other.title === one.title);
   const faults = incident.troubles.filter((one) => isMachineFault(one) && !repeatsCause(one));
   return faults.map((one) => {
     const node = named(fleet.nodes, one.subject);

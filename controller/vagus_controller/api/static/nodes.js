@@ -155,7 +155,8 @@ export function notes(node, kinds = []) {
   else if (tailscale && tailscale.backend_state !== 'Running') found.push(['warning', `Tailscale is ${tailscale.backend_state}.`]);
   for (const line of isListed('tailscale') ? [] : (tailscale?.health ?? [])) found.push(['warning', `Tailscale: ${closed(line)}`]);
   for (const service of node.report?.services ?? []) {
-    if (!service.ok && !isListed(`check:${service.name}`)) found.push(['warning', `Service ${service.name}${service.peer ? ` at ${labelOf(service.peer)}` : ''}: ${closed(service.reason || 'no answer')}`]);
+    // A check from the controller is no matter of the node that happens to run it.
+    if (!service.ok && !service.order && !isListed(`check:${service.name}`)) found.push(['warning', `Service ${service.name}${service.peer ? ` at ${labelOf(service.peer)}` : ''}: ${closed(service.reason || 'no answer')}`]);
   }
   return found;
 }

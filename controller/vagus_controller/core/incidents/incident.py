@@ -33,6 +33,7 @@ from vagus_controller.models.records import (
     TroubleView,
 )
 from vagus_controller.models.records import worst as most_severe
+from vagus_protocol.machine.check_results import FAILING_CHECK
 from vagus_protocol.machine.checks import BY_CODE
 from vagus_protocol.machine.oom import TAILSCALE
 
@@ -705,6 +706,9 @@ class Incident:
         )
 
     def _is_obvious(self, trouble: Trouble) -> bool:
+        if self.record.called == trouble.state == FAILING_CHECK:
+            # The alert names each check that has failed with the first one, so each one's recovery is news.
+            return trouble.rated.is_masked
         if self.cause[:2] == ("machine", "node") and trouble.key[0] in ("machine", "kubelet"):
             return trouble.rated.is_masked or not (self.is_cause(trouble) or machine_causes.lost_nodes(trouble))
         if machine_causes.awaits_repair(trouble, self.troubles.values()):

@@ -10,10 +10,12 @@ from vagus_controller.core.detect.machine.fault import MachineFault, parse_fault
 from vagus_controller.core.detect.machine.schedule_text import suggest_window
 from vagus_controller.core.detect.verdict import awaiting_restart
 from vagus_controller.core.incidents.report import IncidentChanges, IncidentReport
+from vagus_controller.core.notifications import service_text
 from vagus_controller.core.notifications.repeats_text import ONLY_IF_WORSE, last_time
 from vagus_controller.models.phrases import count, join_limited, printable
 from vagus_controller.models.records import TroubleView
 from vagus_protocol.durations import seconds
+from vagus_protocol.machine.check_results import FAILING_CHECK
 
 # A summary gives details and advice for this many faults, and only names the others.
 _MAX_DETAILED: Final = 4
@@ -23,12 +25,13 @@ def describe(view: IncidentReport, changes: IncidentChanges, url: str, note: str
     """Return the body of a notification about an open incident."""
     first, *others = _ongoing(view)
     ended = (parse_fault(key.partition(":")[2]) for key in changes.recovered if key.startswith("machine:"))
+    ended_titles = (service_text.name_of(name) or fault_text.title_of(code, node, name) for node, code, name in ended)
     is_repairing = any(awaiting_restart(each.facts) for each in view.faults.values())
     lines = [
         _labelled("Repair", " ".join(f"{each.text} {each.advice}".rstrip() for each in changes.restarts)),
         _labelled("To do", first.advice) * is_repairing,
         first.detail,
-        _labelled("Recovered", join_limited(fault_text.title_of(code, node, name) for node, code, name in ended)),
+        _labelled("Recovered", join_limited(ended_titles)),
         *(_line(other) for other in others if other.is_cause),
         _labelled("Probably as a result", _effects(others, first.title)),
         _labelled("To do", first.advice) * (not is_repairing),
@@ -43,7 +46,7 @@ def describe(view: IncidentReport, changes: IncidentChanges, url: str, note: str
 
 def summarise(views: Sequence[IncidentReport], url: str, *, is_over: bool) -> tuple[str, str]:
     """Return the end of the title, and the body, of one notification about several incidents of the same node."""
-    node = views[0].cause.target
+    likewise = service_text.likewise(views)
     lines = ["These faults are gone for now, but keep coming back."] * views[0].is_between_occurrences
     for view in views[:_MAX_DETAILED]:
         if is_over or not (ongoing := _ongoing(view)):
@@ -52,7 +55,9 @@ def summarise(views: Sequence[IncidentReport], url: str, *, is_over: bool) -> tu
             effects = _labelled(" Probably as a result", _effects(ongoing[1:], ongoing[0].title))
             lines.append(_line(ongoing[0]) + effects)
     rest = (
-        printable(trouble.name) if trouble.state == views[0].cause.state else trouble.title or trouble.reason
+        service_text.name_of(trouble.name) or printable(trouble.name)
+        if trouble.state == views[0].cause.state
+        else trouble.title or trouble.reason
         for view in views[_MAX_DETAILED:]
         for trouble in view.troubles
         if is_over or not trouble.over
@@ -64,10 +69,10 @@ def summarise(views: Sequence[IncidentReport], url: str, *, is_over: bool) -> tu
         _labelled("Note", ONLY_IF_WORSE * (views[0].recurring and not is_over)),
         suggest_window(_faults(views[0]), views[0]),
         f"The first began {seconds(max(each.since_s for _, each in causes))} ago." if causes else "",
-        url and f"{url}/nodes/{node}",
+        url and f"{url}/" + f"nodes/{views[0].cause.target}" * (views[0].cause.state != FAILING_CHECK),
     ]
     names = fault_text.short_names(each.name for view in views[1:] for each in view.troubles[:1])
-    return f", and {count(len(views) - 1, 'more fault')}{names}", "\n".join(filter(None, lines))
+    return likewise or f", and {count(len(views) - 1, 'more fault')}{names}", "\n".join(filter(None, lines))
 
 
 def _faults(view: IncidentReport) -> list[MachineFault]:

@@ -14,12 +14,13 @@ from vagus_protocol.machine.check_names import CHECK_PREFIX, check_name
 from vagus_protocol.machine.check_results import EXPIRING_CERTIFICATE, FAILING_CHECK, NO_ANSWER, CheckNote, FailingCheck
 from vagus_protocol.machine.observation import Observation
 from vagus_protocol.messages import CheckFailure
-from vagus_protocol.phrases import count, join_names
+from vagus_protocol.phrases import count, join_and, join_limited, join_names
 
 # No check can have this name.
 ALL_CHECKS: Final = f"{CHECK_PREFIX}(all)"
 _BLIND_SPOT: Final = "blind-spot"
 _DAY_S: Final = 86_400.0
+_MAX_LISTED: Final = 20
 # Servers renew a short-lived certificate when a third of its lifetime is left. The warning comes only after that.
 _LIFETIME_LEFT: Final = 0.25
 
@@ -95,7 +96,11 @@ def _detail(check: FailingCheck) -> str:
     if note.second:
         sentences.append(f"It {'works' if note.passes_second else 'also fails'} from {node_label(note.second)}")
     if note.together and note.address:
-        sentences.append(f"These {len(note.together)} checks all lead to {note.address}")
+        who = "Both checks" if len(note.together) == 2 else f"These {len(note.together)} checks all"
+        sentences.append(f"{who} lead to {note.address}")
+    if join_names(note.together) != join_and(note.together):
+        # The title has no room for all of them.
+        sentences.append(f"They are {join_limited(note.together, _MAX_LISTED)}")
     return ". ".join(sentences)
 
 
@@ -104,8 +109,8 @@ def _remedy(check: FailingCheck) -> str:
         name = shlex.quote(check_name(check.name))
         return (
             "make sure that no other device has taken this address. If the device has a new certificate, accept it "
-            f"in the check's form, or with `sudo vagusctl checks change {name} --self-signed`"
-        )
+            f"with `sudo vagusctl checks change {name} --self-signed`"
+        ) + ", and do the same for each other check" * bool(check.note.together)
     if check.note.passes_second:
         return f"check the network and the firewall between {node_label(check.source)} and the service"
     if check.note.together and check.failure in NO_ANSWER and not check.host:

@@ -52,6 +52,16 @@ def test_changed_certificate_asks_the_owner() -> None:
     [alert] = about_checks(fleet.live(300, results(failing(PINNED, CheckFailure.CHANGED_CERTIFICATE))))
     assert "certificate of Mum's NAS has changed" in alert.title
     assert """sudo vagusctl checks change 'Mum'"'"'s NAS' --self-signed""" in alert.text
+    assert "form" not in alert.text, "a check from controller.toml has no form"
     fleet.set(accepted := replace(PINNED, certificate="b" * 64))
     fleet.live(300, results(passing(accepted)))
     assert fleet.states == [CheckState.UP]
+
+
+def test_shared_message_does_not_call_a_changed_certificate_an_outage() -> None:
+    wiki = CheckOrder(name="Wiki", target="http://192.168.1.30:80")
+    fleet = CheckFleet(PINNED, wiki, check_level=CHECK_LEVEL)
+    changed = failing(PINNED, CheckFailure.CHANGED_CERTIFICATE)
+    [alert] = about_checks(fleet.live(300, results(changed, failing(wiki))))
+    assert alert.title.endswith("the certificate of Mum's NAS has changed, and 1 more fault (Wiki)")
+    assert "Wiki is down" in alert.text

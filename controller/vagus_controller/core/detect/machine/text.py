@@ -13,7 +13,7 @@ from vagus_controller.models.labels import node_label
 from vagus_controller.models.phrases import join_limited, printable, sentence
 from vagus_protocol import workloads
 from vagus_protocol.machine.check import Check
-from vagus_protocol.machine.check_names import CHECK_PREFIX
+from vagus_protocol.machine.check_names import CHECK_PREFIX, named
 from vagus_protocol.machine.checks import BY_CODE
 from vagus_protocol.machine.checks.kubernetes_services import SERVICE_PREFIX
 from vagus_protocol.machine.checks.service_checks import ALL_CHECKS
@@ -49,9 +49,9 @@ def shared_title(template: str, code: str, nodes: Sequence[str], subject: str) -
 
 
 def short_names(subjects: Iterable[str]) -> str:
-    """Return the end of a title that names further containers or user services, or "" for other subjects."""
-    names = list(subjects)
-    if not all(map(workloads.is_workload, names)):
+    """Return the end of a title that names further containers, user services or checks, or else ""."""
+    names = list(map(named, subjects))
+    if not all(workloads.is_workload(name) or name.startswith(CHECK_PREFIX) for name in names):
         return ""
     return printable(f" ({join_limited([name.partition(':')[2] for name in names])})")
 
