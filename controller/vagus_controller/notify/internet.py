@@ -75,7 +75,9 @@ class InternetCheck:
         if answered:
             self._report(LineTest(True, started, _count_machines(hosts[host] for host in answered)))
         elif known:
-            resolves = await threads.run("vagus-line", lambda: self._resolves(known[0][0], _TIMEOUT_S))
+            # An address needs no lookup, so only the nodes can then show that DNS fails.
+            name = next((host for host, _ in known if host not in hosts[host]), "")
+            resolves = not name or await threads.run("vagus-line", lambda: self._resolves(name, _TIMEOUT_S))
             self._report(LineTest(False, started, _count_machines(hosts[host] for host, _ in known), resolves))
 
 

@@ -56,6 +56,8 @@ class DeliveryResolver:
         # Every name that deliveries use, with the time of its next lookup.
         self._due: dict[str, float] = {}
         self._stale: set[str] = set()
+        # The servers that a channel names by their address.
+        self._numeric: set[str] = set()
         self._changed = threading.Event()
         self._loaded = threading.Event()
         self._loaded.set()
@@ -68,8 +70,11 @@ class DeliveryResolver:
     def watch(self, hosts: Iterable[str]) -> None:
         """Handle these names from now on, and look up in the background those that are due. Call this regularly."""
         socket.getaddrinfo = self._getaddrinfo
-        for name in filter(None, map(_dns_name, hosts)):
-            if monotonic() >= self._due.setdefault(name, 0.0) and len(self._lookups) < _MAX_LOOKUPS:
+        for host in hosts:
+            if not (name := _dns_name(host)):
+                with self._lock, suppress(ValueError):
+                    self._numeric.add(str(ip_address(host.strip("[]"))))
+            elif monotonic() >= self._due.setdefault(name, 0.0) and len(self._lookups) < _MAX_LOOKUPS:
                 self._start_lookup(name)
 
     @contextmanager
@@ -83,9 +88,10 @@ class DeliveryResolver:
             _on_lookup.reset(token)
 
     def known(self) -> dict[str, list[str]]:
-        """Return the last known addresses of the names that deliveries use."""
+        """Return the last known addresses of the servers that deliveries use."""
         with self._lock:
-            return {name: addresses for name, addresses in self._addresses.items() if name in self._due}
+            named = {name: addresses for name, addresses in self._addresses.items() if name in self._due}
+            return named | {address: [address] for address in self._numeric}
 
     def resolves(self, name: str, timeout_s: float) -> bool:
         """Look up a watched name now, and return whether DNS has answered in time. This call blocks."""

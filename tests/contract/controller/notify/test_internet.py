@@ -6,6 +6,7 @@ import asyncio
 import socket
 
 from vagus_controller.notify.internet import InternetCheck, on_the_internet
+from vagus_controller.notify.resolver import DeliveryResolver
 
 # A connection to this address has another source address, so its server does not count as this machine.
 REMOTE = "127.0.0.2"
@@ -34,6 +35,17 @@ def test_result_counts_machines_and_says_whether_their_names_still_resolve():
         asyncio.run(check.check())
     asyncio.run(check.check())
     assert [(each.is_online, each.servers, each.resolves) for each in results] == [(True, 2, None), (False, 2, False)]
+
+
+def test_server_that_a_channel_names_by_its_address_is_tested_without_a_lookup(monkeypatch):
+    monkeypatch.setattr(socket, "getaddrinfo", socket.getaddrinfo)
+    names, results = DeliveryResolver(), []
+    names.watch([REMOTE])
+    with socket.create_server((REMOTE, 0)) as server:
+        check = InternetCheck(names.known, lambda *_: False, results.append, [server.getsockname()[1]])
+        asyncio.run(check.check())
+    asyncio.run(check.check())
+    assert [(each.is_online, each.resolves) for each in results] == [(True, None), (False, True)]
 
 
 def test_server_that_has_never_answered_proves_nothing():
