@@ -13,14 +13,13 @@ F = TypeVar("F")
 # Decides from the subjects of two faults whether the first can cause the second.
 Relation = Callable[[str, str], bool]
 
-# Consequences that other detectors find: the Kubernetes Node is NotReady, and the node's etcd member is missing.
+# Consequences that other detectors find: the Kubernetes Node is NotReady, the node's etcd member is missing, and a load
+# spike consists of tasks that wait for memory.
 NOT_READY: Final = "kubelet"
 ETCD_MEMBER: Final = "etcd-member"
+THRASHING_LOAD: Final = "thrashing-load"
 # Some measurements need up to this many seconds after a restart of the agent or the controller.
 WARM_UP_S: Final = 300.0
-# A reboot resets the restart counters. The slowest loop has a restart every 30 minutes, so within this many
-# seconds the agent sees the next one, and lists the service as undecided.
-LOOP_AFTER_BOOT_S: Final = 2100.0
 
 
 class Timing(NamedTuple):
@@ -127,6 +126,8 @@ class Check(Generic[F]):
     explains: Mapping[str, Relation] = field(default_factory=dict)
     # Whether the fault also explains any check of its node that began to fail at the same time.
     stops_a_server: bool = False
+    # Whether the fault also explains any service, container or check of its node that failed at the same time.
+    takes_data_away: bool = False
     # False for a fault that can stay open for days and has nothing to do with the release.
     blocks_upgrade: bool = False
 

@@ -10,6 +10,7 @@ from vagus_protocol.machine.cpu import CpuWatch, SavedCpu
 from vagus_protocol.machine.disk_stalls import DiskStallWatch
 from vagus_protocol.machine.etcd_disk import EtcdDiskWatch
 from vagus_protocol.machine.forecast import DiskForecast, SavedForecast
+from vagus_protocol.machine.loops import LoopWatch
 from vagus_protocol.machine.oom import OomHistory
 from vagus_protocol.machine.units import UnitWatch
 from vagus_protocol.machine.workloads import WorkloadWatch
@@ -24,6 +25,7 @@ _BOOT_S: Final = 300.0
 class SavedTrends(msgspec.Struct, frozen=True):
     cpu: SavedCpu
     disks: dict[str, SavedForecast]
+    quick_loops: tuple[str, ...] = ()
 
 
 class Trends:
@@ -36,6 +38,7 @@ class Trends:
     def __init__(self) -> None:
         self.units = UnitWatch()
         self.workloads = WorkloadWatch()
+        self.loops = LoopWatch()
         self.cpu = CpuWatch()
         self.etcd_disk: EtcdDiskWatch | None = None
         self.disk_stalls = DiskStallWatch()
@@ -59,6 +62,7 @@ class Trends:
         self._valid_until = now + max(_CURRENT_S, 2 * report.interval_s)
         self.units.observe(report)
         self.workloads.observe(report)
+        self.loops.observe(report)
         self.oom.observe(report, now)
         has_count = report.system is not None and report.system.oom_kills is not None
         self.kills_counted_s = min(self.kills_counted_s + self.step_s, self.watched_s) if has_count else 0.0
@@ -83,9 +87,11 @@ class Trends:
             self.etcd_disk.finding = None
 
     def save(self, now: float) -> SavedTrends:
-        """Return what takes long to learn: the usual CPU jobs and the history of the disks."""
-        return SavedTrends(self.cpu.save(now), {mount: each.save(now) for mount, each in self.forecasts.items()})
+        """Return what takes long to learn: the usual CPU jobs, the history of the disks, and the pace of loops."""
+        disks = {mount: each.save(now) for mount, each in self.forecasts.items()}
+        return SavedTrends(self.cpu.save(now), disks, tuple(sorted(self.loops.quick)))
 
     def restore(self, saved: SavedTrends, now: float) -> None:
         self.cpu.restore(saved.cpu, now)
+        self.loops.quick = set(saved.quick_loops)
         self.forecasts = {mount: DiskForecast.restored(each, now) for mount, each in saved.disks.items()}

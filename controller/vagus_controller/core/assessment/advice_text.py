@@ -43,6 +43,14 @@ def liveness(state: str, place: str, node: str) -> str:
     return _LIVENESS.get(state, "").format(place=place, node=node, any_node=any_node, network=network)
 
 
+def after_long_reboot(place: str, node: str) -> str:
+    """Return advice about nodes that were silent for a while, and have booted without announcing a shutdown."""
+    return (
+        f"vagus saw no shutdown, so {place} lost power, froze, or lost the network before the reboot. "
+        f"On {node_label(node)}, `sudo journalctl -b -1 -e` shows the last log."
+    )
+
+
 def link(pairs: Iterable[Pair], *, tailscale: bool, public_ports: Mapping[str, int] = {}) -> str:
     """Return advice about failing links. It names the node that has the most of them.
 

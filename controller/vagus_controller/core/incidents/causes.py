@@ -168,19 +168,23 @@ class _Derivation:
         blame = situation.blame_of.get(trouble.key) or self._reconnecting(trouble)
         if blame is None or not blame.recovered:
             return None
-        if trouble.state == "lost" and trouble.detected_at > blame.recovered_at:
+        members_due = self._members_due(blame, trouble) if trouble.key[0] == "quorum" else -math.inf
+        if trouble.state == "lost" and trouble.detected_at > max(blame.recovered_at, members_due):
             return None
-        deadline = max(blame.recovered_at + _grace_s(trouble), trouble.began + _FLAP_S)
-        if trouble.key[0] == "quorum" and trouble.state != "lost":
-            deadline = max(deadline, self._members_due(blame))
+        if blame.cause.kind == "machine" and blame.is_announced and trouble.fault and trouble.fault.is_hidden:
+            # Nothing shows that the fault has outlasted its cause, as with a restart loop just after a reboot.
+            return blame
+        deadline = max(blame.recovered_at + _grace_s(trouble), trouble.began + _FLAP_S, members_due)
         return blame if situation.is_before(deadline if blame.is_announced else blame.since + SETTLE_S) else None
 
-    def _members_due(self, blame: Blame) -> float:
+    def _members_due(self, blame: Blame, quorum: Trouble) -> float:
         """Return when the missing etcd members must run, if they are on the nodes that have come back from a reboot."""
         situation = self._situation
-        if not situation.missing <= {each.subject for each in blame.recovered if each.key[0] == "liveness"}:
+        returned = situation.missing & {each.subject for each in blame.recovered if each.key[0] == "liveness"}
+        # Without a quorum, even the members that kept running are missing.
+        if returned != situation.missing and quorum.state != "lost":
             return -math.inf
-        boots = (booted_at(situation.fleet.nodes.get(node)) for node in situation.missing)
+        boots = (booted_at(situation.fleet.nodes.get(node)) for node in returned)
         return min((-math.inf if at is None else at + STARTUP_S for at in boots), default=-math.inf)
 
     def _reconnecting(self, trouble: Trouble) -> Blame | None:

@@ -79,6 +79,10 @@ def explanations(situation: FaultSituation, trouble: Trouble, place_of: PlaceOf)
     elif kind == "load":
         silent = (each for each in situation.of_nodes("liveness", [subject]) if each.state != LivenessState.CLONED)
         yield from ((node, "silent node") for node in silent if _failed_with(situation, trouble, node))
+        for fault in () if situation.is_root(trouble) else situation.of_machine(subject):
+            is_answered = fault.key in situation.blame_of and situation.blame_of[fault.key].is_answered
+            if machine_causes.can_cause_load(fault, trouble) and not is_answered:
+                yield fault, "machine fault"
         yield from _of_load(situation, trouble)
     elif kind == "quorum":
         yield from _of_quorum(situation, trouble)
@@ -231,12 +235,18 @@ def _of_quorum(situation: FaultSituation, quorum: Trouble) -> Parents:
     Nothing else can cause an etcd alarm or a certificate problem.
     """
     facts = quorum.facts if isinstance(quorum.facts, QuorumFacts) else None
-    if (facts and facts.alone) or (situation.is_root(quorum) and not is_newly_damaged(situation, quorum)):
+    if facts and facts.alone:
         return
     missing = situation.missing if quorum.state != "churning" else frozenset()
+    stoppers = [each for node in missing for each in situation.of_machine(node) if machine_causes.can_stop_etcd(each)]
+    if situation.is_root(quorum) and not is_newly_damaged(situation, quorum):
+        # A machine's fault, such as a restart loop of k3s, takes minutes to find, and is dated back.
+        if len(missing) == 1 and not situation.blame_of[quorum.key].is_answered:
+            together = (each for each in stoppers if abs(each.started_at - quorum.started_at) <= _AFTER_EFFECT_S)
+            yield from ((each, "etcd member") for each in together)
+        return
     concerned = (missing or situation.members) & situation.members
-    troubles = [*situation.of_nodes("liveness", concerned), *situation.of_nodes("load", concerned)]
-    troubles += (each for node in missing for each in situation.of_machine(node) if machine_causes.can_stop_etcd(each))
+    troubles = [*situation.of_nodes("liveness", concerned), *situation.of_nodes("load", concerned), *stoppers]
     pairs = (pair for pair in combinations(sorted(situation.members), 2) if not concerned.isdisjoint(pair))
     troubles += (link for link in situation.links_of(pairs) if _is_serious(situation, link, quorum.detected_at))
     earliest = quorum.detected_at - _AFTER_EFFECT_S

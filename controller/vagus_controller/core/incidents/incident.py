@@ -711,7 +711,8 @@ class Incident:
             return trouble.rated.is_masked
         if self.cause[:2] == ("machine", "node") and trouble.key[0] in ("machine", "kubelet"):
             return trouble.rated.is_masked or not (self.is_cause(trouble) or machine_causes.lost_nodes(trouble))
-        if machine_causes.awaits_repair(trouble, self.troubles.values()):
+        is_thrashing = (trouble.key[0], trouble.because) == ("load", "machine fault")
+        if is_thrashing or machine_causes.awaits_repair(trouble, self.troubles.values()):
             return True
         return trouble.rated.is_masked or (trouble.because == "silent node" and not trouble.measured)
 

@@ -6,9 +6,9 @@ from collections.abc import Iterable
 
 from vagus_controller.core.detect.link.status import UNUSABLE
 from vagus_controller.core.detect.machine.fault import explains
-from vagus_controller.core.detect.verdict import awaiting_restart, stuck_tailscaled
+from vagus_controller.core.detect.verdict import LoadFacts, awaiting_restart, stuck_tailscaled
 from vagus_controller.core.incidents.scopes import Trouble
-from vagus_protocol.machine.check import ETCD_MEMBER, LASTING, NOT_READY
+from vagus_protocol.machine.check import ETCD_MEMBER, LASTING, NOT_READY, THRASHING_LOAD
 from vagus_protocol.machine.checks.hardware import HEAT
 from vagus_protocol.machine.checks.memory import OUT_OF_MEMORY
 from vagus_protocol.machine.checks.network import DnsFailure
@@ -57,7 +57,16 @@ def awaits_repair(effect: Trouble, troubles: Iterable[Trouble]) -> bool:
 
 
 def can_stop_etcd(trouble: Trouble) -> bool:
-    return trouble.fault is not None and ETCD_MEMBER in trouble.fault.check.explains
+    if trouble.fault is None or (is_related := trouble.fault.check.explains.get(ETCD_MEMBER)) is None:
+        return False
+    return is_related(trouble.fault.subject, "")
+
+
+def can_cause_load(cause: Trouble, load: Trouble) -> bool:
+    if cause.fault is None or not (isinstance(load.facts, LoadFacts) and load.facts.kinds[:1] == ("memory",)):
+        return False
+    later_s = load.started_at - cause.started_at
+    return explains(cause.fault.check, cause.fault.subject, THRASHING_LOAD, "", None, later_s)
 
 
 def is_out_of_memory(trouble: Trouble) -> bool:

@@ -86,6 +86,8 @@ def advice(cause: IncidentCause, series: OccurrenceSeries, remedy: str, *, lacks
                 f"Replace the power supply of {node_label(cause.target)} or its cable, because it has also had "
                 "under-voltage."
             )
+        if not any(each.rebooted and each.is_brief for each in series.latest):
+            return advice_text.after_long_reboot(node_label(cause.target), cause.target)
         return advice_text.liveness(LivenessState.REBOOTED, node_label(cause.target), cause.target)
     if remedy:
         return sentence(remedy, cause.target.split("--"))

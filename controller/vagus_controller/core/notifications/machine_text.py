@@ -30,6 +30,7 @@ def describe(view: IncidentReport, changes: IncidentChanges, url: str, note: str
     lines = [
         _labelled("Repair", " ".join(f"{each.text} {each.advice}".rstrip() for each in changes.restarts)),
         _labelled("To do", first.advice) * is_repairing,
+        "etcd has recovered." * any(key.startswith("quorum:") for key in changes.recovered),
         first.detail,
         _labelled("Recovered", join_limited(ended_titles)),
         *(_line(other) for other in others if other.is_cause),

@@ -62,7 +62,7 @@ class NotificationPolicy:
         *,
         occurrences: Occurrences | None = None,
     ) -> None:
-        # True in a large fleet, where nodes with the same fault share their notifications.
+        # True in a large fleet, where nodes with the same fault, whichever it is, share their notifications.
         self.shares_messages = False
         self._incidents = CurrentIncidents()
         self._sent = SentLog(self._incidents)
@@ -142,7 +142,8 @@ class NotificationPolicy:
         kind = self._due_kind(channel, view, now)
         if kind is None or self._hold_back(channel, view, kind, now, wall, routine_spike=routine):
             return None
-        if self.shares_messages and (member := self._member(view, kind, self._sent.get(channel.name, view.id))):
+        member = self._member(view, kind, self._sent.get(channel.name, view.id))
+        if member and (self.shares_messages or member.fault.is_of_surroundings):
             self._waves.add(channel.name, view, kind, member)
             return None
         return self._claim(self._prepare(channel, view, kind, now, wall), now)

@@ -157,7 +157,7 @@ def _recovery(
     elif view.went_quiet:
         lines = [repeats_text.stayed_away(EPISODE_S)]
     elif view.crashed:
-        lines = [f"To do: {advice.liveness('rebooted', join_limited(node_labels(view.crashed)), view.crashed[0])}"]
+        lines = [f"To do: {advice.after_long_reboot(join_limited(node_labels(view.crashed)), view.crashed[0])}"]
     lines += [f"vagus cannot tell {UNSEEN_END}."] * (view.end_is_unseen and not view.recurring)
     # "Tailscale on x has recovered" already says what was wrong. "x is back" does not.
     is_obvious = view.cause.kind in ("link", "load") and view.recovered and view.worst is not Severity.CRITICAL

@@ -1,5 +1,7 @@
 """Lets the nodes of a large fleet share their notifications when they have the same fault.
 
+A small fleet does so only for the faults that come from the machines' surroundings, such as heat.
+
 Each node keeps its own incident, so acknowledgements, mutes and a channel's filters apply as usual, before this module
 sees a notification. This module only decides when the notifications that are due go out together:
 
@@ -27,9 +29,11 @@ from msgspec.structs import replace
 from vagus_controller.core.assessment.problem import parse_link
 from vagus_controller.core.detect.liveness.facts import LivenessState
 from vagus_controller.core.detect.machine.fault import MachineFault, parse_fault
+from vagus_controller.core.detect.verdict import LoadFacts
 from vagus_controller.core.incidents.report import IncidentFault, IncidentReport, NotificationKind
 from vagus_controller.core.incidents.scopes import Trouble
 from vagus_controller.models.records import Severity
+from vagus_protocol.machine.checks.hardware import HEAT
 
 # This many nodes with one fault suggest that more will follow. A critical fault of fewer nodes never waits.
 _MANY: Final = 3
@@ -47,6 +51,10 @@ _PAUSE_S: Final = 10.0
 _SAME_WAVE_S: Final = 900.0
 # While most of a wave is still broken, its recoveries are reported only after this many seconds.
 _PARTLY_RECOVERED_S: Final = 900.0
+# The subject of a load spike whose tasks wait for a network file system.
+BLOCKED: Final = "blocked"
+# A room warms up and cools down slowly, so heat gets this multiple of all times but the first wait.
+_HEAT_FACTOR: Final = 12.0
 
 Phase = Literal["alert", "reminder", "recovered", "closed", "resolved"]
 
@@ -63,6 +71,15 @@ class SharedFault(Struct, frozen=True, gc=False):
     recurring: bool = False
     # The cluster shares no message with monitored nodes, because it would have to wait for them.
     is_peripheral: bool = False
+
+    @property
+    def is_of_surroundings(self) -> bool:
+        """Whether the cause may be the air, a power supply or a NAS that several machines share."""
+        return self.state in (*HEAT, "undervoltage") or (self.kind, self.subject) == ("load", BLOCKED)
+
+    @property
+    def slowness(self) -> float:
+        return _HEAT_FACTOR if self.state in HEAT else 1.0
 
 
 class WaveMember(Struct, frozen=True, gc=False):
@@ -132,7 +149,8 @@ def member_of(view: IncidentReport) -> WaveMember | None:
         return None
     if cause.kind in ("liveness", "load"):
         nodes = tuple(sorted(each.subject for each in faults))
-        return WaveMember(SharedFault(cause.kind, first.state, "", view.severity), nodes)
+        is_blocked = isinstance(first.facts, LoadFacts) and first.facts.kinds[:1] == (BLOCKED,)
+        return WaveMember(SharedFault(cause.kind, first.state, BLOCKED * is_blocked, view.severity), nodes)
     if cause.kind == "link" and cause.scope == "node":
         return WaveMember(SharedFault("link", first.grade, cause.path, view.severity), (cause.target,))
     if cause.kind == "machine" and len(faults) == 1:
@@ -218,7 +236,7 @@ class Waves:
         expected, self._expected = self._expected, Counter()
         for topic in self._paces.keys() - due.keys():
             self._paces[topic].due_since = {}
-            if now - self._paces[topic].last_activity >= _scaled(_SETTLE_S, topic):
+            if now - self._paces[topic].last_activity >= _scaled(_SETTLE_S, topic) * topic.fault.slowness:
                 del self._paces[topic]
         for topic, waiting in due.items():
             pace = self._paces.setdefault(topic, _Pace())
@@ -236,7 +254,7 @@ class Waves:
             elif topic.wave:
                 others = {key: each for key, each in ongoing.items() if each.wave == topic.wave}
                 is_whole = all(each.wave != topic.wave for each in rest.values())
-                is_ready = is_whole or _is_partial_recovery_due(pace, number, count_nodes(others.values()), now)
+                is_ready = is_whole or _is_partial_recovery_due(topic, pace, number, count_nodes(others.values()), now)
             elif topic.phase == "alert":
                 coming = expected[topic] + sum(_has_fault(each, topic.fault) for each in unannounced())
                 is_ready = _is_ready(topic, pace, number, coming, now)
@@ -263,7 +281,8 @@ class Waves:
             return view.aged(now).lasted_s or 0.0
 
         oldest_s = max(age_s(each.view) for each in waiting)
-        recent = {key for key in ongoing if abs(age_s(incidents[key]) - oldest_s) <= _SAME_WAVE_S}
+        same_wave_s = _SAME_WAVE_S * waiting[0].member.fault.slowness
+        recent = {key for key in ongoing if abs(age_s(incidents[key]) - oldest_s) <= same_wave_s}
         waves = {known[key].wave for key in (*recent, *(each.view.id for each in waiting)) if key in known} - {0}
         return {
             key: WaveMember(each.fault, current.nodes, each.wave)
@@ -288,12 +307,13 @@ def _is_ready(topic: _Topic, pace: _Pace, number: int, coming: int, now: float) 
     if not is_many and (not pace.nodes_sent or topic.fault.severity is Severity.CRITICAL):
         return True
     if pace.nodes_sent:
+        waited_s, quiet_s = waited_s / topic.fault.slowness, quiet_s / topic.fault.slowness
         return quiet_s >= _scaled(_SETTLE_S, topic) or waited_s >= _scaled(_MAX_LATER_WAIT_S, topic)
     # The channel's wait shows a silent node or a dead link long before it is due, so these need no pause.
     has_paused = quiet_s >= _PAUSE_S or (topic.phase == "alert" and topic.fault.kind in ("liveness", "link"))
     return (has_paused and not coming) or waited_s >= _scaled(_MAX_FIRST_WAIT_S, topic)
 
 
-def _is_partial_recovery_due(pace: _Pace, recovered: int, broken: int, now: float) -> bool:
-    waited_s, quiet_s = now - min(pace.due_since.values()), now - max(pace.due_since.values())
+def _is_partial_recovery_due(topic: _Topic, pace: _Pace, recovered: int, broken: int, now: float) -> bool:
+    waited_s, quiet_s = ((now - pick(pace.due_since.values())) / topic.fault.slowness for pick in (min, max))
     return broken > 0 and (waited_s >= _PARTLY_RECOVERED_S or (recovered >= broken and quiet_s >= _SETTLE_S))

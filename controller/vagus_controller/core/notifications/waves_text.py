@@ -13,7 +13,7 @@ from vagus_controller.core.detect.machine.fault import MachineFault
 from vagus_controller.core.incidents.incident_text import link_problem
 from vagus_controller.core.incidents.report import IncidentReport
 from vagus_controller.core.notifications import repeats_text, text
-from vagus_controller.core.notifications.waves import SharedFault, SharedMessage, WaveMember
+from vagus_controller.core.notifications.waves import BLOCKED, SharedFault, SharedMessage, WaveMember
 from vagus_controller.models.labels import node_label, node_labels
 from vagus_controller.models.phrases import count, join_limited, path_name, printable
 from vagus_protocol.durations import seconds
@@ -99,7 +99,7 @@ def _describe_fault(fault: SharedFault, nodes: Sequence[str]) -> str:
         case "liveness":
             return f"{place} {absence(fault.state, len(nodes))}"
         case "load":
-            return f"load spike on {place}"
+            return f"{'hanging tasks' if fault.subject == BLOCKED else 'load spike'} on {place}"
         case "link":
             path = path_name(fault.subject) if fault.subject else "every path"
             return f"{path} {link_problem(fault.state)} on {place}"

@@ -7,7 +7,7 @@ from typing import Any, Final, NamedTuple
 
 from vagus_protocol.durations import seconds
 from vagus_protocol.health import are_disks_idle
-from vagus_protocol.machine.check import AT_ONCE, WARM_UP_S, WHILE_REPORTED, Check, Timing, always
+from vagus_protocol.machine.check import AT_ONCE, THRASHING_LOAD, WARM_UP_S, WHILE_REPORTED, Check, Timing, always
 from vagus_protocol.machine.observation import Observation
 from vagus_protocol.machine.oom import SERVICE
 from vagus_protocol.metrics import MEMORY_USED, memory_used
@@ -125,7 +125,7 @@ CHECKS: Final[tuple[Check[Any], ...]] = (
         ),
         impact="the kernel may soon kill a process",
         remedy=lambda _: "run `top -o %MEM`, and stop or move a workload",
-        explains={"io-stall": always},
+        explains=dict.fromkeys(("io-stall", THRASHING_LOAD), always),
     ),
     Check(
         code="io-stall",

@@ -50,12 +50,13 @@ def _can_stop(mount: str, subject: str) -> bool:
     """Return whether a fault of the disk at `mount` can explain the failure of `subject`.
 
     Every service depends on the system disks, and Kubernetes may keep pod data on any disk. For other disks and
-    services, the dependency is unknown, so their faults are reported separately.
+    services, the dependency is unknown, so only a failure at the same time counts (`takes_data_away`).
     """
     return _SYSTEM_DISK.fullmatch(mount) is not None or runs_kubernetes(subject)
 
 
-_STOPPED_SERVICES: Final = dict.fromkeys(("failed-service", "failed-workload", "failing-check"), _can_stop)
+SERVICE_FAULTS: Final = ("failed-service", "failed-workload", "failing-check")
+_STOPPED_SERVICES: Final = dict.fromkeys(SERVICE_FAULTS, _can_stop)
 # The consequences of a disk that accepts no writes.
 REFUSED_WRITES: Final = {
     **_STOPPED_SERVICES,
@@ -193,6 +194,7 @@ CHECKS: Final[tuple[Check[Any], ...]] = (
         remedy=lambda _: _CHECK_DISK,
         can_be_harmless=True,
         explains={**REFUSED_WRITES, "disk-errors": same_subject},
+        takes_data_away=True,
     ),
     Check(
         code="read-only-disk",
@@ -216,6 +218,7 @@ CHECKS: Final[tuple[Check[Any], ...]] = (
         can_be_harmless=True,
         remedy=lambda disk: f"check the disk's cable and power, then run `sudo mount {quote(disk.mount)}`",
         explains=_STOPPED_SERVICES,
+        takes_data_away=True,
     ),
     Check(
         code="disk-errors",
@@ -263,6 +266,7 @@ CHECKS: Final[tuple[Check[Any], ...]] = (
             f"run `sudo umount -l {quote(fuse.mount)} && sudo mount {quote(fuse.mount)}`, or restart its service"
         ),
         explains=_STOPPED_SERVICES,
+        takes_data_away=True,
     ),
     Check(
         code="worn-disk",

@@ -9,7 +9,7 @@ from typing import Any, Final, NamedTuple
 
 from vagus_protocol.machine.check import (
     AT_ONCE,
-    LOOP_AFTER_BOOT_S,
+    ETCD_MEMBER,
     NOT_READY,
     WARM_UP_S,
     Check,
@@ -28,6 +28,7 @@ _KUBERNETES_UNITS: Final = re.compile(
     r"(k3s(-agent|-node)?|rke2-(server|agent)|k0s(controller|worker)|snap\.microk8s\.daemon-.*"
     r"|kubelet|kube-apiserver|containerd|crio|etcd)\.service"
 )
+_ETCD_UNITS: Final = ("k3s.service", "rke2-server.service", "k0scontroller.service", "etcd.service")
 _DOCKER_UNITS: Final = ("docker.service", f"{SNAP_DOCKER_UNIT}.service", "containerd.service")
 _NO_UNITS: Final = Units()
 
@@ -73,8 +74,7 @@ def _restarting(seen: Observation) -> list[str]:
 
 
 def _may_still_loop(seen: Observation, name: str) -> bool:
-    has_just_booted = seen.system is not None and 0 < seen.system.uptime_s < LOOP_AFTER_BOOT_S
-    return may_be_omitted(seen, name) or seen.trends.watched_s < WARM_UP_S or has_just_booted
+    return may_be_omitted(seen, name) or seen.trends.watched_s < WARM_UP_S or seen.trends.loops.may_resume(name)
 
 
 def _is_not_required(seen: Observation, name: str) -> bool:
@@ -147,6 +147,7 @@ _CONSEQUENCES: Final = {
     "failed-service": _is_needed_by,
     **dict.fromkeys(("failed-workload", "unresponsive-runtime", "blind-spot"), _runs_container),
     **dict.fromkeys(("kubernetes-api-failure", NOT_READY), lambda unit, _: runs_kubernetes(unit)),
+    ETCD_MEMBER: lambda unit, _: unit in _ETCD_UNITS,
 }
 _FAILED_SERVICE: Final[dict[str, Any]] = {
     "code": "failed-service",

@@ -9,7 +9,7 @@ from typing import Any, Final, NamedTuple, TypeVar
 from msgspec.structs import replace
 
 from vagus_protocol import workloads
-from vagus_protocol.machine.check import AT_ONCE, LOOP_AFTER_BOOT_S, WARM_UP_S, Check, same_subject
+from vagus_protocol.machine.check import AT_ONCE, WARM_UP_S, Check, same_subject
 from vagus_protocol.machine.check_names import CHECK_PREFIX
 from vagus_protocol.machine.check_results import FAILING_CHECK
 from vagus_protocol.machine.checks.blind_spots import BLIND_SPOT_COLUMNS
@@ -111,8 +111,7 @@ def _may_still_loop(seen: Observation, name: str) -> bool:
     workload = _listed(seen, name)
     if workload is not None and workload.state == WorkloadState.STOPPED:
         return False
-    has_just_booted = seen.system is not None and 0 < seen.system.uptime_s < LOOP_AFTER_BOOT_S
-    may_resume = has_just_booted and name not in seen.trends.workloads.looped
+    may_resume = seen.trends.loops.may_resume(name) and name not in seen.trends.workloads.looped
     is_undecided = workload is not None and (workload.undecided or may_resume)
     return is_undecided or seen.trends.watched_s < WARM_UP_S or _may_be_broken(seen, name)
 

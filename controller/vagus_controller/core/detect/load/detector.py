@@ -565,7 +565,7 @@ class LoadDetector:
             )
         facts = (StolenLoad if is_stolen else LoadFacts)(
             brief=text.describe(found[0]),
-            remedy=text.check_disk(node, stalled_disks(system) if found[0].kind == "io" else ()),
+            remedy=text.remedy(node, found[0], stalled_disks(system)),
             load=level * system.cores,
             kinds=tuple(cause.kind for cause in found),
             takers=() if is_thrashing else culprits or series.culprits,

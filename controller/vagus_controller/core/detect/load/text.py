@@ -60,11 +60,17 @@ def describe(cause: SpikeCause) -> str:
             return "CPU use by processes that vagus does not monitor" if value else "heavy CPU use"
 
 
-def check_disk(node: str, stalled: Sequence[DiskIo]) -> str:
-    """Return advice for a spike whose tasks wait for a stalled disk, or "" if no disk is stalled."""
-    if not stalled:
-        return ""
-    return f"run `sudo dmesg` on {node_label(node)}, because disk {stalled[0].device} stalls and may be failing"
+def remedy(node: str, cause: SpikeCause, stalled: Sequence[DiskIo]) -> str:
+    """Return advice for a spike whose tasks only wait, or "" if less work would end it."""
+    node = node_label(node)
+    match cause.kind:
+        case "io" if stalled:
+            return f"run `sudo dmesg` on {node}, because disk {stalled[0].device} stalls and may be failing"
+        case "blocked":
+            return f"check the server of any network mount. On {node}, `sudo dmesg` may show what does not respond"
+        case "memory":
+            return f"on {node}, run `top -o %MEM`, and stop or move a workload"
+    return ""
 
 
 def evidence(system: System, impaired: Iterable[Link]) -> tuple[str, ...]:

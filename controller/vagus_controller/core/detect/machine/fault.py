@@ -9,6 +9,7 @@ from vagus_controller.core.detect.verdict import RepairableFacts
 from vagus_protocol.machine.check import LASTING, Check
 from vagus_protocol.machine.check_names import named
 from vagus_protocol.machine.check_results import FailingCheck
+from vagus_protocol.machine.checks.mounts import SERVICE_FAULTS
 from vagus_protocol.machine.checks.service_checks import ExpiringHttpsCertificate, UnwatchedChecks
 from vagus_protocol.machine.observation import RepairNote
 from vagus_protocol.metrics import SENSORS
@@ -94,6 +95,9 @@ def explains(cause: Check[Any], cause_subject: str, code: str, subject: str, fac
     those of the effect.
     """
     if cause.stops_a_server and isinstance(facts, FailingCheck) and facts.is_local and abs(later_s) <= _SAME_TIME_S:
+        return True
+    is_local = not isinstance(facts, FailingCheck) or facts.is_local
+    if cause.takes_data_away and code in SERVICE_FAULTS and is_local and abs(later_s) <= _SAME_TIME_S:
         return True
     if cause.code == "dns-failure" and isinstance(facts, FailingCheck) and facts.note.address:
         return False

@@ -18,7 +18,7 @@ from vagus_controller.core.detect.machine.fault import fault_id
 from vagus_controller.core.notifications.notification import Notification
 from vagus_controller.settings.loader import validation_errors
 from vagus_lab.offline.notifications import NOON
-from vagus_protocol.machine.check import ETCD_MEMBER, NOT_READY
+from vagus_protocol.machine.check import ETCD_MEMBER, NOT_READY, THRASHING_LOAD
 from vagus_protocol.machine.checks import BY_CODE, CHECKS
 
 STEP_S = 60.0
@@ -107,7 +107,7 @@ def test_a_rule_can_name_every_subject() -> None:
 
 
 def test_every_consequence_is_a_known_code() -> None:
-    assert {code for check in CHECKS for code in check.explains} <= {*BY_CODE, NOT_READY, ETCD_MEMBER}
+    assert {code for check in CHECKS for code in check.explains} <= {*BY_CODE, NOT_READY, ETCD_MEMBER, THRASHING_LOAD}
 
 
 @every_sample
