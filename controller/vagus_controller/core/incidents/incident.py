@@ -681,6 +681,7 @@ class Incident:
             spike_causes=self.record.spike_causes,
             tailscale_killed_on=tuple(self._oom_killed),
             restarts=self.record.restarts,
+            cause_id=self.cause.path,
             at_joining=any(each.fault is not None and each.fault.at_joining for each in causes),
             moved=bool(self.moved),
             ending="" if active or (self.is_open and self.record.recurring) else self._ending(now),

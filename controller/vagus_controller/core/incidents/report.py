@@ -12,7 +12,7 @@ from vagus_controller.core.assessment.problem import PairTraffic
 from vagus_controller.core.detect.verdict import Facts
 from vagus_controller.core.fleet.unprotected import UnprotectedAt
 from vagus_controller.core.incidents.occurrences import OccurrenceSeries, Repeat
-from vagus_controller.models.records import IncidentView, Severity
+from vagus_controller.models.records import CauseView, IncidentView, Severity
 
 NotificationKind = Literal["began", "worse", "back", "update", "lasts", "over", "summary"]
 
@@ -125,6 +125,12 @@ class IncidentReport(IncidentView, frozen=True, kw_only=True):
     # The nodes whose links probably failed because the kernel killed their tailscaled for lack of memory.
     tailscale_killed_on: tuple[str, ...] = ()
     restarts: tuple[RestartNote, ...] = ()
+    # Tells two faults of one kind on one machine apart, such as two full disks. `cause` is the same for both.
+    cause_id: str = ""
+
+    @property
+    def exact_cause(self) -> tuple[CauseView, str]:
+        return self.cause, self.cause_id
 
     @property
     def is_about_machine(self) -> bool:

@@ -38,7 +38,7 @@ class _Spending(NamedTuple):
 class Budget:
     def __init__(self) -> None:
         # The last day's messages, by channel and cause. The entry that was added to longest ago comes first.
-        self._messages: dict[tuple[str, CauseView], list[_Spending]] = {}
+        self._messages: dict[tuple[str, tuple[CauseView, str]], list[_Spending]] = {}
         # For each (channel, incident ID) whose change is held back: the state that it would report, and since when.
         self._held: dict[tuple[str, int], tuple[frozenset[str], float]] = {}
 
@@ -63,8 +63,8 @@ class Budget:
         earlier = self._earlier(channel, view, now)
         message = _describe(view, earlier, now)
         messages = [*earlier, message._replace(is_repetition=False) if kind == "lasts" else message]
-        self._messages.pop((channel, view.cause), None)
-        self._messages[channel, view.cause] = messages
+        self._messages.pop((channel, view.exact_cause), None)
+        self._messages[channel, view.exact_cause] = messages
         self._held.pop((channel, view.id), None)
         return bool(message.state) and sum(each.is_repetition for each in messages) >= _FREE
 
@@ -74,7 +74,7 @@ class Budget:
         self._held = {key: each for key, each in self._held.items() if key[1] in incidents}
 
     def _earlier(self, channel: str, view: IncidentReport, now: float) -> list[_Spending]:
-        return [each for each in self._messages.get((channel, view.cause), ()) if now - each.at < _DAY_S]
+        return [each for each in self._messages.get((channel, view.exact_cause), ()) if now - each.at < _DAY_S]
 
 
 def _describe(view: IncidentReport, earlier: list[_Spending], now: float) -> _Spending:

@@ -169,7 +169,7 @@ class NotificationPolicy:
             self._holds.explain_nothing_due(channel, view)
         elif kind != "over":
             self._holds.explain_repeat(channel, view)
-        elif repeat := next((each for each in self._incidents.open() if each.cause == view.cause), None):
+        elif repeat := next((each for each in self._incidents.open() if each.exact_cause == view.exact_cause), None):
             # The fault is back before its recovery was sent.
             self._hand_over(channel.name, view.id, repeat.id)
         return None
