@@ -219,10 +219,12 @@ def link(
     traffic: TrafficSummary,
     check: str,
     lockouts: Sequence[Lockout] = (),
+    because: str = "",
 ) -> FaultText:
     """Describe a fault of the links on `path`. An empty `path` means that all paths have failed.
 
-    `check` is the advice. `lockouts` are the affected nodes that the tailnet has locked out.
+    `check` is the advice. `lockouts` are the affected nodes that the tailnet has locked out, and `because` is a
+    shared reason for that.
     """
     place = _place(scope, targets)
     if not path:
@@ -241,7 +243,7 @@ def link(
         cause = f"{phrases.path_of(path, place, scope)} {problem}"
     cause = _capitalize(cause)
     if lockouts:
-        cause += f", because {join_names([what_happened(each) for each in lockouts])}"
+        cause += f", because {because or join_names([what_happened(each) for each in lockouts])}"
     moved = [
         f"{'traffic' if pairs == 1 else count(number, 'pair')} moved to {phrases.path_name(new_path)}"
         for new_path, number in traffic.moved.items()

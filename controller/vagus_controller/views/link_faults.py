@@ -13,12 +13,14 @@ from vagus_controller.core.detect.link.status import ANSWERING, DEAD, UNUSABLE, 
 from vagus_controller.core.detect.link.tailnet_text import (
     check_relays,
     connect_pair,
+    keys_expired,
     lockout_remedy,
+    renew_keys,
     restart_tailscaled,
     unlisted_remedy,
 )
 from vagus_controller.core.detect.link.text import obstacles
-from vagus_controller.core.detect.verdict import LinkFacts, lockouts_of
+from vagus_controller.core.detect.verdict import LinkFacts, expired_keys, lockouts_of
 from vagus_controller.core.engine import Engine
 from vagus_controller.core.failover.guards import GuardName
 from vagus_controller.core.fleet import monitoring
@@ -169,6 +171,9 @@ class LinkFaults:
         cause = self._engine.incidents.tracker.cause_of(("link", f"{pair[0]}--{pair[1]}/{path}"))
         if cause is None or cause.scope == "pair" or cause.scope == "apart":
             return None
+        if cause.is_expired_keys:
+            verdict = self._engine.links.verdicts.get((pair, path))
+            return next((("node", node) for node in expired_keys([verdict.facts] if verdict else [])), None)
         is_blamed = cause.target in pair if cause.scope == "node" else cause.kind == "link"
         return (cause.scope, cause.target) if is_blamed else None
 
@@ -273,6 +278,10 @@ class LinkFaults:
         suspects = [(only, only)] if only else group.pairs
         check = text.link_check(suspects, obstacle, stuck, tailscale=tailscale and is_down, public_ports=ports)
         fleet = self._engine.fleet
+        keys = expired_keys(facts)
+        if len(keys) > 1 and keys == [each.node for each in lockouts]:
+            check = f"{renew_keys(keys)}."
+            return text.link("node", keys, path, state, len(group.pairs), traffic, check, lockouts, keys_expired(keys))
         if lockouts:
             check = " ".join(sentence(lockout_remedy(fleet, each), [each.node]) for each in lockouts[:3])
         elif not stuck and (unlisted := next(filter(None, (unlisted_remedy(fleet, pair) for pair in group.pairs)), "")):

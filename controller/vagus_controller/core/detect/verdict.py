@@ -5,6 +5,7 @@ The helpers in this module keep a verdict from changing with every measurement.
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from enum import StrEnum
 from typing import Final, Literal, NamedTuple
 
@@ -142,11 +143,21 @@ class LinkFacts(RepairableFacts, frozen=True, gc=False, kw_only=True):
 
     @property
     def outline(self) -> object:
-        return super().outline, self.unproven_ends
+        return super().outline, self.unproven_ends, self.lockouts
 
     @property
     def stuck_tailscaled(self) -> tuple[str, ...]:
         return self.hung_tailscaled + self.forgetful_tailscaled + self.trafficless_tailscaled
+
+
+def expired_keys(facts: Iterable[Facts]) -> list[str]:
+    """Return the nodes whose Tailscale key has expired on its date. Links with any other lockout do not count."""
+    routine = (
+        lockouts
+        for lockouts in map(lockouts_of, facts)
+        if all(each.kind is LockoutKind.EXPIRED and not each.is_refused for each in lockouts)
+    )
+    return sorted({each.node for lockouts in routine for each in lockouts})
 
 
 def lockouts_of(facts: Facts) -> tuple[Lockout, ...]:

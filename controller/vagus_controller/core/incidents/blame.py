@@ -12,6 +12,8 @@ A **new** blame needs troubles that began within `SIMULTANEOUS_S`. For links, it
 - for a node or a site, the same path working elsewhere.
 
 A **standing** blame lasts until working links contradict it. Its recovered links still count for it.
+
+An expired Tailscale key needs no such evidence. Its node is blamed, and several such nodes share one cause.
 """
 
 from __future__ import annotations
@@ -25,9 +27,10 @@ from typing import Final
 from vagus_controller.core.assessment.places import MIN_SCOPE_SHARE, has_failed
 from vagus_controller.core.assessment.problem import Key, classify_verdict, parse_link
 from vagus_controller.core.detect.link.status import ANSWERING, DEAD, UNUSABLE, Condition
+from vagus_controller.core.detect.verdict import expired_keys, lockouts_of
 from vagus_controller.core.fleet.fleet import Pair
 from vagus_controller.core.incidents import partitions
-from vagus_controller.core.incidents.scopes import SIMULTANEOUS_S, IncidentCause, Trouble
+from vagus_controller.core.incidents.scopes import EXPIRED_KEYS, SIMULTANEOUS_S, IncidentCause, Trouble
 from vagus_controller.core.incidents.situation import Blame, FaultSituation
 from vagus_protocol.messages import LinkState
 
@@ -40,6 +43,8 @@ _RECOVERS_WITHIN_S: Final = 30.0
 # soon recognised as that of a site or the fleet.
 _PARTITION_WINDOW_S: Final = 60.0
 _MAX_PARTITION_LINKS: Final = 200
+# Seconds that a node's links get to recover after it has logged in again.
+_LOGIN_S: Final = 60.0
 
 # Orders the places. The lowest is the best.
 _Rank = tuple[int, bool, int, bool, bool]
@@ -64,13 +69,27 @@ class _Places:
         self._lapsed: set[IncidentCause] = set()
 
     def find(self) -> dict[Key, IncidentCause]:
+        self._blame_expired_keys()
         self._cover()
         left = filter(None, (self._blame_on(each) for each in self._roots if each.key not in self._found))
-        self._lapsed = {blame.cause for blame in left if blame.cause in self._members and blame.cause.scope != "pair"}
+        places = (blame.cause for blame in left if blame.cause.scope != "pair")
+        self._lapsed = {place for place in places if place in self._members or place.is_expired_keys}
         if self._lapsed:
             self._cover()
         self._find_partitions([each for each in self._roots if each.key[0] == "link" and self._is_narrow(each)])
         return self._found
+
+    def _blame_expired_keys(self) -> None:
+        nodes = expired_keys(each.facts for each in self._roots)
+        for link in (each for each in self._roots if each.key[0] == "link"):
+            shared = IncidentCause("link", "fleet", EXPIRED_KEYS, parse_link(link.subject)[1])
+            standing = self._situation.blames.get(shared)
+            if expired_keys([link.facts]):
+                is_shared = len(nodes) > 1 or (standing is not None and bool(standing.roots))
+                self._found[link.key] = shared if is_shared else shared._replace(scope="node", target=nodes[0])
+            elif self._is_under(link, shared) and not lockouts_of(link.facts):
+                if not link.measured or self._situation.is_before(link.readmitted_at + _LOGIN_S):
+                    self._found[link.key] = shared
 
     def _cover(self) -> None:
         """Choose places, best first. A place can only lose troubles to a better one, so it is ranked again lazily."""

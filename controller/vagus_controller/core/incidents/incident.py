@@ -14,7 +14,7 @@ from vagus_controller.core.detect.machine import text as fault_text
 from vagus_controller.core.detect.machine.fault import parse_fault
 from vagus_controller.core.detect.machine.variants import rule_name
 from vagus_controller.core.detect.store.facts import FileFaultKind
-from vagus_controller.core.detect.verdict import LoadFacts, QuorumFacts, stuck_tailscaled
+from vagus_controller.core.detect.verdict import LoadFacts, QuorumFacts, expired_keys, stuck_tailscaled
 from vagus_controller.core.fleet.fleet import Fleet
 from vagus_controller.core.incidents import incident_text as text
 from vagus_controller.core.incidents import machine_causes, recurrence_text, service_text, spikes
@@ -240,6 +240,8 @@ class Incident:
     def is_cause(self, trouble: Trouble) -> bool:
         if self.cause.scope == "apart":
             return self.cause.separates(trouble.key)
+        if self.cause.is_expired_keys:
+            return trouble.key[0] == "link" and parse_link(trouble.key[1])[1] == self.cause.path
         if self.cause.kind == "machine" and self.cause[1:] == ("node", trouble.subject, ""):
             # Before release 0.7, all faults of a node shared one incident.
             return trouble.key[0] in ("machine", "kubelet")
@@ -365,6 +367,8 @@ class Incident:
         """Return how many links or nodes of the cause are in the title's state, or how well a spike is explained."""
         if self.cause.kind == "load":
             return sum(trouble.facts.weight for trouble in active if isinstance(trouble.facts, LoadFacts))
+        if self.cause.is_expired_keys:
+            return len(expired_keys(trouble.facts for trouble in active))
         if self.cause.kind not in ("link", "liveness"):
             return 0
         called = grade(self.cause.kind, self.record.called)
@@ -808,7 +812,11 @@ class Incident:
 
     def _cause_ending(self) -> str:
         causes = list(filter(self.is_cause, self.troubles.values()))
-        return service_text.recovered(causes, self.troubles.values()) or text.ending(self.cause, causes)
+        ending = service_text.recovered(causes, self.troubles.values()) or text.ending(self.cause, causes)
+        quorums = (each for key, each in self.troubles.items() if key[0] == "quorum" and not self.is_cause(each))
+        if any(each.worst.state == "lost" and each.ended_at is not None and not each.ending for each in quorums):
+            return text.with_quorum_back(ending)
+        return ending
 
     def _title(self, active: list[Trouble], *, whole: bool = False) -> str:
         causes = list(filter(self.is_cause, self.troubles.values()))

@@ -15,7 +15,7 @@ from vagus_controller.core.assessment.places import MIN_SCOPE_SHARE, has_failed
 from vagus_controller.core.assessment.places_text import absence, absent_site
 from vagus_controller.core.assessment.problem import NODE_CONDITIONS, Key, parse_link
 from vagus_controller.core.detect.link.status import Condition, condition_rank
-from vagus_controller.core.detect.link.tailnet_text import what_happened
+from vagus_controller.core.detect.link.tailnet_text import keys_expired, what_happened
 from vagus_controller.core.detect.liveness.text import contact_recovery, contact_title
 from vagus_controller.core.detect.machine import text as fault_text
 from vagus_controller.core.detect.machine.fault import parse_fault
@@ -27,6 +27,7 @@ from vagus_controller.core.detect.verdict import (
     LinkFacts,
     LoadFacts,
     QuorumFacts,
+    expired_keys,
     lockouts_of,
     stuck_tailscaled,
 )
@@ -131,6 +132,8 @@ def title(
     shown = active_causes or (causes if whole else [])
     if active_causes and not (seen or whole):
         text = f"{location(cause)} had a fault, and cannot be checked now"
+    elif shown and cause.is_expired_keys:
+        text = _describe_keys(cause, shown)
     elif shown and (cause.kind, cause.path) == ("link", ""):
         text = ", and ".join(_describe_paths(cause, state, shown, causes, size))
     elif shown and (cause.kind, cause.scope) == ("liveness", "site"):
@@ -221,6 +224,12 @@ def _describe_active(
             f" (now {f'only {join_limited(remaining)}' if len(remaining) <= _MAX_NAMED else f'{len(same)} of {total}'})"
         )
     return text
+
+
+def _describe_keys(cause: IncidentCause, links: list[Trouble]) -> str:
+    if not (nodes := expired_keys(each.facts for each in links)):
+        return f"{location(cause)} is still down"
+    return f"{path_of(cause.path, join_limited(node_labels(nodes)), 'node')} is down, because {keys_expired(nodes)}"
 
 
 def _describe_paths(
@@ -338,6 +347,10 @@ def are_back(nodes: list[str]) -> str:
     return f"{join_limited(node_labels(nodes))} {_be(nodes)} back"
 
 
+def with_quorum_back(recovery: str) -> str:
+    return f"etcd has quorum again, and {recovery}"
+
+
 def with_exceptions(recovery: str) -> str:
     return f"{recovery}, except for links with another fault"
 
@@ -354,7 +367,7 @@ def location(cause: IncidentCause) -> str:
     if cause.scope in ("sites", "apart"):
         return f"{path} {between(cause)}"
     if cause.scope == "fleet":
-        return path
+        return path + " on the nodes whose keys had expired" * cause.is_expired_keys
     place = site_label(cause.target) if cause.scope == "site" else node_label(cause.target)
     return path_of(cause.path, place, cause.scope) if cause.path else f"every path of {place}"
 
@@ -383,7 +396,8 @@ def describe_cause(cause: IncidentCause, state: str, total: int, first: Trouble 
     """
     if cause.kind == "link":
         lockouts = lockouts_of(first.facts) if first is not None else ()
-        because = f", because {what_happened(lockouts[0])}" if lockouts else ""
+        own = [each for each in lockouts if cause.scope != "node" or each.node == cause.target]
+        because = f", because {what_happened(own[0])}" if own else ""
         return f"{location(cause)} {link_problem(state)}{' across the fleet' * (cause.scope == 'fleet')}{because}"
     if cause == CERTIFICATES:
         return (first.facts.brief if first is not None else "") or f"a certificate is {state}"
@@ -490,7 +504,9 @@ def _describe_root(cause: IncidentCause, roots: list[Trouble], size: int) -> tup
     match cause.kind:
         case "link":
             worst = max(roots, key=lambda item: condition_rank(item.state))
-            if cause.path:
+            if cause.is_expired_keys:
+                clauses = [_describe_keys(cause, roots)]
+            elif cause.path:
                 clauses = [describe_cause(cause, worst.state, len(roots), None)]
             else:
                 clauses = _describe_paths(cause, worst.state, roots, roots, size)

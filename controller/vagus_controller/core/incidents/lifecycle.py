@@ -51,7 +51,7 @@ from vagus_controller.core.detect.liveness.facts import LivenessState
 from vagus_controller.core.detect.machine.detector import MachineDetector
 from vagus_controller.core.detect.machine.fault import parse_fault
 from vagus_controller.core.detect.thresholds import NO_LIMITS, NO_THRESHOLDS, Limits, Thresholds
-from vagus_controller.core.detect.verdict import Facts, QuorumFacts, Verdict
+from vagus_controller.core.detect.verdict import Facts, QuorumFacts, Verdict, lockouts_of
 from vagus_controller.core.failover.policy import FailoverPolicy
 from vagus_controller.core.fleet.fleet import Fleet, Pair
 from vagus_controller.core.fleet.mesh import SMALL_FLEET_NODES
@@ -394,6 +394,8 @@ class Incidents:
             if verdict.kind == "machine" and (incident.changed or now - trouble.described_at >= _REDESCRIBE_S):
                 incident.changed, trouble.described_at = True, now
             has_new_oom = not set(_oom_killed(trouble.facts)).issuperset(_oom_killed(verdict.facts))
+            if lockouts_of(trouble.facts) and not lockouts_of(verdict.facts):
+                trouble.readmitted_at = now
             trouble.update(verdict)
             if not same:
                 if trouble.ended_at is None and trouble.grade != grade(verdict.kind, verdict.state):

@@ -53,6 +53,9 @@ CauseScope = Literal["pair", "node", "site", "fleet", "sites", "apart"]
 # cause.
 Because = Literal["", "silent node", "busy node", "bad path", "etcd member", "extra work", "load", "machine fault"]
 
+# The target of the cause that the dead links of several nodes with expired Tailscale keys share.
+EXPIRED_KEYS: Final = "keys"
+
 
 class IncidentCause(NamedTuple):
     """The root cause of an incident: what kind of thing failed, and where. `records.CauseView` explains the fields.
@@ -72,9 +75,13 @@ class IncidentCause(NamedTuple):
     @property
     def subject(self) -> str:
         """The name of what failed, such as "austin" or "austin--tokyo/backup"; "" means the whole fleet."""
-        if self.scope in ("sites", "apart"):
+        if self.scope in ("sites", "apart") or self.is_expired_keys:
             return ""
         return f"{self.target}/{self.path}" if self.scope == "pair" and self.path else self.target
+
+    @property
+    def is_expired_keys(self) -> bool:
+        return self[:3] == ("link", "fleet", EXPIRED_KEYS)
 
     def separates(self, key: Key) -> bool:
         """Return whether this cause is a network partition, and the link `key` connects two sides of the partition."""
@@ -141,6 +148,8 @@ class Trouble:
         self.previous_detected_at = -math.inf
         # When the incident last got this problem's measurements.
         self.described_at = now
+        # When the detector last withdrew a lockout as the reason for this link's outage.
+        self.readmitted_at = -math.inf
         self.because: Because = ""
         self.scopes: tuple[IncidentCause, ...] = ()
         self.counted: tuple[IncidentCause, ...] = ()

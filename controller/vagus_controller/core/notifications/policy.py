@@ -73,7 +73,7 @@ class NotificationPolicy:
         self._waves = Waves()
         self._composer = Composer(self._incidents, self._filter, self._holds, site_of, fleet, url, tunnel)
         self._standby = StandbyGate(self._sent)
-        self._reminders = Reminders(self._incidents, self._sent, self._waves, self._standby)
+        self._reminders = Reminders(self._sent, self._waves, self._standby)
         self._summaries = Summaries(self._incidents, self._holds)
         self._spikes = Spikes(occurrences or Occurrences())
         self._ended_unseen: list[int] = []

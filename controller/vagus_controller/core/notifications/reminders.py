@@ -8,9 +8,7 @@ from msgspec import UNSET
 
 from vagus_controller.config import Channel
 from vagus_controller.core.detect.machine.fault import MachineFault
-from vagus_controller.core.detect.verdict import LockoutKind, lockouts_of
 from vagus_controller.core.incidents.report import IncidentReport
-from vagus_controller.core.notifications.current import CurrentIncidents
 from vagus_controller.core.notifications.sent import SentLog
 from vagus_controller.core.notifications.standby import CONFIRM_S, StandbyGate
 from vagus_controller.core.notifications.waves import Waves
@@ -34,8 +32,7 @@ def repeat_s(channel: Channel, view: IncidentReport, sent_at: float) -> float:
 
 
 class Reminders:
-    def __init__(self, incidents: CurrentIncidents, sent: SentLog, waves: Waves, standby: StandbyGate) -> None:
-        self._incidents = incidents
+    def __init__(self, sent: SentLog, waves: Waves, standby: StandbyGate) -> None:
         self._sent = sent
         self._waves = waves
         self._standby = standby
@@ -53,18 +50,7 @@ class Reminders:
         if sent.expects_repeats and view.recurring:
             # A usual repeat is no reason for a reminder, unless it lasts for a whole interval.
             is_due = is_due and view.repeat is not None and now - view.repeat.began >= repeat_s(channel, view, sent.at)
-        return confirms or (is_due and _has_reminders(view) and not self._follows_expired_key(channel, view))
-
-    def _follows_expired_key(self, channel: Channel, view: IncidentReport) -> bool:
-        """Keys often expire together, and the reminders about the first one stand for all."""
-        older = (each for each in self._incidents.open() if each.id < view.id and not each.acknowledged_by)
-        known = (each for each in older if self._sent.is_open(channel.name, each.id))
-        return _is_about_expired_keys(view) and any(map(_is_about_expired_keys, known))
-
-
-def _is_about_expired_keys(view: IncidentReport) -> bool:
-    kinds = [{each.kind for each in lockouts_of(fault.facts)} for fault in view.faults.values()]
-    return view.severity is Severity.WARNING and bool(kinds) and all(each == {LockoutKind.EXPIRED} for each in kinds)
+        return confirms or (is_due and _has_reminders(view))
 
 
 def _has_reminders(view: IncidentReport) -> bool:

@@ -6,8 +6,9 @@ from collections.abc import Callable
 
 from vagus_controller.config import Channel
 from vagus_controller.core.assessment.problem import NODE_CONDITIONS, nodes_of
+from vagus_controller.core.detect.verdict import expired_keys
 from vagus_controller.core.incidents.report import IncidentFault, IncidentReport
-from vagus_controller.core.incidents.scopes import own_cause
+from vagus_controller.core.incidents.scopes import EXPIRED_KEYS, own_cause
 from vagus_controller.core.notifications.losses import etcd_losses
 from vagus_controller.models.names import same_name
 from vagus_controller.models.records import Severity
@@ -55,6 +56,9 @@ def affected_nodes(incident: IncidentReport) -> list[str]:
     """Return the nodes that the incident's root cause involves, or [] if the cause is a whole site or the fleet."""
     scope, target = incident.cause.scope, incident.cause.target
     causes = [(trouble.kind, trouble.subject) for trouble in incident.troubles if trouble.is_cause]
+    if scope == "fleet" and target == EXPIRED_KEYS:
+        ends = {node for key in causes for node in nodes_of(key)}
+        return expired_keys(fault.facts for fault in incident.faults.values()) or sorted(ends)
     if scope in ("sites", "apart"):
         # Unlike `troubles`, `faults` leaves out the links of mere witnesses.
         causes = [(fault.kind, fault.subject) for fault in incident.faults.values() if fault.is_cause] or causes

@@ -160,11 +160,6 @@ class SentLog:
         sent = self.get(channel, view.id)
         if sent is None or sent.over or sent.expects_repeats or not any(each.is_cause for each in view.faults.values()):
             return
-        if lockouts := _lockout_keys(view) - sent.advice:
-            # Another incident may have reported the same node's lockout.
-            sent.advice |= lockouts & {
-                key for (name, _), each in self._sent.items() if name == channel for key in each.advice
-            }
         known = reported_faults(view) if sent.faults is None else sent.faults
         new = (item for item in view.faults.items() if wanted and item[0] not in known and not item[1].is_obvious)
         covered = {key: fault.grade for key, fault in new if _is_covered(fault, view, sent, now)}

@@ -14,12 +14,15 @@ from vagus_controller.config import SshTunnel
 from vagus_controller.core.assessment import advice_text as advice
 from vagus_controller.core.assessment.problem import NODE_CONDITIONS, parse_link
 from vagus_controller.core.detect.link.status import DEAD, UNUSABLE, Condition
+from vagus_controller.core.detect.link.tailnet_text import renew_keys
 from vagus_controller.core.detect.machine import text as fault_text
 from vagus_controller.core.detect.machine.fault import MachineFault, parse_fault
 from vagus_controller.core.detect.verdict import (
     LoadFacts,
+    LockoutKind,
     QuorumFacts,
     awaiting_restart,
+    expired_keys,
     lockouts_of,
     stuck_tailscaled,
     successor_of,
@@ -36,7 +39,7 @@ from vagus_controller.core.incidents.incident_text import (
     tailscale_oom,
 )
 from vagus_controller.core.incidents.report import IncidentChanges, IncidentFault, IncidentReport, NotificationKind
-from vagus_controller.core.incidents.scopes import own_cause
+from vagus_controller.core.incidents.scopes import EXPIRED_KEYS, own_cause
 from vagus_controller.core.notifications import machine_text, repeats_text
 from vagus_controller.core.notifications.impact_text import effects, etcd_facts, link_facts, subjects, unproven_ends
 from vagus_controller.core.notifications.sent import UNSTABLE
@@ -231,6 +234,9 @@ def _news_first(view: IncidentReport, kind: NotificationKind, changes: IncidentC
     if kind == "worse" and (changes.more_severe or repeats_text.worsening(changes)):
         # The title starts with the most serious effect, which is the news.
         return view.title
+    is_about_keys = (view.cause.scope, view.cause.target) == ("fleet", EXPIRED_KEYS)
+    if is_about_keys and any(key.startswith(LockoutKind.EXPIRED) for key in changes.advice):
+        return view.title
     if new and not (kind == "update" and changes.restarts):
         rest = changes.last_title if view.title == f"{changes.last_title}, and {new[0]}" else view.title
         return f"{new[0]}; {rest}" if _unstated(new[:1], rest) else view.title
@@ -376,7 +382,11 @@ def remedy(view: IncidentReport, fixes: Sequence[str] = ()) -> str:
     held = (item for item in own if item.kind == "stuck" and item.subject not in view.awaiting)
     blocked = next((item.facts.remedy for item in held if item.facts.remedy), "")
     diagnosed = (item for item in _without_repeated_restarts(own) if item.kind != "stuck")
-    known = list(dict.fromkeys(item.facts.remedy for item in diagnosed if item.facts.remedy))
+    keys = expired_keys(item.facts for item in own)
+    remedies = (
+        renew_keys(keys) if keys[1:] and expired_keys([item.facts]) else item.facts.remedy for item in diagnosed
+    )
+    known = list(dict.fromkeys(filter(None, remedies)))
     known = [each for each in known if each not in fixes]
     # The remedy for a machine's heat does not replace the advice about the load that causes it.
     is_diagnosed = any(

@@ -34,6 +34,19 @@ def what_happened(lockout: Lockout) -> str:
     return _LOCKOUTS[lockout.kind][0].format(node=node_label(lockout.node))
 
 
+def keys_expired(nodes: Sequence[str]) -> str:
+    if len(nodes) == 1:
+        return what_happened(Lockout(nodes[0], LockoutKind.EXPIRED))
+    return "their Tailscale keys have expired"
+
+
+def renew_keys(nodes: Sequence[str]) -> str:
+    return (
+        f"Log in again with `sudo tailscale up` on {join_limited(node_labels(nodes))}. An expired key does not end a "
+        "node's access to the other nodes over the backup"
+    )
+
+
 def lockout_remedy(fleet: Fleet, lockout: Lockout) -> str:
     """Return what happened to the node and what the operator can do, as sentences without the last full stop."""
     node, restore = node_label(lockout.node), _LOCKOUTS[lockout.kind][1].format(node=node_label(lockout.node))
