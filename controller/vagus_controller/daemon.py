@@ -495,6 +495,7 @@ class Controller:
                 name_overlay(tailscale=True)
             self._engine.tick(started, self.clock())
             dispatcher.on_line(is_down=line.is_down, holds_alerts=line.holds_alerts(started))
+            dispatcher.hold_retries(self._engine.incidents.policy.receding(started))
             if failures != (failures := dispatcher.count_failures()):
                 line.suspect(started)
             internet.tick(started, is_wanted=self._engine.liveness.contact.wants_internet_check)

@@ -30,6 +30,7 @@ _PREFIXES = (f"{topics.ROOT}/{settings.FLEET}/nodes/", f"{topics.ROOT}/{settings
 # has to finish the move.
 _PLAN_S = 30.0
 # The daemon's interval and timeout for checking its own internet connection, in seconds.
+_RETRY_S = 5.0  # The shortest wait of a real channel between two attempts.
 _INTERNET_EVERY_S, _INTERNET_TIMEOUT_S = 5.0, 3.0
 
 
@@ -96,6 +97,9 @@ class SimController:
         self.unsent: list[Notification] = []
         # The alerts about the controller's own line that have failed once, and wait for the recovery to replace them.
         self._held: list[Notification] = []
+        # The other notifications that have failed, and the time of their next attempt.
+        self._failed: list[Notification] = []
+        self._retry_at = -inf
         self._is_online = self._resolves = True
         # Whether a notification channel is on the internet, so that the controller can check its own connection.
         self.checks_internet = False
@@ -151,7 +155,7 @@ class SimController:
         self._started_wall, self._clock_saved_at = self.clocks[1], -inf
         if self.reverses_verdicts:
             _reverse_verdicts(self.engine)
-        self.unsent, self._held = [], []
+        self.unsent, self._held, self._failed = [], [], []
         self._incident_id = self._incident_id_at_save = self.disk.incident_id
         if self.disk.incidents:
             error = self.engine.incidents.restore(self.disk.incidents, now)
@@ -304,6 +308,10 @@ class SimController:
         if self._held and self._is_online and not self.engine.fleet.line.holds_alerts(now):
             self._held = []
             self._schedule_delivery(self.unsent)
+        if self._failed and self._is_online and self._scheduler.now >= self._retry_at:
+            receding = self.engine.incidents.policy.receding(now)
+            self._schedule_delivery([each for each in self._failed if each.incident not in receding])
+            self._failed = [each for each in self._failed if each.incident in receding]
         if self._schedule is not None and self._schedule.due(wall):
             self._observer.drill_requested()
             Commands(self.engine).scheduled_drill(now)
@@ -399,7 +407,7 @@ class SimController:
         """Deliver notifications after a network delay. If the controller crashes first, its next run sends them."""
         for each in notifications:
             self.on_written(each)
-        if not self._is_online or self._held:
+        if not self._is_online or self._held or self._failed:
             # A real channel's queue keeps only the newest notification of each incident.
             incidents = {each.incident for each in notifications}
             replaced = {each.incident: each for each in self.unsent if each.incident in incidents}
@@ -407,6 +415,7 @@ class SimController:
             notifications = [each.replacing(replaced.get(each.incident)) for each in notifications]
         if not self._is_online:
             self._held += [each for each in notifications if each.is_about_contact]
+            self._failed += [each for each in notifications if self._resolves and not each.is_about_contact]
         self.unsent += notifications
         self._schedule_delivery(notifications)
 
@@ -415,6 +424,7 @@ class SimController:
         self._resolves = resolves
         was_online, self._is_online = self._is_online, is_online
         if is_online and not was_online:
+            self._retry_at = self._scheduler.now + _RETRY_S
             self._schedule_delivery(self.unsent)
 
     def _lose(self, notifications: Sequence[Notification]) -> None:
@@ -422,6 +432,7 @@ class SimController:
             self._observer.notification_lost(self, each)
         self.unsent = [each for each in self.unsent if each not in notifications]
         self._held = [each for each in self._held if each not in notifications]
+        self._failed = [each for each in self._failed if each not in notifications]
 
     def _schedule_delivery(self, notifications: Sequence[Notification]) -> None:
         for _ in notifications:
@@ -430,7 +441,7 @@ class SimController:
     def _deliver_next(self, now: float, wall: float) -> None:
         """Deliver the oldest unsent notification. Real notification channels also send the oldest first."""
         assert self.engine is not None
-        notification = next((each for each in self.unsent if each not in self._held), None)
+        notification = next((each for each in self.unsent if each not in self._held + self._failed), None)
         if notification is not None and self._is_online:
             self.unsent.remove(notification)
             self._trace(self.name, f"notifies: {notification.what}: {notification.title}")
@@ -444,7 +455,7 @@ class SimController:
         now, wall = (clock + by_s for clock in self.clocks)
         leadership = self.engine.leadership
         self.engine.incidents.tick(now, wall, leads=leadership.leads, epoch=leadership.epoch)
-        self._held = []
+        self._held, self._failed = [], []
         while self.unsent:
             self._deliver_next(now, wall)
 

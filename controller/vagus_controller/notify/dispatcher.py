@@ -4,8 +4,8 @@ Each channel has its own thread, so a channel that hangs delays nothing else. Fa
 exponential backoff.
 
 A channel's queue holds only the newest notification of each incident. For example, an incident may begin and end while
-the channel is down. The channel later gets a single notification, which reports the incident as resolved. An
-alert about the controller's own line is therefore not tried again just after the line is back, when it is out of date.
+the channel is down. The channel later gets a single notification, which reports the incident as resolved. So an
+alert is not tried again while it is out of date: when its incident is ending, or the controller's line is just back.
 
 A notification stays in the controller's saved state until the channel has accepted it. If the controller is killed
 while sending, it may send the notification twice, but it never loses the notification.
@@ -127,6 +127,11 @@ class Dispatcher:
         for worker in self._workers.values():
             worker.on_line(is_down=is_down, holds_alerts=holds_alerts)
 
+    def hold_retries(self, incidents: frozenset[int]) -> None:
+        """Do not retry the failed notifications of these incidents, because newer ones are about to replace them."""
+        for worker in self._workers.values():
+            worker.hold_retries(incidents)
+
     def count_failures(self) -> int:
         return sum(worker.failed for worker in self._workers.values())
 
@@ -179,6 +184,7 @@ class _ChannelWorker:
         self._failures = 0
         self.failed = self._dropped = 0
         self._is_line_down = self._holds_alerts = False
+        self._receding: frozenset[int] = frozenset()
 
     # --- Methods that any thread may call ----------------------------------------------------------------------------
 
@@ -207,6 +213,12 @@ class _ChannelWorker:
                 self._retry_at, self._failures = 0.0, 0
             self._is_line_down, self._holds_alerts = is_down, holds_alerts
             self._wake.notify()
+
+    def hold_retries(self, incidents: frozenset[int]) -> None:
+        if incidents != self._receding:
+            with self._lock:
+                self._receding = incidents
+                self._wake.notify()
 
     def test(self) -> Future[NotificationTest]:
         future: Future[NotificationTest] = Future()
@@ -304,8 +316,9 @@ class _ChannelWorker:
 
     def _sendable(self) -> list[int]:
         """Return the incidents whose notifications may be sent. Each notification gets a first attempt."""
-        held = self._failed_between if self._holds_alerts else ()
-        return [number for number, each in self._waiting.items() if not (each.is_about_contact and number in held)]
+        about_line = (number for number, each in self._waiting.items() if self._holds_alerts and each.is_about_contact)
+        held = self._receding.union(about_line).intersection(self._failed_between)
+        return [number for number in self._waiting if number not in held]
 
     def _is_due(self) -> bool:
         return bool(self._sendable()) and monotonic() >= max(self._retry_at, self._paused_until)

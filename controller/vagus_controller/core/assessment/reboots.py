@@ -24,9 +24,9 @@ from vagus_protocol.machine.check_results import FailingCheck
 # Seconds after a boot by which everything must run. On an SD card, k3s and its pods need two to four minutes.
 STARTUP_S: Final = 300.0
 # A drain or a slow shutdown stops things up to this many seconds before the agent.
-_SHUTDOWN_S: Final = 120.0
+SHUTDOWN_S: Final = 120.0
 # No problem is excused for longer than one whole reboot, even if reboots follow each other.
-_LONGEST_S: Final = _SHUTDOWN_S + OFFLINE_S + STARTUP_S
+_LONGEST_S: Final = SHUTDOWN_S + OFFLINE_S + STARTUP_S
 # A link that fails later than this many seconds after the boot has worked in between.
 _FIRST_PROBES_S: Final = 60.0
 # The faults that a machine has while its services start, and those that it has while a neighbour's services are away.

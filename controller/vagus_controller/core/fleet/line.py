@@ -96,6 +96,12 @@ class OwnLine:
         """Return whether an undelivered alert about the outage should wait for the recovery that will replace it."""
         return now - self._fleet.offline_at < _CLOSES_WITHIN_S
 
+    def has_worked_since(self, since: float, now: float) -> bool:
+        """Return whether Tailscale still has its coordination server, long after it would have missed it."""
+        if now - since < _LAG_S[LineWitness.TAILSCALE] + _REPORTS_S or self._fleet.offline_at > since:
+            return False
+        return bool(_majority([_has_coordination(report) for report in self._fresh_reports(now)]))
+
     def observe(self, report: Report, now: float) -> None:
         # Tailscale warns when it has lost its relays, among other things.
         health = report.tailscale.health if report.tailscale is not None else ()
@@ -139,10 +145,13 @@ class OwnLine:
         is_due = self._test.at < self._suspected_at and now - self._suspected_at < _TEST_WITHIN_S
         self.wants_test = self.is_down or self.is_in_doubt or is_due
 
+    def _fresh_reports(self, now: float) -> list[Report]:
+        fleet = self._fleet
+        return [state.report for state in fleet.nodes.values() if state.report and fleet.is_fresh(state, now)]
+
     def _ask_witnesses(self, test: LineTest | None, now: float) -> dict[LineWitness, bool | None]:
         """Return whether each witness works, or None if it is unknown."""
-        fleet = self._fleet
-        reports = [state.report for state in fleet.nodes.values() if state.report and fleet.is_fresh(state, now)]
+        reports = self._fresh_reports(now)
         self._with_symptoms.intersection_update(report.node for report in reports)
         has_failed_lookup = test is not None and test.resolves is False
         dns = _majority([report.dns for report in reports])

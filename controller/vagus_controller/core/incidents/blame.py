@@ -87,9 +87,12 @@ class _Places:
             if expired_keys([link.facts]):
                 is_shared = len(nodes) > 1 or (standing is not None and bool(standing.roots))
                 self._found[link.key] = shared if is_shared else shared._replace(scope="node", target=nodes[0])
-            elif self._is_under(link, shared) and not lockouts_of(link.facts):
-                if not link.measured or self._situation.is_before(link.readmitted_at + _LOGIN_S):
-                    self._found[link.key] = shared
+            elif self._is_under(link, shared) and self._may_be_recovering(link):
+                self._found[link.key] = shared
+
+    def _may_be_recovering(self, link: Trouble) -> bool:
+        is_recent = self._situation.is_before(link.readmitted_at + _LOGIN_S)
+        return not lockouts_of(link.facts) and (is_recent or not link.measured)
 
     def _cover(self) -> None:
         """Choose places, best first. A place can only lose troubles to a better one, so it is ranked again lazily."""

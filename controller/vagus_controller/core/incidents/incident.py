@@ -200,6 +200,7 @@ class Incident:
         self._size = 0
         # How many of them were in the title's state at the worst moment. After a restart, that is unknown.
         self._peak_extent = math.inf
+        self._peak_findings: set[tuple[str, bool]] | None = None
 
     @property
     def cause(self) -> IncidentCause:
@@ -358,10 +359,18 @@ class Incident:
             extent = self._extent(active)
             spread = height[:2] == record.peak[:2] and extent > self._peak_extent
             explained |= self.cause.kind == "load" and extent > 0 and bool(record.peak_doubts) and not record.doubts
+            findings = self._findings(active)
+            is_same = (height, record.called) == (record.peak, record.peak_called)
+            explained |= is_same and bool(findings) and self._peak_findings not in (None, findings)
             if renamed or explained or spread or (bool(causes), *height) > (record.peak[1] > 0, *record.peak):
-                self._peak_extent = extent
+                self._peak_extent, self._peak_findings = extent, findings
                 record.peak, record.peak_title = height, self._title(active if causes else [], whole=True)
                 record.peak_why, record.peak_doubts, record.peak_called = record.why, record.doubts, record.called
+
+    def _findings(self, active: list[Trouble]) -> set[tuple[str, bool]]:
+        """Return what vagus may find out only later about the cause. It corrects the saved explanation."""
+        causes = (each for each in active if each.measured and self.is_cause(each))
+        return {(each.facts.brief * (self.cause.kind == "liveness"), each.is_due_to_reboot) for each in causes}
 
     def _extent(self, active: list[Trouble]) -> float:
         """Return how many links or nodes of the cause are in the title's state, or how well a spike is explained."""
@@ -692,6 +701,7 @@ class Incident:
             lost=tuple(dict.fromkeys(cut for trouble in active for cut in trouble.rated.cut_by_move)),
             traffic_flows=traffic_flows,
             critical_at=self.critical_at,
+            is_due_to_reboot=bool(causes) and all(each.is_due_to_reboot for each in causes),
             recovered=self._has_recovered(causes),
             went_quiet=_went_quiet(causes),
             end_is_unseen=self.record.end_is_unseen,

@@ -460,7 +460,12 @@ def cause_chain(
     clauses = []
     if roots := [trouble for trouble in troubles if is_cause(trouble)]:
         root, detail = _describe_root(cause, roots, size)
-        clauses += [root, f"this began at {clock(cause_start(cause, roots))} UTC", detail]
+        began = f"this began at {clock(cause_start(cause, roots))} UTC"
+        clauses += [
+            root,
+            "a clean reboot explains this" if all(each.is_due_to_reboot for each in roots) else began,
+            detail,
+        ]
     # Leave out two kinds of problem for a dead node. Its high load is out of date, because the load was measured before
     # the node died. And it is obvious that the node's pairs cannot fail over.
     down = {trouble.key[1] for trouble in troubles if trouble.key[0] == "liveness"}
@@ -653,7 +658,7 @@ def doubts(
     `troubles` are the incident's active troubles.
     """
     roots = [trouble for trouble in troubles if is_cause(trouble)]
-    if not roots:
+    if all(each.is_due_to_reboot for each in roots):
         return ()
     questions = []
     first = min(roots, key=lambda item: item.started_at)

@@ -45,6 +45,7 @@ from vagus_controller.core.assessment.problem import (
     parse_link,
 )
 from vagus_controller.core.assessment.rating import is_removed
+from vagus_controller.core.assessment.reboots import SHUTDOWN_S
 from vagus_controller.core.detect.liveness.detector import INSTALL_S
 from vagus_controller.core.detect.liveness.evidence import last_sign
 from vagus_controller.core.detect.liveness.facts import LivenessState
@@ -317,6 +318,8 @@ class Incidents:
             problem = msgspec.structs.replace(problem, is_rated=False)
         if problem.is_rated and trouble.measured and was_outage and not problem.is_outage:
             self._recurrences.on_eased(incident, trouble, trouble.rated_at, now)
+        if problem.is_rated and problem.is_planned != trouble.rated.is_planned:
+            trouble.is_due_to_reboot = problem.is_planned and now - trouble.began <= SHUTDOWN_S
         if trouble.rate(problem):
             incident.changed = True
             self._correlation.invalidate()
@@ -333,6 +336,7 @@ class Incidents:
             alive_at = max(node.report_at, last_sign(self._fleet, node)) if is_gone else node.report_at
             trouble.started_at = min(trouble.started_at, alive_at)
         trouble.rate(problem)
+        trouble.is_due_to_reboot = problem.is_planned
         return trouble
 
     def _limits(self, trouble: Trouble) -> Limits:

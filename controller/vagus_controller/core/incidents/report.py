@@ -89,6 +89,7 @@ class IncidentReport(IncidentView, frozen=True, kw_only=True):
     traffic_flows: bool = False
     # The last monotonic time at which the incident was critical.
     critical_at: float | None = None
+    is_due_to_reboot: bool = False
     # False if the incident ends without evidence of a recovery, for example because a threshold was removed.
     recovered: bool = True
     # Whether the cause was an event, such as an OOM kill, that has ended only by not happening again.

@@ -29,6 +29,8 @@ class SavedTrouble(msgspec.Struct, array_like=True):
     ending: str = ""
     reason: str = ""
     because: str = ""
+    # For a quorum problem, the seconds since its state last changed.
+    changed_s: float | None = None
 
 
 class SavedIncident(msgspec.Struct):
@@ -69,6 +71,8 @@ def from_saved(saved: SavedTrouble, now: float) -> Trouble:
     trouble.ended_at = None if saved.over_s is None else now - saved.over_s
     trouble.saved_variant, trouble.because = saved.variant, cast("Because", saved.because)
     trouble.ending = Ending.__members__.get(saved.ending)
+    if saved.changed_s is not None:
+        trouble.active_since = now - saved.changed_s
     return trouble
 
 
@@ -93,6 +97,7 @@ def to_saved(incident: Incident, now: float) -> SavedIncident:
                 ending=trouble.ending.name if trouble.ending else "",
                 reason=trouble.worst.reason if incident.closed is None and index < MAX_TROUBLES else "",
                 because=trouble.because,
+                changed_s=now - trouble.began if trouble.key[0] == "quorum" else None,
             )
             for index, trouble in enumerate(incident.troubles.values())
         ],

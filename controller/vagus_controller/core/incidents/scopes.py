@@ -150,6 +150,8 @@ class Trouble:
         self.described_at = now
         # When the detector last withdrew a lockout as the reason for this link's outage.
         self.readmitted_at = -math.inf
+        # Whether a clean reboot explains the problem from its beginning.
+        self.is_due_to_reboot = False
         self.because: Because = ""
         self.scopes: tuple[IncidentCause, ...] = ()
         self.counted: tuple[IncidentCause, ...] = ()

@@ -62,6 +62,8 @@ class Holds:
         elif self._is_unreported(channel, view) and reason is Suppression.ROUTINE_SPIKE:
             is_stolen = "steal" in view.spike_causes
             self._explain(channel, view, holds_text.routine_spike(channel.name, is_stolen=is_stolen))
+        elif self._is_unreported(channel, view) and reason is Suppression.BLIP and view.is_due_to_reboot:
+            self._explain(channel, view, holds_text.clean_reboot(channel.name))
         elif self._is_unreported(channel, view):
             why = holds_text.suppressed(channel.name, reason, wait.wait_s(channel, view), ongoing=bool(view.faults))
             self._explain(channel, view, why)

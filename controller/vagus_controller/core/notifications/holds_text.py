@@ -24,6 +24,10 @@ def known_repeat(channel: str) -> str:
     return f'The channel "{channel}" was not notified, because its last notification still describes this fault.'
 
 
+def clean_reboot(channel: str) -> str:
+    return f'The channel "{channel}" was not notified, because a clean reboot explains this.'
+
+
 def routine_spike(channel: str, *, is_stolen: bool) -> str:
     because = "brief CPU steal explains it" if is_stolen else "it was notified of a spike with the same cause before"
     return f'The channel "{channel}" was not notified, because {because}.'

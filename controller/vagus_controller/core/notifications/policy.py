@@ -24,6 +24,7 @@ from vagus_controller.config import Channel, NotifyConfig, SshTunnel
 from vagus_controller.core.assessment.problem import Assessment
 from vagus_controller.core.failover.windows import Windows
 from vagus_controller.core.incidents.absences import is_absence
+from vagus_controller.core.incidents.lifecycle import HOLD_S
 from vagus_controller.core.incidents.occurrences import Occurrences
 from vagus_controller.core.incidents.report import IncidentReport, NotificationKind
 from vagus_controller.core.incidents.scopes import Trouble
@@ -46,6 +47,13 @@ from vagus_controller.core.notifications.suppression import Suppression
 from vagus_controller.core.notifications.waves import SharedMessage, WaveMember, Waves
 from vagus_controller.models.records import SEVERITY_ORDER, Severity
 from vagus_protocol.messages import Mute
+
+
+def _is_receding(view: IncidentReport, now: float) -> bool:
+    if not view.faults:
+        return not view.recurring and view.as_of is not None and view.idle_s + now - view.as_of < 2 * HOLD_S
+    has_eased = view.severity is not Severity.CRITICAL and view.critical_at is not None
+    return has_eased and now - (view.critical_at or 0.0) < HOLD_S
 
 
 class NotificationPolicy:
@@ -81,6 +89,10 @@ class NotificationPolicy:
 
     def on_assessment(self, assessment: Assessment) -> None:
         self._incidents.assessment = assessment
+
+    def receding(self, now: float) -> frozenset[int]:
+        """Return the incidents that seem to be ending. An alert that failed earlier would now be out of date."""
+        return frozenset(view.id for view in self._incidents.open() if _is_receding(view, now))
 
     def reconfigure(self, settings: NotifyConfig) -> None:
         """Apply new channel settings. A new channel is notified of the open incidents that it subscribes to."""

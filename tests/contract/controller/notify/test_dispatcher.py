@@ -325,3 +325,17 @@ def test_alert_about_the_line_waits_for_its_recovery_while_other_alerts_are_retr
     harness.dispatcher.send([make_notification(1, "over", cause=line, text_if_missed="the whole story")])
     until(lambda: len(harness.sent) == 2, "the recovery is sent")
     assert [(each.incident, each.text) for each in harness.sent] == [(2, "Cause: a cable"), (1, "the whole story")]
+
+
+def test_failed_alert_is_not_retried_while_its_incident_is_ending(webhook, make_harness):
+    harness = make_harness(Channel(name="ops", url=webhook.url))
+    webhook.mode = "fails"
+    harness.dispatcher.hold_retries(frozenset({1}))
+    harness.dispatcher.send([make_notification(1)])
+    until(lambda: harness.dispatcher.count_failures() >= 1, "the first attempt has failed")
+    webhook.mode = "takes"
+    harness.dispatcher.send([make_notification(2)])
+    until(lambda: bool(harness.sent), "the other alert is sent")
+    assert [each.incident for each in harness.sent] == [2]
+    harness.dispatcher.hold_retries(frozenset())
+    until(lambda: len(harness.sent) == 2, "the alert is sent, because its fault has returned")

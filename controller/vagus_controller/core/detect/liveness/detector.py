@@ -261,7 +261,9 @@ def _may_be_own_line(fleet: Fleet, state: NodeState, now: float) -> bool:
     homes = fleet.homes
     if first is None or not (homes.are_apart(first, state.name) or homes.of(state.name) not in ("", homes.of(first))):
         return False
-    return all(homes.of(name) == homes.of(first) != "" for name in heard)
+    return all(homes.of(name) == homes.of(first) != "" for name in heard) and not fleet.line.has_worked_since(
+        since, now
+    )
 
 
 def _classify_reporting(fleet: Fleet, state: NodeState, *, has_rebooted: bool) -> tuple[LivenessState, LivenessDetail]:
