@@ -200,7 +200,7 @@ class Incident:
         self._size = 0
         # How many of them were in the title's state at the worst moment. After a restart, that is unknown.
         self._peak_extent = math.inf
-        self._peak_findings: set[tuple[str, bool]] | None = None
+        self._peak_findings = {("", False)}
 
     @property
     def cause(self) -> IncidentCause:
@@ -361,7 +361,7 @@ class Incident:
             explained |= self.cause.kind == "load" and extent > 0 and bool(record.peak_doubts) and not record.doubts
             findings = self._findings(active)
             is_same = (height, record.called) == (record.peak, record.peak_called)
-            explained |= is_same and bool(findings) and self._peak_findings not in (None, findings)
+            explained |= is_same and bool(findings) and findings != self._peak_findings
             if renamed or explained or spread or (bool(causes), *height) > (record.peak[1] > 0, *record.peak):
                 self._peak_extent, self._peak_findings = extent, findings
                 record.peak, record.peak_title = height, self._title(active if causes else [], whole=True)
