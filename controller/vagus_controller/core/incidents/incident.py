@@ -337,7 +337,7 @@ class Incident:
             record.worst = max(record.worst, self.severity, key=SEVERITY_ORDER.index)
             if not record.title or any(trouble.verdict is not None for trouble in self.troubles.values()):
                 record.title = self._title(active)
-            if not record.why or all(trouble.verdict is not None for trouble in active):
+            if not record.why or all(each.verdict is not None or each.is_due_to_reboot for each in active):
                 # After a restart, the detectors have not yet reported on the restored problems (`verdict` is None).
                 # Keep the saved explanation until they have reported on all of them.
                 self._explain(active)
