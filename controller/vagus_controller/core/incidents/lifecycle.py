@@ -294,6 +294,8 @@ class Incidents:
         if cause.kind != "link" or cause.scope == "pair" or (cause.path and cause.scope == "node"):
             return False
         others = (each for incident in self._correlation.live.values() for each in incident.active_troubles())
+        if cause.is_expired_keys:
+            return any(each.grade == "down" and parse_link(each.key[1])[1] == cause.path for each in others)
         return any(
             (each.grade == "down" and cause in each.scopes) or (cause.scope, each.state) == ("fleet", "node down")
             for each in others
