@@ -714,7 +714,7 @@ class Incident:
             keeps_rebooting=self.record.recurring and self.series.keeps_rebooting,
             crashed=self.record.crashed,
             worsenings=self.series.worsenings,
-            absent_s=now - self.series.latest[-1].ended if self.series.latest else 0.0,
+            absent_s=min((now - each.ended + each.clearing_s for each in self.series.latest), default=0.0),
             relapses=relapses,
             awaiting=tuple(sorted(map("--".join, self.awaiting))),
             as_of=now,
@@ -771,7 +771,7 @@ class Incident:
 
     def _occurrence_view(self, occurrence: Occurrence, now: float) -> OccurrenceView:
         ongoing = self.occurrence is not None and occurrence.includes(self.occurrence.began)
-        lasted_s = (now if ongoing else occurrence.ended) - occurrence.began
+        lasted_s = now - occurrence.began if ongoing else occurrence.shown_s
         at, ongoing = self._wall_time(occurrence.began), ongoing and self.is_open
         return OccurrenceView(at=at, lasted_s=lasted_s, severity=occurrence.severity, ongoing=ongoing)
 

@@ -145,8 +145,6 @@ class Incidents:
         # holds the results until then.
         self._unconfirmed: dict[Key, float] = {}
         self._deferred: dict[Key, FleetProblem] = {}
-        # When each ended fault of a machine was gone, which is a while before its detector is sure of that.
-        self._gone_at: dict[Key, float] = {}
         self._restored_at = -math.inf
         self._actions: list[tuple[float, LedgerEntry]] = []
         # The finished restarts of tailscaled that the next tick records, and whether another attempt is planned.
@@ -430,11 +428,9 @@ class Incidents:
         trouble, incident = self._correlation.active_trouble(key), self._correlation.incident_for(key)
         if trouble is not None and incident is not None:
             trouble.ended_at, trouble.ending = now, ending if isinstance(ending, Ending) else None
-            if key[0] == "machine":
-                self._gone_at[key] = ending.since if isinstance(ending, Verdict) else now
+            trouble.gone_at = ending.since if key[0] == "machine" and isinstance(ending, Verdict) else now
             if incident.is_cause(trouble):
-                gone_at = self._gone_at[key] if key[0] == "machine" else now
-                incident.record.end_is_unseen = endings.was_missed(trouble, gone_at, *self._unwatched)
+                incident.record.end_is_unseen = endings.was_missed(trouble, trouble.gone_at, *self._unwatched)
             self._recurrences.on_eased(incident, trouble, trouble.rated_at, now)
             self._correlation.invalidate()
             heading, line = timeline_text.recovery(trouble, ending)
@@ -636,8 +632,8 @@ class Incidents:
         self._close(incident, "over", now, at)
 
     def _close(self, incident: Incident, state: IncidentState, now: float, at: float) -> None:
-        for key, trouble in incident.troubles.items():
-            trouble.ended_at = trouble.ended_at and min(self._gone_at.pop(key, now), trouble.ended_at)
+        for trouble in incident.troubles.values():
+            trouble.ended_at = trouble.ended_at and min(trouble.gone_at, trouble.ended_at)
         incident.close(state, now, at)
         incident.changed = False
         self._past.add(incident)

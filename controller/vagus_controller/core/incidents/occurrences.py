@@ -71,10 +71,17 @@ class Occurrence(Struct, frozen=True, gc=False, array_like=True):
     level: float = 0.0
     # True for a brief outage that a channel with the default wait is still notified of.
     outlasted_wait: bool = False
+    # The last seconds before `ended`, in which a machine's fault was gone and its detector waited to be sure.
+    clearing_s: float = 0.0
 
     @property
     def lasted_s(self) -> float:
         return self.ended - self.began
+
+    @property
+    def shown_s(self) -> float:
+        """The length that the owner sees. The rules use `lasted_s`, which compares with an ongoing occurrence."""
+        return max(self.lasted_s - self.clearing_s, 0.0)
 
     @property
     def is_serious(self) -> bool:
@@ -128,6 +135,7 @@ class OccurrenceSeries(Struct, frozen=True, gc=False):
                 rebooted=last.rebooted or new.rebooted,
                 level=max(last.level, new.level),
                 outlasted_wait=last.outlasted_wait or new.outlasted_wait,
+                clearing_s=new.clearing_s,
             )
             reboots = self.reboots + merged.rebooted - last.rebooted
             return replace(self, latest=(*self.latest[:-1], merged), reboots=reboots)
@@ -221,15 +229,21 @@ class Repeat(Struct, frozen=True, gc=False):
     # How long the earlier occurrences lasted at most, apart from a single outlier.
     usual_s: float
     limit_s: float
+    # `usual_s` as the owner sees it.
+    shown_s: float = 0.0
 
     @classmethod
-    def after(cls, earlier: Iterable[Occurrence], began: float, *, is_outage: bool) -> Repeat:
-        lengths = sorted(each.lasted_s for each in earlier)
-        median = lengths[(len(lengths) - 1) // 2]
-        usual_s = max([min(lengths[-1], 3 * median), *lengths[:-1]])
+    def after(cls, earlier: Sequence[Occurrence], began: float, *, is_outage: bool) -> Repeat:
+        usual_s, shown_s = _usual(each.lasted_s for each in earlier), _usual(each.shown_s for each in earlier)
         if is_outage:
-            return cls(began, usual_s, min(usual_s + max(usual_s, _OUTAGE_MARGIN_S), _LONG_OUTAGE_S))
-        return cls(began, usual_s, usual_s + max(usual_s, _MARGIN_S))
+            return cls(began, usual_s, min(usual_s + max(usual_s, _OUTAGE_MARGIN_S), _LONG_OUTAGE_S), shown_s)
+        return cls(began, usual_s, usual_s + max(usual_s, _MARGIN_S), shown_s)
+
+
+def _usual(seconds: Iterable[float]) -> float:
+    lengths = sorted(seconds)
+    median = lengths[(len(lengths) - 1) // 2]
+    return max([min(lengths[-1], 3 * median), *lengths[:-1]])
 
 
 class Occurrences:

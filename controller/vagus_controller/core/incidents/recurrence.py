@@ -135,7 +135,10 @@ class Recurrences:
             any(monitoring.is_peripheral(self._fleet, node) for node in nodes_of(each.key)) for each in causes
         )
         outlasted_wait = lasted_s >= BLIP_S and not waits_longer
-        return Occurrence(current.began, now, current.severity, is_brief, outlasted_wait=outlasted_wait)
+        gone_at = max(now if each.ended_at is None else min(each.gone_at, now) for each in causes)
+        return Occurrence(
+            current.began, now, current.severity, is_brief, outlasted_wait=outlasted_wait, clearing_s=now - gone_at
+        )
 
     def _began(self, trouble: Trouble) -> float:
         """Date a quick reboot by the boot itself, because its verdict comes some report intervals later."""

@@ -136,6 +136,8 @@ class Trouble:
         # When the problem began, or last came back after a short pause.
         self.active_since = verdict.since
         self.ended_at: float | None = None
+        # When the ended problem was gone. A machine's detector is sure of that only a while later, at `ended_at`.
+        self.gone_at = math.inf
         # Why the problem ended, if not because it recovered.
         self.ending: Ending | None = None
         # The thresholds that applied when the problem began.

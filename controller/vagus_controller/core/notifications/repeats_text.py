@@ -26,8 +26,7 @@ def last_time(view: IncidentReport) -> str:
 def between(view: IncidentReport, changes: IncidentChanges) -> list[str]:
     """Return the lines of a notification that is sent between two occurrences."""
     last_s = view.occurrences[-1].lasted_s if view.occurrences else 0.0
-    # A machine's fault ends only after its check has been clear for a while, so its length would mislead.
-    length = f", and lasted {seconds(last_s)}" * (last_s >= 1.0 and not view.is_about_machine)
+    length = f", and lasted {seconds(last_s)}" * (last_s >= 1.0)
     last = f" It last occurred {f'{seconds(view.absent_s)} ago' if view.absent_s >= 1.0 else 'just now'}{length}."
     advice = [f"To do: {view.advice}"] * bool(view.advice)
     state = "The fault is gone for now, but keeps coming back." if last_s else "This keeps happening."
@@ -41,7 +40,7 @@ def note(view: IncidentReport, changes: IncidentChanges) -> str:
         return ""
     if changes.is_longer:
         earlier = f"The earlier {view.times - 1} times, it usually" if view.times > 2 else "The first time, it"
-        return f"{earlier} ended within {seconds(max(view.repeat.usual_s, 1.0))}."
+        return f"{earlier} ended within {seconds(max(view.repeat.shown_s, 1.0))}."
     return f"{_pace(view) if changes.is_more_frequent else 'This keeps coming back.'} {ONLY_IF_WORSE}"
 
 
