@@ -152,6 +152,45 @@ CASES |= {
         "power-cut:pi1,pi2:0:200 overlay-cut:pi3:60:140",
         "reference:named:pi1,pi3,pi4",
     ),
+    "controller loses its cable while a node of the other home is down": (
+        781131,
+        "uplink-down:pi4:291:150 uplink-down:pi1:318:150",
+        "two-homes:unnamed:pi1,pi3,pi4",
+    ),
+    "alert is replaced while the controller has no cable": (
+        781131,
+        "power-cut:pi3,pi4:94:10 line-down:pi1,pi2:134:150 agent-kill:pi3:135:180 agent-stop:pi4:175:240 "
+        "uplink-down:pi4:291:150 uplink-down:pi1:318:150",
+        "two-homes:unnamed:pi1,pi3,pi4",
+    ),
+    "agent dies while its site's incident is still open": (
+        781132,
+        f"line-down:{HOME}:184:45 power-shutdown:pi2:264:150 agent-kill:pi3:304:180",
+        f"home-vps:named:{HOME}",
+    ),
+    "etcd member is late while an old failure of its link is unseen": (
+        781070,
+        "backup-cut:pi1:90:150 agent-stop:pi1:134:150 mqtt-cut:pi4:277:10",
+        "reference:named:pi1,pi3,pi4",
+    ),
+    "node shuts down before its site's recurring outage ends": (
+        781229,
+        f"overlay-cut:{HOME},vps:0:10 line-down:{HOME}:90:45 power-cut:{HOME}:196:90 mqtt-cut:pi1:289:90 "
+        "power-shutdown:pi3:353:150",
+        "home-vps:named:",
+    ),
+    "node returns, and its links join later faults": (
+        781233,
+        "line-down:pi3,pi4:0:10 uplink-down:pi3:90:90 backup-cut:vps:130:90 overlay-cut:pi4:143:90 "
+        "power-cut:pi3,pi4:209:45",
+        "two-homes-vps:named:",
+    ),
+    "etcd loses its quorum just as a link's wait ends": (
+        781244,
+        "uplink-down:pi2:0:10 overlay-pair:vps,pi4:90:10 backup-pair:vps,pi3:93:90 line-down:pi1,pi2:96:150 "
+        "agent-kill:pi1:103:60 line-down:pi3:167:45",
+        "reference:unnamed:pi1,pi3,pi4",
+    ),
 }
 # In these storms, an agent is stopped during other faults. Each has found a false statement.
 REGRESSIONS = (73, 92, 136, 161, 20270114, 910518, 910921, 911319, 911322)

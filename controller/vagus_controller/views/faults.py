@@ -103,8 +103,10 @@ def _worst_first(drafts: list[FaultDraft]) -> list[FaultDraft]:
 def _view(engine: Engine, fault: FaultDraft, now: float, acknowledged: Container[int] = ()) -> FaultView:
     # A line about one path also has the problems of a cut-off pair's other path, which may have another cause.
     on_path = [each for each in fault.problems if fault.path and parse_link(each.key[1])[1] == fault.path]
+    # Likewise, a line about silent nodes also has their links.
+    own = on_path or [each for each in fault.problems if each.key[0] == fault.kind == "liveness"]
     # A line with several incidents counts as acknowledged only if all of them are.
-    incident = min(_incidents(engine, on_path or fault.problems), key=acknowledged.__contains__, default=None)
+    incident = min(_incidents(engine, own or fault.problems), key=acknowledged.__contains__, default=None)
     return FaultView(
         kind=fault.kind,
         severity=fault.severity,
@@ -156,17 +158,20 @@ def _absent_nodes(engine: Engine, lost_relays: Counter[str]) -> Iterator[FaultDr
     if not absent:
         return
     sizes = Counter(map(site_of, engine.fleet.nodes))
-    causes = (engine.incidents.tracker.cause_of(verdict.key) for verdict in absent)
-    failed = {cause.target for cause in causes if cause is not None and cause.scope == "site"}
+    causes = {verdict.subject: engine.incidents.tracker.cause_of(verdict.key) for verdict in absent}
+    failed = {cause.target for cause in causes.values() if cause is not None and cause.scope == "site"}
+    # A node that has an incident of its own is not part of its site's failure.
+    apart = {node for node, cause in causes.items() if cause is not None and cause[1:3] == ("node", node)}
     for same in _by_state(absent):
-        counts = Counter(site_of(verdict.subject) for verdict in same)
+        together = [verdict for verdict in same if verdict.subject not in apart]
+        counts = Counter(site_of(verdict.subject) for verdict in together)
         sites = sorted(site for site in failed if counts[site] > 1)
         # Sites that have failed completely share a line. Each other site needs its own, to say how many nodes it lost.
         whole = tuple(site for site in sites if counts[site] >= sizes[site])
         for targets in filter(None, (whole, *((site,) for site in sites if site not in whole))):
-            verdicts = [verdict for verdict in same if site_of(verdict.subject) in targets]
+            verdicts = [verdict for verdict in together if site_of(verdict.subject) in targets]
             yield _absence(engine, "site", targets, verdicts, lost_relays, sizes[targets[0]])
-        if rest := [verdict for verdict in same if site_of(verdict.subject) not in sites]:
+        if rest := [verdict for verdict in same if verdict.subject in apart or site_of(verdict.subject) not in sites]:
             yield _absence(engine, "node", tuple(verdict.subject for verdict in rest), rest, lost_relays)
 
 

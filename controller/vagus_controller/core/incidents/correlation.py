@@ -170,6 +170,17 @@ class Correlation:
         ):
             self._merge(source, target, at)
             return
+        for trouble in moved if blame.recovered else ():
+            joined = self._incident_by_key[trouble.key]
+            if (
+                joined.record.id
+                and trouble.key[0] == "link"
+                and joined.is_cause(trouble)
+                and not source.is_cause(trouble)
+            ):
+                # The link was down for another reason at first, so it does not show when this cause began.
+                trouble.started_at = max(trouble.started_at, joined.since)
+                trouble.active_since = max(trouble.active_since, joined.since)
         released = [each for each in moved if not each.because and self._incident_by_key[each.key].record.id == 0]
         if not (blame.recovered and released):
             return

@@ -248,7 +248,9 @@ def _of_quorum(situation: FaultSituation, quorum: Trouble) -> Parents:
     concerned = (missing or situation.members) & situation.members
     troubles = [*situation.of_nodes("liveness", concerned), *situation.of_nodes("load", concerned), *stoppers]
     pairs = (pair for pair in combinations(sorted(situation.members), 2) if not concerned.isdisjoint(pair))
-    troubles += (link for link in situation.links_of(pairs) if _is_serious(situation, link, quorum.detected_at))
+    # A link that nobody can probe now may have recovered long ago.
+    links = (link for link in situation.links_of(pairs) if link.measured)
+    troubles += (link for link in links if _is_serious(situation, link, quorum.detected_at))
     earliest = quorum.detected_at - _AFTER_EFFECT_S
     # Each candidate comes with whether it is recent, and whether its member is dead.
     candidates = [(each, each.started_at >= earliest, each.key[0] == "liveness") for each in troubles]

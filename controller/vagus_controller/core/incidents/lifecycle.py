@@ -277,7 +277,7 @@ class Incidents:
         report = incident.report(now, self._recurrences.relapses(incident, now), traffic_flows=self._traffic_flows)
         if report.ending and report.recovered and not report.recurring and self._has_links_left(incident.cause):
             report = msgspec.structs.replace(report, ending=incident_text.with_exceptions(report.ending))
-        if report.ending and report.recovered and incident.cause[:2] == ("liveness", "site"):
+        if not report.faults and report.recovered and incident.cause[:2] == ("liveness", "site"):
             nodes = [subject for kind, subject in incident.troubles if kind == "liveness"]
             back = [node for node in nodes if not self._correlation.active_trouble(("liveness", node))]
             if back and any(incident.cause in each.counted for each in self._correlation.active_troubles()):
@@ -888,6 +888,11 @@ class Incidents:
     @property
     def is_large_fleet(self) -> bool:
         return len(self._fleet.nodes) > SMALL_FLEET_NODES
+
+    def undecided(self, now: float) -> set[int]:
+        """Return the incidents whose latest change is held back until the cause of a lost quorum is known."""
+        live = self._correlation.live.values()
+        return {each.record.id for each in live if each.changed and self._is_undecided(each, now)}
 
     def new_troubles(self) -> list[Trouble]:
         """Return the problems whose incidents are too new to be shown."""

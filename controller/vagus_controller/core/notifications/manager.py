@@ -103,8 +103,9 @@ class IncidentManager:
             self._changed.pop(report.id, None)
             self._changed[report.id] = report.view()
         self.policy.shares_messages = self.tracker.is_large_fleet
+        outdated = self.tracker.undecided(now)
         notifications = self.policy.tick(
-            changed, now, wall, leads=leads, epoch=epoch, new_troubles=self.tracker.new_troubles
+            changed, now, wall, leads=leads, epoch=epoch, new_troubles=self.tracker.new_troubles, outdated=outdated
         )
         if notifications:
             self.policy.on_queued(notifications, self._outbox.unsent(), now)

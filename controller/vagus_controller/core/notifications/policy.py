@@ -16,7 +16,7 @@ A notification enters that log after stage 3, so one that stops earlier is due a
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Container, Iterable
 
 from msgspec.structs import replace
 
@@ -108,11 +108,12 @@ class NotificationPolicy:
         leads: bool,
         epoch: int = 0,
         new_troubles: Callable[[], Iterable[Trouble]] = tuple,
+        outdated: Container[int] = (),
     ) -> list[Notification]:
         """Return the notifications to send now.
 
         `wall` is the Unix time, used only for quiet hours, maintenance windows and display. `new_troubles` returns the
-        problems that have no incident yet.
+        problems that have no incident yet. The `outdated` incidents wait for their next report.
         """
         self._apply_changes(list(changed))
         self._record_unseen(now, wall)
@@ -125,6 +126,7 @@ class NotificationPolicy:
         notifications += [
             notification
             for view in sorted(incidents.values(), key=lambda view: view.id in known)
+            if view.id not in outdated
             for channel in self._channels
             if (notification := self._run_stages(channel, view, now, wall))
         ]
@@ -359,6 +361,8 @@ class NotificationPolicy:
         newest = {(each.channel, each.incident): each for each in notifications}
         for old in waiting:
             new = newest.get((old.channel, old.incident))
+            if new is not None and old.what != "update":
+                self._sent.record_replaced_alert(old)
             if new is not None and not set(old.other_incidents) <= set(new.other_incidents):
                 self._sent.record_dropped(old, now)
                 self._summaries.schedule(old.channel, now)

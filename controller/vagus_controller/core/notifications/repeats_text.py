@@ -29,7 +29,9 @@ def between(view: IncidentReport, changes: IncidentChanges) -> list[str]:
     length = f", and lasted {seconds(last_s)}" * (last_s >= 1.0)
     last = f" It last occurred {f'{seconds(view.absent_s)} ago' if view.absent_s >= 1.0 else 'just now'}{length}."
     advice = [f"To do: {view.advice}"] * bool(view.advice)
-    state = "The fault is gone for now, but keeps coming back." if last_s else "This keeps happening."
+    # With an `ending`, only a part of the site is back.
+    is_gone = last_s and not view.ending
+    state = "The fault is gone for now, but keeps coming back." if is_gone else "This keeps happening."
     pace = [_pace(view)] if changes.is_more_frequent else []
     return [*pace, state + last, *advice, f"Note: {ONLY_IF_WORSE}"]
 

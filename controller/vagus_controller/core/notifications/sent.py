@@ -225,6 +225,11 @@ class SentLog:
             if sent := self.get(notification.channel, incident):
                 sent.unconfirmed, sent.at = True, now
 
+    def record_replaced_alert(self, alert: Notification) -> None:
+        """Let the recovery quote the notification that the channel gets instead of `alert`."""
+        if (sent := self.get(alert.channel, alert.incident)) and not sent.over:
+            sent.alert_title = sent.title
+
     def mark_all_unconfirmed(self) -> None:
         for sent in self._sent.values():
             sent.unconfirmed = True

@@ -106,7 +106,7 @@ def describe(
         label = "worse, still " if suffix else "new problem, still "
     prefix = f"{label}{view.severity.value}: "
     if view.is_between_occurrences:
-        news = "recovered for now; " * (kind == "update" and bool(changes.recovered))
+        news = f"{view.ending or 'recovered for now'}; " * (kind == "update" and bool(changes.recovered))
         has_other_kinds = any(not key.startswith(f"{view.cause.kind}:") for key in changes.recovered)
         has_more = has_other_kinds or bool(changes.recovered_earlier)
         lines = _labelled(_ended(view, changes)) * has_more

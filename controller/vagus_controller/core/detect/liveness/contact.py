@@ -225,9 +225,11 @@ class ContactDetector:
         silences = [(last_seen_at(fleet.nodes[name]), name) for name in names]
         reached = {check_peers(fleet, name, now)[0] for name in names}
         homes, reporting = set(map(fleet.homes.of, names)), _reporting(fleet, now)
-        if len(homes) == 1 and "" not in homes:
-            # If only the controller's own machine is left in that home, its network cable is the likelier cause.
-            is_explained = len(reporting) > 1 or homes.isdisjoint(map(fleet.homes.of, reporting))
+        if len(reporting) == 1 and fleet.homes.of(reporting[0]) in homes - {""}:
+            # Only the controller's own machine is left, and it has lost a neighbour. Its cable is the likelier cause.
+            is_explained = False
+        elif len(homes) == 1 and "" not in homes:
+            is_explained = True
         else:
             verdict = self._verdict
             is_settled = verdict is not None and verdict.state == "blind" and now - verdict.since >= _PEER_EVIDENCE_S
