@@ -26,7 +26,8 @@ def last_time(view: IncidentReport) -> str:
 def between(view: IncidentReport, changes: IncidentChanges) -> list[str]:
     """Return the lines of a notification that is sent between two occurrences."""
     last_s = view.occurrences[-1].lasted_s if view.occurrences else 0.0
-    length = f", and lasted {seconds(last_s)}" * (last_s >= 1.0)
+    # An agent reports some events, such as a kill for lack of memory, for minutes, so their length would mislead.
+    length = f", and lasted {seconds(last_s)}" * (last_s >= 1.0 and not view.is_about_machine)
     last = f" It last occurred {f'{seconds(view.absent_s)} ago' if view.absent_s >= 1.0 else 'just now'}{length}."
     advice = [f"To do: {view.advice}"] * bool(view.advice)
     # With an `ending`, only a part of the site is back.
