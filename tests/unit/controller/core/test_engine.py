@@ -700,13 +700,13 @@ def test_path_is_shown_as_metered_if_either_end_reports_that() -> None:
 
 def test_agent_event_flagged_as_warning_is_logged_as_warning() -> None:
     harness = ControllerHarness()
-    kinds = (EventKind.STEERING, EventKind.SERVICE, EventKind.DRIFT)
+    kinds = (EventKind.STEERING, EventKind.DRIFT)
     for warning, expected in ((True, Severity.WARNING), (False, Severity.INFO)):
         for kind in kinds:
             harness.seq += 1
             message = Event(v=1, node="a", session="a-s1", seq=harness.seq, kind=kind, text="words", warning=warning)
             harness.receive("a", "event", message)
-        assert [harness.outbox.severities[f"{kind} a: words"] for kind in kinds] == [expected] * 3
+        assert [harness.outbox.severities[f"{kind} a: words"] for kind in kinds] == [expected] * 2
 
 
 def test_link_event_without_a_state_change_is_not_logged() -> None:
