@@ -26,7 +26,6 @@ lazy.postpone(
     "grpc.aio",
     "tenacity",  # etcd3 imports it for its locks
     "google.protobuf.text_",
-    "calendar",  # protobuf imports it for dates
 )
 # pyroute2's `__init__` imports every netlink protocol, which takes 5 MB. The agent needs only the routing rules.
 lazy.postpone_init("pyroute2")

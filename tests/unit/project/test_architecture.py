@@ -297,10 +297,6 @@ BANS: list[tuple[str, tuple[str, ...], str, tuple[str, ...]]] = [
         "Ansible copies this module to a host and runs it alone",
         (),
     ),
-    *(
-        (package, ("calendar",), "the agent loads it lazily in etcd's thread, and lazy loading is not thread-safe", ())
-        for package in (AGENT, "vagus_protocol", "vagus_runtime")
-    ),
 ]
 
 
