@@ -222,7 +222,8 @@ def failing(**fields: Any) -> MachineFacts:
     ("facts", "advice"),
     [
         (own(unread=(Unread(what="/nas", cause="hangs", since_s=1.0),)), "findmnt -CM /nas"),
-        (failing(failure="refused", address="192.168.1.9"), "check that the device is on"),
+        (failing(failure="timeout", address="192.168.1.9"), "check that the device is on"),
+        (failing(failure="refused", address="192.168.1.9"), "start the service"),
         (failing(failure="refused", address="127.0.0.1"), "on tokyo, run `sudo ss -ltnp`"),
         (failing(failure="refused", peer="pi"), "on pi, run `sudo ss -ltnp`"),
     ],
