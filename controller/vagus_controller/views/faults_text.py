@@ -496,7 +496,7 @@ def quorum(verdict: Verdict, etcd: EtcdSummary) -> FaultText:
         stopped = join_names(node_labels(facts.stopped or facts.oom_killed))
         check = f"Free memory on {join_names(node_labels(facts.oom_killed))}, and {advice_text.start_etcd(stopped)}."
     elif facts.remedy:
-        check = f"{_capitalize(facts.brief)}: {facts.remedy}."
+        check = phrases.sentence(f"{facts.brief}: {facts.remedy}", (*etcd.working, *etcd.missing))
     elif facts.stopped:
         check = f"{_capitalize(advice_text.start_etcd(join_names(node_labels(facts.stopped))))}."
     elif etcd.silent and verdict.state in ("lost", "at-risk"):

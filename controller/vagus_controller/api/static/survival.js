@@ -3,7 +3,7 @@
 
 import { call } from './api.js';
 import { foldedAdvice, withAdvice } from './commands.js';
-import { h, icon, redraw } from './dom.js';
+import { h, icon, redraw, withCode } from './dom.js';
 import { ABSENT, plural, rank, SMALL_FLEET } from './format.js';
 import { CLUSTER_NOTES } from './metrics.js';
 import { page } from './shell.js';
@@ -100,7 +100,7 @@ function draw() {
   place('trouble').hidden = trouble === '';
   if (!survival || !kubernetes) return;
   const [{ severity, summary, scenarios, notes }, cluster] = [survival, kubernetes];
-  redraw(place('answer'), [survival], () => [h(`p.note.${severity}`, {}, icon(severity, severity, 20), summary)]);
+  redraw(place('answer'), [survival], () => [h(`p.note.${severity}`, {}, icon(severity, severity, 20), h('span', {}, withCode(summary)))]);
   redraw(place('scenarios'), [survival], () => scenarioCards(scenarios));
   const hasKubernetes = cluster.nodes.length + cluster.errors.length > 0;
   const hasCluster = hasKubernetes || scenarios.some(({ pods, quorum }) => pods || quorum);
