@@ -75,7 +75,7 @@ class HomeStartup:
         return path in self._fleet.paths_of(pair)[:1]
 
     def _is_quorum_booting(self) -> bool:
-        """Return whether so many members may have rebooted that the others could not have kept the quorum."""
+        """Return whether the members that have not rebooted are too few for a quorum."""
         members = {name for name, state in self._fleet.nodes.items() if state.runs_etcd}
         silent = {name for name in members & self._gap.silent if self._fleet.nodes[name].report is None}
         not_booting = members.intersection(kept_running(self._gap, self._fleet)) | silent

@@ -51,7 +51,7 @@ class AbsenceWatch:
         # Whether the machine has rebooted since the previous run, and its clock has not been set since.
         self._may_lag = False
         # The explained gap, its explanation, and the clock at that time.
-        self._told: tuple[Gap, Absence, StartClock] | None = None
+        self._explained: tuple[Gap, Absence, StartClock] | None = None
 
     def restore(self, previous: SavedRun, nodes: Mapping[str, KnownNode], ran_at: float | None) -> None:
         """Compare this run with the previous one, which knew `nodes` and is known to have run until `ran_at`."""
@@ -103,7 +103,7 @@ class AbsenceWatch:
             # Save a new run. Also save that its gap is explained, but only now that the incident has been saved.
             self._is_saved = True
             self._save()
-        if self._startup is None and self.run.gap is None and self._told is None:
+        if self._startup is None and self.run.gap is None and self._explained is None:
             return None
         if self._first_offset is None:
             self._first_offset = wall - now
@@ -127,7 +127,7 @@ class AbsenceWatch:
         absence = findings.explain(gap, self._fleet, clock)
         if (absence.missing and is_starting) or (not absence.is_timed and self._awaits_ntp(now)):
             return None
-        self.run, self._told, self._is_saved = replace(self.run, gap=None), (gap, absence, clock), False
+        self.run, self._explained, self._is_saved = replace(self.run, gap=None), (gap, absence, clock), False
         return absence
 
     def _awaits_ntp(self, now: float) -> bool:
@@ -135,13 +135,13 @@ class AbsenceWatch:
         return now - self._offline_at < _NTP_S and now - self._started < limit_s
 
     def _corrected(self, clock: StartClock, now: float) -> Absence | None:
-        if self._told is None or now - self._started > _CORRECT_S:
-            self._told = None
+        if self._explained is None or now - self._started > _CORRECT_S:
+            self._explained = None
             return None
-        gap, absence, told_clock = self._told
-        if abs(clock.offset - told_clock.offset) <= SET_S:
+        gap, absence, earlier_clock = self._explained
+        if abs(clock.offset - earlier_clock.offset) <= SET_S:
             return None
         if not absence.is_timed:
-            absence = findings.retimed(absence, gap, told_clock, clock)
-        self._told = gap, absence, clock
+            absence = findings.retimed(absence, gap, earlier_clock, clock)
+        self._explained = gap, absence, clock
         return absence
