@@ -157,6 +157,12 @@ CASES |= {
         "uplink-down:pi4:291:150 uplink-down:pi1:318:150",
         "two-homes:unnamed:pi1,pi3,pi4",
     ),
+    "Tailscale fails again while the controller's machine reboots": (
+        781271,
+        "etcd-stop:pi2:130:150 overlay-one-way:pi1,pi2:133:90 overlay-one-way:pi3,pi1:173:90 "
+        "power-shutdown:pi1:274:90 overlay-cut:pi1:324:90",
+        f"home:unnamed:{HOME}",
+    ),
     "alert is replaced while the controller has no cable": (
         781131,
         "power-cut:pi3,pi4:94:10 line-down:pi1,pi2:134:150 agent-kill:pi3:135:180 agent-stop:pi4:175:240 "

@@ -975,6 +975,7 @@ class Engine:
         self._assessor.update(verdicts, now)
         self.incidents.policy.on_assessment(self.assessment)
         self._report(self._grace.filter(verdicts, now, self._assessor.planned))
+        self.incidents.tracker.held_back = self._grace.starting
         self._all_well.keep(None, verdicts, math.inf, self._assessor.is_calm and not self._grace.held)
 
     def _peer_evidence(self) -> PeerEvidence:

@@ -42,6 +42,8 @@ class GracePeriods:
         self._absence = absence
         self._started_at = now
         self.held: dict[Key, Verdict] = {}
+        # The problems in `held` that wait for the home to come up.
+        self.starting: set[Key] = set()
         # The subjects whose latest reported verdict is a problem.
         self._reported: set[Key] = set()
         # The nodes and etcd members that were waiting for their agent, and since when.
@@ -63,13 +65,16 @@ class GracePeriods:
             arrivals = (state.first_seen for state in self._fleet.nodes.values() if state.first_seen is not None)
             self._last_arrival = max(arrivals, default=-math.inf)
         pending = self.held | {verdict.key: verdict for verdict in verdicts}
-        self.held = {}
+        self.held, self.starting = {}, set()
         passed = []
         for key, verdict in pending.items():
-            is_starting = self._absence.excuses(verdict) or (key in planned and verdict.kind != "link")
+            awaits_home = self._absence.excuses(verdict)
+            is_starting = awaits_home or (key in planned and verdict.kind != "link")
             is_excused = key not in self._reported and (is_starting or self._is_expected(verdict, now))
             if is_excused or self._is_left_over(verdict, now):
                 self.held[key] = verdict
+                if awaits_home:
+                    self.starting.add(key)
                 continue
             if verdict.severity in ALERTING or (verdict.kind, verdict.severity) == ("quorum", Severity.UNKNOWN):
                 self._reported.add(key)

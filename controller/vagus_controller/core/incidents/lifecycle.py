@@ -158,6 +158,8 @@ class Incidents:
         self._blind_at = -math.inf
         # The start and the end of the latest period in which the controller was off or had no contact.
         self._unwatched = (-math.inf, -math.inf)
+        # The problems that exist now, but are held back while the home comes up.
+        self.held_back: set[Key] = set()
         self._topology = 0
         self._ticked_at = -math.inf
         self._review_at = -math.inf
@@ -533,6 +535,8 @@ class Incidents:
     def _may_continue(self, incident: Incident, now: float) -> bool:
         """Return whether a problem may be back unseen, or continues in an incident that is not announced yet."""
         if now - max(self._restored_at, self._blind_at) < _RECONNECT_S:
+            return True
+        if not self.held_back.isdisjoint(incident.troubles):
             return True
         active = filter(self._correlation.active_trouble, incident.moved_out)
         return any(other is not None and not other.record.id for other in map(self._correlation.incident_for, active))
