@@ -33,6 +33,8 @@ def test_undelivered_notification_survives_controller_crashes(webhook: WebhookRe
                 lambda: controller.log,
             )
             if mode == "fails":
+                # Saved notifications go out without waiting for the web server to start.
+                until(controller.health, lambda: controller.log)
                 channels = partial(
                     httpx2.get, f"http://127.0.0.1:{controller.port}/api/v1/notifications", headers=BEARER
                 )
