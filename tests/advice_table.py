@@ -8,7 +8,7 @@ from __future__ import annotations
 from shlex import quote
 from typing import Any, Final, NamedTuple
 
-from vagus_protocol.machine.check import Check
+from vagus_protocol.machine.spec import FaultSpec
 
 
 class Fault(NamedTuple):
@@ -25,8 +25,8 @@ class Fault(NamedTuple):
     undo: str = ""
 
 
-def row_name(check: Check[Any]) -> str:
-    return f"{check.code}/{check.facts.__name__}"
+def row_name(spec: FaultSpec[Any]) -> str:
+    return f"{spec.code}/{spec.facts.__name__}"
 
 
 def _fstab(source: str, mount: str, kind: str, options: str) -> str:

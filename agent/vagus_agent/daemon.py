@@ -407,7 +407,7 @@ class Agent:
             on_peers=self._on_tailscale_peers,
             on_listings=self._sockets.set_listings,
             on_devices=self._claims.set_devices,
-            on_witness=self._access.lockouts.set_devices,
+            on_confirmed_devices=self._access.lockouts.set_devices,
             warn=lambda text, state: self._events.publish(EventKind.TAILSCALE, text, logging.WARNING, details=state),
             on_change=partial(self._wake, wakeups.TAILSCALE_CHANGED),
         )

@@ -1,4 +1,4 @@
-"""The limits and terms of a machine's health that the table in `machine/checks` shares with other modules."""
+"""The limits and terms of a machine's health that the table in `machine/specs` shares with other modules."""
 
 from __future__ import annotations
 

@@ -26,8 +26,8 @@ from vagus_controller.core.notifications.manager import IncidentManager
 from vagus_controller.core.notifications.policy import NotificationPolicy
 from vagus_controller.history.saved_state import StatePersistence
 from vagus_lab.soak.schedule import TimedFault
-from vagus_protocol.machine import checks
-from vagus_protocol.machine.check import never
+from vagus_protocol.machine import specs
+from vagus_protocol.machine.spec import never
 
 Patch = Callable[[pytest.MonkeyPatch], None]
 
@@ -67,7 +67,7 @@ def sets(target: object, name: str, value: object) -> Patch:
 
 def changes_row(code: str, column: str, change: Callable[[Any], object]) -> Patch:
     def mutate(patch: pytest.MonkeyPatch) -> None:
-        for row in checks.CHECKS:
+        for row in specs.SPECS:
             if row.code == code:
                 patch.setitem(vars(row), column, change(getattr(row, column)))
 
@@ -167,7 +167,7 @@ def test_every_check_has_a_mutant() -> None:
 
 
 def test_schedules_have_every_code_that_needs_more_than_one_reading() -> None:
-    """For the other codes, the unit tests in test_checks.py derive a hidden fault and its recovery from the sample."""
+    """For the other codes, the unit tests in test_specs.py derive a hidden fault and its recovery from the sample."""
     # The simulated nodes claim no addresses, their fleet is small, and a fan's speed has no default threshold.
     left_out = {"refused-address", "left-out", "high-fan-speed"}
     # They have neither etcd nor certificates. test_engine_cluster_health.py tests how those faults last and end.
@@ -187,4 +187,4 @@ def test_schedules_have_every_code_that_needs_more_than_one_reading() -> None:
     # Their checks use no HTTPS, as those in test_engine_checks.py do.
     left_out |= {"expiring-https-certificate"}
     needed = {sample.code for sample in SAMPLES if not sample.readings} - left_out
-    assert needed <= {kind.code for kind in schedule.KINDS.values()} <= checks.BY_CODE.keys()
+    assert needed <= {kind.code for kind in schedule.KINDS.values()} <= specs.BY_CODE.keys()

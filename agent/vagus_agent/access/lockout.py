@@ -1,6 +1,6 @@
 """Decides which peers the tailnet has locked out, so that the backup does not let them back in.
 
-Only a tailscaled that is connected to the coordination server is a witness. Without one, every decision stands.
+Only a tailscaled that is connected to the coordination server is trusted. Without one, every decision stands.
 
 | what this node's tailscaled shows | result |
 | --- | --- |

@@ -40,7 +40,7 @@ class TailscaleWatch:
     affect which paths work. `on_devices` receives the tailnet's devices after each poll of a running Tailscale.
     `on_listings` receives the name of Tailscale's path, and whether Tailscale lists each peer. The peers in
     `sleeping()` keep their last known connection, because Tailscale shows them as idle, or as relayed while they wake.
-    `on_witness` receives the devices after each poll, or None unless tailscaled is connected to its control server.
+    `on_confirmed_devices` receives the devices after each poll, or None while tailscaled lacks its control server.
     """
 
     def __init__(
@@ -54,13 +54,13 @@ class TailscaleWatch:
         warn: Callable[[str, EventDetails], None],
         on_change: Callable[[], None],
         sleeping: Callable[[], Collection[str]] = tuple,
-        on_witness: Callable[[tuple[ListedDevice, ...] | None], None] = lambda _devices: None,
+        on_confirmed_devices: Callable[[tuple[ListedDevice, ...] | None], None] = lambda _devices: None,
     ) -> None:
         self._config = config
         self._blocked, self._sleeping = blocked, sleeping
         self._on_peers = on_peers
         self._on_devices = on_devices
-        self._on_listings, self._on_witness = on_listings, on_witness
+        self._on_listings, self._on_confirmed_devices = on_listings, on_confirmed_devices
         self._peer_list = PeerList()
         self._failure_polled_at = -inf
         self._warn = warn
@@ -139,7 +139,7 @@ class TailscaleWatch:
             listings = self._peer_list.update(config, self.status, connections, monotonic())
             self._on_listings(settings.path, listings)
             is_connected = status.backend_state == "Running" and not status.offline and bool(self.devices)
-            self._on_witness(self.devices if is_connected else None)
+            self._on_confirmed_devices(self.devices if is_connected else None)
             subnets = {peer: connection.subnets for peer, connection in connections.items()}
             for peer in connections.keys() & self._sleeping():
                 known = self.connections.get((peer, settings.path), connections[peer])

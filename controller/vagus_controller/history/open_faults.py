@@ -16,14 +16,14 @@ from vagus_controller.core.detect.machine.tracker import FaultRecord
 from vagus_controller.core.incidents import migrations
 from vagus_controller.models.records import Severity
 from vagus_protocol.checks import without_secrets
-from vagus_protocol.machine.check import Check
 from vagus_protocol.machine.check_results import CheckNote, FailingCheck
-from vagus_protocol.machine.checks import CHECKS
-from vagus_protocol.machine.checks.service_checks import ExpiringHttpsCertificate
+from vagus_protocol.machine.spec import FaultSpec
+from vagus_protocol.machine.specs import SPECS
+from vagus_protocol.machine.specs.service_checks import ExpiringHttpsCertificate
 from vagus_protocol.messages import Certificate
 from vagus_protocol.tolerance import from_later_json
 
-_CHECKS: Final = {(check.code, check.facts.__name__): check for check in CHECKS}
+_SPECS: Final = {(spec.code, spec.facts.__name__): spec for spec in SPECS}
 
 
 class _SavedFault(msgspec.Struct, frozen=True):
@@ -44,22 +44,22 @@ class _SavedFault(msgspec.Struct, frozen=True):
 
     @classmethod
     def of(cls, node: str, fault: FaultRecord, now: float) -> _SavedFault:
-        check, facts, note = fault.check, fault.facts, None
+        spec, facts, note = fault.spec, fault.facts, None
         if isinstance(facts, FailingCheck | ExpiringHttpsCertificate):
             note, facts = facts.note, facts[:-1]
         return cls(
-            *(node, check.code, fault.subject, check.severity, check.timing.clear_s, now - fault.began_at),
-            *(check.facts.__name__, facts, fault.at_joining, fault.ignored_count, note),
+            *(node, spec.code, fault.subject, spec.severity, spec.timing.clear_s, now - fault.began_at),
+            *(spec.facts.__name__, facts, fault.at_joining, fault.ignored_count, note),
         )
 
     def record(self, now: float) -> FaultRecord:
-        check: Check[Any] = _CHECKS[self.code, self.kind]
-        facts = from_later_json(msgspec.json.encode(self.problem), check.facts)
+        spec: FaultSpec[Any] = _SPECS[self.code, self.kind]
+        facts = from_later_json(msgspec.json.encode(self.problem), spec.facts)
         if isinstance(facts, FailingCheck | ExpiringHttpsCertificate):
             # Release 0.9 saves a URL's path, so the check would seem to have changed.
             facts = facts._replace(target=without_secrets(facts.target), note=self.note or CheckNote())
         return FaultRecord(
-            check,
+            spec,
             self.subject,
             facts,
             now - self.age_s,
@@ -103,9 +103,9 @@ class OpenFaults:
         try:
             saved = from_later_json(migrations.open_faults(state), _Saved)
             # Skip a fault that only a newer release knows.
-            known = (each for each in saved.machines if (each.code, each.kind) in _CHECKS)
+            known = (each for each in saved.machines if (each.code, each.kind) in _SPECS)
             faults = [(each.node, each.record(now)) for each in known]
-            ignored = [(each.node, each.record(now)) for each in saved.ignored if (each.code, each.kind) in _CHECKS]
+            ignored = [(each.node, each.record(now)) for each in saved.ignored if (each.code, each.kind) in _SPECS]
         except msgspec.MsgspecError as error:
             return str(error)
         for node, fault in faults:
@@ -121,9 +121,9 @@ class OpenFaults:
         reports = self._certificates.reports()
         return {
             *(
-                (node, each.check.code, each.check.facts.__name__, each.subject)
+                (node, each.spec.code, each.spec.facts.__name__, each.subject)
                 for node, each in self._machines.open_faults()
             ),
-            *((node, each.check.code, each.subject) for node, each in self._machines.open_faults(ignored=True)),
+            *((node, each.spec.code, each.subject) for node, each in self._machines.open_faults(ignored=True)),
             *((node, each.role, each.where) for node, certificates, _ in reports for each in certificates),
         }

@@ -51,7 +51,7 @@ from vagus_controller.notify.sender import channel_url, create_service
 from vagus_controller.settings.check_definition import as_stored, clean_name, stays_on_node
 from vagus_protocol.checks import MAX_CHECKS, MAX_CHECKS_PER_NODE, validate
 from vagus_protocol.codec import Rejected
-from vagus_protocol.machine.checks import CHECKS
+from vagus_protocol.machine.specs import SPECS
 from vagus_protocol.metrics import LIMITS
 from vagus_protocol.signing import parse_key
 from vagus_protocol.tailscale import TAILSCALE_NETWORKS
@@ -85,7 +85,7 @@ _SERVICE_NAME = re.compile(r"[\w:@][\w:.@\\-]*\.service", re.ASCII)
 _WORKLOAD_NAME = re.compile(r"container:([\w.@$-]+/)?\w[\w.-]*|user:[\w.@$-]+/[\w:.@\\-]+\.service", re.ASCII)
 # Stored rules may name this fault, which vagus does not look for.
 _RETIRED_RULES = ("broker", "displaced-session:broker")
-_NAMED_SUBJECTS = sorted({check.fixed_subject for check in CHECKS} - {""})
+_NAMED_SUBJECTS = sorted({spec.fixed_subject for spec in SPECS} - {""})
 _HEALTH_SUBJECT = re.compile(
     r"/.*|(check|container|k8s|runtime|zfs):.+|\S*(\*|\.(service|socket|timer|path|swap|automount|target))"
 )
@@ -383,7 +383,7 @@ def _check_threshold(threshold: Threshold, report_error: ErrorSink) -> None:
 def _check_health_rule(rule: HealthRule, report_error: ErrorSink) -> None:
     _check_scope(rule, "a rule", report_error)
     variant, subject = parse_rule(rule.name)
-    subjects = {check.fixed_subject for check in CHECKS if check.code == VARIANTS.get(variant)}
+    subjects = {spec.fixed_subject for spec in SPECS if spec.code == VARIANTS.get(variant)}
     if len(subject) > 256 or not rule.name.isprintable():
         report_error("name", "must have at most 256 characters, and no control characters")
     elif rule.action == "require" and not (_SERVICE_NAME.fullmatch(rule.name) or _WORKLOAD_NAME.fullmatch(rule.name)):

@@ -100,8 +100,8 @@ def _leader_since(engine: Engine, started_at: float, now: float) -> Literal["", 
     changed_at = engine.quorum.leader_changed_at
     if changed_at is not None and changed_at >= started_at - _VERDICT_LAGS_S:
         return "elected"
-    witnessed = started_at - engine.started > _VERDICT_LAGS_S and engine.quorum_verdict.since < started_at
-    return "kept" if witnessed and _election_would_show(engine, started_at, now) else ""
+    was_watched = started_at - engine.started > _VERDICT_LAGS_S and engine.quorum_verdict.since < started_at
+    return "kept" if was_watched and _election_would_show(engine, started_at, now) else ""
 
 
 def _election_would_show(engine: Engine, started_at: float, now: float) -> bool:

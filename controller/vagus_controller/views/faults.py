@@ -227,7 +227,7 @@ def _same_faults(verdicts: Iterable[Verdict]) -> Iterator[list[Verdict]]:
     groups = defaultdict(list)
     for each in verdicts:
         assert isinstance(each.facts, MachineFault)
-        groups[each.facts.check.title, each.facts.subject, each.state, each.severity].append(each)
+        groups[each.facts.spec.title, each.facts.subject, each.state, each.severity].append(each)
     for same in groups.values():
         yield from [same] if len(same) >= _MIN_SHARED else ([each] for each in same)
 

@@ -386,7 +386,7 @@ def machine(verdicts: Sequence[Verdict]) -> FaultText:
     verdict, nodes, facts = verdicts[0], [each.subject for each in verdicts], verdicts[0].facts
     brief = facts.brief
     if len(nodes) > 1 and isinstance(facts, MachineFault):
-        title = shared_title(facts.check.title, verdict.state, nodes, facts.subject)
+        title = shared_title(facts.spec.title, verdict.state, nodes, facts.subject)
         brief = f"{title} ({phrases.join_limited(node_labels(nodes))})"
     cause, advice = (phrases.sentence(each, [verdict.subject]) for each in (brief, facts.remedy))
     return FaultText(cause.removesuffix("."), advice, label=fault_label(verdict.state))

@@ -30,7 +30,7 @@ from vagus_controller.models.views import (
     QuorumView,
     VerdictView,
 )
-from vagus_protocol.machine.checks.hardware import HEAT
+from vagus_protocol.machine.specs.hardware import HEAT
 from vagus_protocol.messages import LinkState
 
 _GONE: Final = (LivenessState.DOWN, LivenessState.OFFLINE)

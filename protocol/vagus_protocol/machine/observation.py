@@ -1,4 +1,4 @@
-"""The input to the checks."""
+"""The input to the table of faults."""
 
 from __future__ import annotations
 
@@ -8,9 +8,9 @@ from typing import NamedTuple
 from msgspec import Struct
 
 from vagus_protocol.machine.check_results import CheckContext
+from vagus_protocol.machine.fleet_findings import FleetFindings
 from vagus_protocol.machine.rules import NodeRules
 from vagus_protocol.machine.trends import Trends
-from vagus_protocol.machine.witnesses import Witnesses
 from vagus_protocol.messages import Disk, RefusedClaim, Report, System, Unread, UnreadyService
 
 
@@ -90,7 +90,7 @@ class Observation(Struct, frozen=True, kw_only=True):
     limits: Mapping[str, float]
     rules: NodeRules
     trends: Trends
-    witnesses: Witnesses
+    fleet: FleetFindings
     refusals: Sequence[ClaimRefusal]
     faults: Mapping[tuple[str, str], object]
 

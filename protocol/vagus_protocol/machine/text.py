@@ -7,7 +7,7 @@ import re
 from vagus_protocol import workloads
 from vagus_protocol.labels import node_label
 from vagus_protocol.machine.check_names import CHECK_PREFIX, named
-from vagus_protocol.machine.checks.kubernetes_services import SERVICE_PREFIX
+from vagus_protocol.machine.specs.kubernetes_services import SERVICE_PREFIX
 from vagus_protocol.phrases import printable
 
 

@@ -14,7 +14,7 @@ from contract.webhook_receiver import WebhookReceiver
 from vagus_controller.api.auth import PAGE_HEADER, SESSION_COOKIE
 from vagus_lab.polling import until
 from vagus_protocol import messages as m
-from vagus_protocol.machine.checks import CHECKS
+from vagus_protocol.machine.specs import SPECS
 from vagus_protocol.metrics import LIMITS
 
 USER: Final = ("ben", "the second password of ben")
@@ -99,7 +99,7 @@ def add_rules(api: ApiRecorder) -> None:
         "old-*.service",
         "/mnt/usb",
         "low-disk-space:/",
-        *sorted({check.fixed_subject for check in CHECKS if check.fixed_subject}),
+        *sorted({spec.fixed_subject for spec in SPECS if spec.fixed_subject}),
     ):
         api.send("PUT", "/health-rules", scope="node", target="c", name=name, action="ignore")
     api.send("PUT", "/health-rules", scope="site", target="Zürich", name="k3s.service", action="require")

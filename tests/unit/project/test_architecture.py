@@ -198,7 +198,7 @@ BANS: list[tuple[str, tuple[str, ...], str, tuple[str, ...]]] = [
     (
         AGENT,
         ("vagus_protocol.machine",),
-        "only the doctor needs the table of checks, and the running agent saves its memory",
+        "only the doctor needs the table of faults, and the running agent saves its memory",
         within(AGENT, "diagnostics.machine.faults diagnostics.machine.snapshot"),
     ),
     # A ping check uses `kernel.ping`, which changes nothing.
@@ -565,7 +565,7 @@ def test_controller_core_contains_no_human_readable_text() -> None:
         for module, tree in trees().items()
         if (is_in(module, "vagus_controller.core") or is_in(module, "vagus_protocol.machine"))
         and not module.endswith((".text", "_text"))
-        and not is_in(module, "vagus_protocol.machine.checks")
+        and not is_in(module, "vagus_protocol.machine.specs")
     }
     known_codes = {
         code for tree in (*core.values(), trees()["vagus_controller.models.records"]) for code in find_codes(tree)

@@ -1,4 +1,4 @@
-"""Runs the table of checks once on the machine's readings, and turns the results into findings.
+"""Runs the table of faults once on the machine's readings, and turns the results into findings.
 
 Blind spots come only from the running agent. The doctor runs as root and outside the agent's sandbox, so it can read
 things that the agent cannot.
@@ -15,15 +15,15 @@ from vagus_agent.diagnostics.checks.remedies import RESTART_AGENT
 from vagus_agent.diagnostics.finding import BLIND_SPOT, FAULT, STOPS_PROGRAMS, UNCHECKED, Finding
 from vagus_agent.diagnostics.machine.snapshot import merge, observe
 from vagus_agent.diagnostics.model import MachineFacts
-from vagus_protocol.machine.check import Check
-from vagus_protocol.machine.checks import BY_CODE, CHECKS
-from vagus_protocol.machine.checks.memory import OUT_OF_MEMORY, OutOfMemory, SlowDisk
-from vagus_protocol.machine.checks.network import FullConntrack
-from vagus_protocol.machine.checks.services import FailedUnit
-from vagus_protocol.machine.checks.tailscale import BROKEN_TAILSCALE
 from vagus_protocol.machine.etcd_disk import SlowEtcdDisk
 from vagus_protocol.machine.eviction import mount_of
 from vagus_protocol.machine.observation import Observation
+from vagus_protocol.machine.spec import FaultSpec
+from vagus_protocol.machine.specs import BY_CODE, SPECS
+from vagus_protocol.machine.specs.memory import OUT_OF_MEMORY, OutOfMemory, SlowDisk
+from vagus_protocol.machine.specs.network import FullConntrack
+from vagus_protocol.machine.specs.services import FailedUnit
+from vagus_protocol.machine.specs.tailscale import BROKEN_TAILSCALE
 from vagus_protocol.machine.text import fill
 from vagus_protocol.phrases import count, printable
 
@@ -44,7 +44,7 @@ _CAUSES: Final = {
 
 
 class _Match(NamedTuple):
-    check: Check[Any]
+    spec: FaultSpec[Any]
     subject: str
     facts: Any
 
@@ -53,11 +53,11 @@ def find(config: Config, facts: MachineFacts) -> Iterator[Finding]:
     """Yield the faults, with causes before their effects, then the blind spots and what could not be checked."""
     seen = observe(config, merge(config.node, facts))
     faults = _matches(seen, blind_spots=False)
-    has_many_units = sum(each.check.code == "failed-service" for each in faults) > _MAX_SEPARATE_UNITS
+    has_many_units = sum(each.spec.code == "failed-service" for each in faults) > _MAX_SEPARATE_UNITS
     for each in faults:
         finding = replace(_finding(FAULT, each, seen), is_cause=_is_cause(each, config, seen))
-        if has_many_units and each.check.code == "failed-service":
-            finding = replace(finding, remedy=each.check.remedy(FailedUnit("UNIT")))
+        if has_many_units and each.spec.code == "failed-service":
+            finding = replace(finding, remedy=each.spec.remedy(FailedUnit("UNIT")))
         yield finding
     yield from _hints(seen, facts)
     yield from _blind_spots(config, facts)
@@ -66,30 +66,30 @@ def find(config: Config, facts: MachineFacts) -> Iterator[Finding]:
 def _matches(seen: Observation, *, blind_spots: bool) -> list[_Match]:
     """Return only the worst stage of each fault, as the controller does. The table lists that stage first."""
     found: dict[tuple[str, str], _Match] = {}
-    for check in CHECKS:
+    for spec in SPECS:
         # The doctor's checks of Tailscale read its routing afresh, and report that fault as a problem.
-        if (check.code == "blind-spot") == blind_spots and check.code != BROKEN_TAILSCALE:
-            for subject, facts in check.find(seen):
+        if (spec.code == "blind-spot") == blind_spots and spec.code != BROKEN_TAILSCALE:
+            for subject, facts in spec.find(seen):
                 if not seen.rules.is_harmless(subject):
-                    found.setdefault((check.family, subject), _Match(check, subject, facts))
+                    found.setdefault((spec.family, subject), _Match(spec, subject, facts))
     return list(found.values())
 
 
 def _finding(label: str, match: _Match, seen: Observation) -> Finding:
-    check, subject, facts = match
-    details = "; ".join(filter(None, (check.detail(facts) if check.detail else "", check.impact)))
-    text = ": ".join(filter(None, (fill(check.title, seen.node, subject), details)))
-    more = check.more_remedy(seen, subject) if check.more_remedy else ""
-    remedy = ". ".join(filter(None, (check.remedy(facts), more)))
+    spec, subject, facts = match
+    details = "; ".join(filter(None, (spec.detail(facts) if spec.detail else "", spec.impact)))
+    text = ": ".join(filter(None, (fill(spec.title, seen.node, subject), details)))
+    more = spec.more_remedy(seen, subject) if spec.more_remedy else ""
+    remedy = ". ".join(filter(None, (spec.remedy(facts), more)))
     evidence = ("This is normal during a large copy or an upgrade.",) * isinstance(facts, SlowDisk)
-    causes = _CAUSES.get(check.code, ())
-    return Finding("note", label, printable(text), printable(remedy), check.code, evidence, explained_by=causes)
+    causes = _CAUSES.get(spec.code, ())
+    return Finding("note", label, printable(text), printable(remedy), spec.code, evidence, explained_by=causes)
 
 
 def _is_cause(match: _Match, config: Config, seen: Observation) -> bool:
     if isinstance(match.facts, FullConntrack):
         return match.facts.used >= _CONNTRACK_DROPS
-    if match.check.code in _DISKS and seen.system is not None:
+    if match.spec.code in _DISKS and seen.system is not None:
         # Other disks, such as one for backups, do not explain why a service stops.
         mounts = [each.mount for each in seen.system.disks + seen.system.damaged_mounts]
         return match.subject in {mount_of(directory, mounts) for directory in (config.state_dir, "/var/lib", "/run")}
@@ -103,8 +103,8 @@ def _hints(seen: Observation, facts: MachineFacts) -> Iterator[Finding]:
         yield Finding("note", "memory", text, BY_CODE[OUT_OF_MEMORY].remedy(OutOfMemory(kills, ())), OUT_OF_MEMORY)
     for device, stall_s in facts.stalling_disks.items():
         text = f"disk {device} keeps stalling for up to {stall_s:.1f} s, which is too slow if it holds etcd's data"
-        check = BY_CODE["slow-etcd-disk"]
-        yield Finding("note", FAULT, text, check.remedy(SlowEtcdDisk(device, stall_s)), check.code)
+        spec = BY_CODE["slow-etcd-disk"]
+        yield Finding("note", FAULT, text, spec.remedy(SlowEtcdDisk(device, stall_s)), spec.code)
     if not facts.is_clock_synchronized:
         # A virtual machine may get its time from its host.
         text = "the clock is not synchronized, and may be wrong"

@@ -1,4 +1,4 @@
-"""Presents the doctor's readings to the table of checks, as the first report of a node without rules or thresholds."""
+"""Presents the doctor's readings to the table of faults, as the first report of a node without rules or thresholds."""
 
 from __future__ import annotations
 
@@ -8,10 +8,10 @@ from vagus_agent.config import Config
 from vagus_agent.diagnostics.model import SAMPLE_S, MachineFacts
 from vagus_protocol import health
 from vagus_protocol.machine.check_results import CheckContext
+from vagus_protocol.machine.fleet_findings import FleetFindings
 from vagus_protocol.machine.observation import Observation, Surroundings
 from vagus_protocol.machine.rules import NodeRules
 from vagus_protocol.machine.trends import Trends
-from vagus_protocol.machine.witnesses import Witnesses
 from vagus_protocol.messages import DamagedMount, Report, System, Units
 
 
@@ -39,9 +39,9 @@ def observe(config: Config, report: Report) -> Observation:
     node, system = report.node, report.system
     own = {"::1", *map(str, config.addresses)}
     hosts = {each.name: node for each in report.services if each.address in own or each.address.startswith("127.")}
-    trends, witnesses = Trends(), Witnesses(is_reporting=lambda name, _: name == node, holders=lambda *_: iter(()))
+    trends, findings = Trends(), FleetFindings(is_reporting=lambda name, _: name == node, holders=lambda *_: iter(()))
     trends.observe(report, 0.0)
-    witnesses.checks.observe(report, CheckContext(hosts=hosts), 0.0, 0.0)
+    findings.checks.observe(report, CheckContext(hosts=hosts), 0.0, 0.0)
     return Observation(
         report=report,
         now=0.0,
@@ -49,7 +49,7 @@ def observe(config: Config, report: Report) -> Observation:
         limits={},
         rules=NodeRules(),
         trends=trends,
-        witnesses=witnesses,
+        fleet=findings,
         refusals=(),
         # The doctor cannot wait to see whether a device keeps hanging, so that fault counts as open already.
         faults={("unresponsive-device", entry.what): entry for entry in (system.unread if system else ())},

@@ -16,7 +16,7 @@ from vagus_controller.core.detect.liveness.facts import LivenessState
 from vagus_controller.core.detect.verdict import Verdict
 from vagus_controller.core.fleet.fleet import Fleet, Pair
 from vagus_controller.models.records import Severity
-from vagus_protocol.machine.checks import hardware, memory, redundancy, space
+from vagus_protocol.machine.specs import hardware, memory, redundancy, space
 
 # Seconds that the home gets to come up, from the controller's start.
 STARTUP_S: Final = 300.0
@@ -26,7 +26,7 @@ MAX_S: Final = 900.0
 # If the controller starts more than this many seconds after its machine has booted, the home has had its time.
 _LATE_START_S: Final = 600.0
 # These faults wait for nothing else to start. Some of them are brief, and would be lost if they were held back.
-_OWN_FAULTS: Final = {check.code for each in (hardware, memory, redundancy, space) for check in each.CHECKS}
+_OWN_FAULTS: Final = {spec.code for each in (hardware, memory, redundancy, space) for spec in each.SPECS}
 
 
 class HomeStartup:

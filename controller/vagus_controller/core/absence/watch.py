@@ -21,7 +21,7 @@ from vagus_controller.core.absence.findings import SET_S, StartClock
 from vagus_controller.core.absence.startup import MAX_S, HomeStartup
 from vagus_controller.core.detect.verdict import Verdict
 from vagus_controller.core.fleet.fleet import Fleet
-from vagus_controller.core.fleet.line import LineWitness
+from vagus_controller.core.fleet.line import LineIndicator
 from vagus_controller.core.fleet.node import KnownNode
 
 # Seconds that the nodes get to report after the controller has first reached its broker.
@@ -114,7 +114,7 @@ class AbsenceWatch:
             self._connected_at = min(self._connected_at, now)
         if self._fleet.line.is_down or self._fleet.line.is_in_doubt:
             self._offline_at = now
-            self._cannot_send |= LineWitness.SERVERS in self._fleet.line.failing
+            self._cannot_send |= LineIndicator.SERVERS in self._fleet.line.failing
         if self._startup is not None:
             self._startup.update(self._offline_at, now)
             self._startup = self._startup if self._startup.is_needed else None

@@ -115,12 +115,12 @@ class Conditions:
 
     def _is_observed(self, kind: str, node: str, now: float) -> bool:
         fleet = self._fleet
-        witnesses = (node, *self._pod_peers.get(node, ())) if kind == "pods" else (node,)
-        if not all(name in fleet.nodes and fleet.is_fresh(fleet.nodes[name], now) for name in witnesses):
+        reporters = (node, *self._pod_peers.get(node, ())) if kind == "pods" else (node,)
+        if not all(name in fleet.nodes and fleet.is_fresh(fleet.nodes[name], now) for name in reporters):
             return False
         if kind == "pods":
             # The detector ignores the pods of a Node that is not Ready.
-            return all(self._cluster.nodes[name].ready for name in witnesses if name in self._cluster.nodes)
+            return all(self._cluster.nodes[name].ready for name in reporters if name in self._cluster.nodes)
         return self._cluster.current or kind not in ("kubelet", "cluster")
 
     def _of_pairs(self, unfit: Mapping[Pair, str], now: float) -> Iterator[Verdict]:

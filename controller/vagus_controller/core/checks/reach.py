@@ -45,8 +45,8 @@ def are_neighbours(fleet: Fleet, node: str, other: str) -> bool:
     home = fleet.homes.of(node)
     if fleet.nodes[node].on_lan.get(other):
         return True
-    witnesses = (name for name, state in fleet.nodes.items() if name == other or state.on_lan.get(other))
-    return bool(home) and any(fleet.homes.of(name) == home for name in witnesses)
+    on_its_lan = (name for name, state in fleet.nodes.items() if name == other or state.on_lan.get(other))
+    return bool(home) and any(fleet.homes.of(name) == home for name in on_its_lan)
 
 
 def has_route(fleet: Fleet, node: str, address: str) -> bool:

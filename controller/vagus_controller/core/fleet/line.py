@@ -3,9 +3,9 @@
 Ask `fleet.line.is_down`, or `Surroundings.is_line_down` in a check of a machine. Another home without its line cannot
 report, so every node that reports while the line is down is behind that line.
 
-Three witnesses depend on the line: the servers of the owner's channels, DNS, and Tailscale's coordination server. Each
-can also fail by itself, as when ntfy's VPS dies or a Pi-hole stops. So the line is down only if two witnesses fail, and
-nothing shows that it works. A witness that still works shows that only once it has had time to notice a failure.
+Three indicators depend on the line: the servers of the owner's channels, DNS, and Tailscale's coordination server. Each
+can also fail by itself, as when ntfy's VPS dies or a Pi-hole stops. So the line is down only if two indicators fail,
+and nothing shows that it works. An indicator that still works shows that only once it has had time to notice a failure.
 """
 
 from __future__ import annotations
@@ -21,18 +21,18 @@ if TYPE_CHECKING:
     from vagus_controller.core.fleet.fleet import Fleet
 
 
-class LineWitness(Enum):
+class LineIndicator(Enum):
     SERVERS = auto()
     DNS = auto()
     TAILSCALE = auto()
 
 
-# Seconds for which a witness can seem to work without the line. Resolvers cache a name for about five minutes, and
+# Seconds for which an indicator can seem to work without the line. Resolvers cache a name for about five minutes, and
 # tailscaled misses its server after two.
-_LAG_S: Final = {LineWitness.DNS: 330.0, LineWitness.TAILSCALE: 180.0}
-# The first witness notices a dead line within this many seconds.
+_LAG_S: Final = {LineIndicator.DNS: 330.0, LineIndicator.TAILSCALE: 180.0}
+# The first indicator notices a dead line within this many seconds.
 _NOTICED_WITHIN_S: Final = 150.0
-# Seconds that another home gets to report after a witness has failed, unless its reports are overdue before then.
+# Seconds that another home gets to report after an indicator has failed, unless its reports are overdue before then.
 _REPORTS_S: Final = 30.0
 # Seconds between tests while a symptom lasts and the line seems to work. A result expires after two such periods.
 _RETEST_S: Final = 60.0
@@ -65,14 +65,14 @@ class LineTest(NamedTuple):
 class OwnLine:
     """The state of the line as of the last `update`.
 
-    `failing` holds the witnesses that fail, and since when. `is_in_doubt` is true for the few minutes in which a
-    witness fails and the others cannot tell yet.
+    `failing` holds the indicators that fail, and since when. `is_in_doubt` is true for the few minutes in which an
+    indicator fails and the others cannot tell yet.
     """
 
     def __init__(self, fleet: Fleet) -> None:
         self.is_down = self.is_in_doubt = self.wants_test = False
-        self.failing: dict[LineWitness, float] = {}
-        # When the first witness noticed the latest outage.
+        self.failing: dict[LineIndicator, float] = {}
+        # When the first indicator noticed the latest outage.
         self.noticed_at = math.inf
         self._fleet = fleet
         self._test = LineTest(is_online=True, at=-math.inf)
@@ -98,7 +98,7 @@ class OwnLine:
 
     def has_worked_since(self, since: float, now: float) -> bool:
         """Return whether Tailscale still has its coordination server, long after it would have missed it."""
-        if now - since < _LAG_S[LineWitness.TAILSCALE] + _REPORTS_S or self._fleet.offline_at > since:
+        if now - since < _LAG_S[LineIndicator.TAILSCALE] + _REPORTS_S or self._fleet.offline_at > since:
             return False
         return bool(_majority([_has_coordination(report) for report in self._fresh_reports(now)]))
 
@@ -127,18 +127,18 @@ class OwnLine:
     def update(self, now: float) -> None:
         test = self._test if now - self._test.at < 2 * _RETEST_S else None
         has_symptoms = bool(self._with_symptoms) or (test is not None and not test.is_online)
-        works = self._ask_witnesses(test, now) if has_symptoms else {}
+        works = self._read_indicators(test, now) if has_symptoms else {}
         self.failing = {each: self.failing.get(each, now) for each, result in works.items() if result is False}
         is_possible = bool(self.failing) and not self._is_disproved(works, test, now)
         self.is_down = is_possible and _are_enough(works, test)
-        is_recent = now - min(self.failing.values(), default=now) < _LAG_S[LineWitness.TAILSCALE]
-        self.is_in_doubt = is_possible and is_recent and not self.is_down and not works[LineWitness.SERVERS]
+        is_recent = now - min(self.failing.values(), default=now) < _LAG_S[LineIndicator.TAILSCALE]
+        self.is_in_doubt = is_possible and is_recent and not self.is_down and not works[LineIndicator.SERVERS]
         if self.is_down:
             if now - self._fleet.offline_at > _RECOVERY_S:
                 recent = (at for at in self.failing.values() if now - at <= max(_LAG_S.values()))
                 self.noticed_at = min(recent, default=now)
             self._fleet.offline_at = now
-        self._servers_need_line = LineWitness.SERVERS in self.failing if self.is_down else self._servers_need_line
+        self._servers_need_line = LineIndicator.SERVERS in self.failing if self.is_down else self._servers_need_line
         self._servers_need_line &= bool(self.failing)
         if has_symptoms and now - self._suspected_at >= _RETEST_S:
             self.suspect(now)
@@ -149,24 +149,24 @@ class OwnLine:
         fleet = self._fleet
         return [state.report for state in fleet.nodes.values() if state.report and fleet.is_fresh(state, now)]
 
-    def _ask_witnesses(self, test: LineTest | None, now: float) -> dict[LineWitness, bool | None]:
-        """Return whether each witness works, or None if it is unknown."""
+    def _read_indicators(self, test: LineTest | None, now: float) -> dict[LineIndicator, bool | None]:
+        """Return whether each indicator works, or None if it is unknown."""
         reports = self._fresh_reports(now)
         self._with_symptoms.intersection_update(report.node for report in reports)
         has_failed_lookup = test is not None and test.resolves is False
         dns = _majority([report.dns for report in reports])
         return {
-            LineWitness.SERVERS: None if test is None else test.is_online,
-            LineWitness.DNS: False if has_failed_lookup else test.resolves if dns is None and test else dns,
-            LineWitness.TAILSCALE: _majority([_has_coordination(report) for report in reports]),
+            LineIndicator.SERVERS: None if test is None else test.is_online,
+            LineIndicator.DNS: False if has_failed_lookup else test.resolves if dns is None and test else dns,
+            LineIndicator.TAILSCALE: _majority([_has_coordination(report) for report in reports]),
         }
 
-    def _is_disproved(self, works: dict[LineWitness, bool | None], test: LineTest | None, now: float) -> bool:
+    def _is_disproved(self, works: dict[LineIndicator, bool | None], test: LineTest | None, now: float) -> bool:
         # A single server that answers may be in this home, behind a public name.
         if test is not None and test.is_online and (test.servers > 1 or self._servers_need_line):
             return True
         failing_s = now - min(self.failing.values())
-        if any(works[witness] and failing_s >= lag_s for witness, lag_s in _LAG_S.items()):
+        if any(works[indicator] and failing_s >= lag_s for indicator, lag_s in _LAG_S.items()):
             return True
         fleet, latest = self._fleet, max(self.failing.values())
         if now - latest < _REPORTS_S:
@@ -174,9 +174,9 @@ class OwnLine:
         return fleet.homes.hears_outside(max(latest, now - _RETEST_S))
 
 
-def _are_enough(works: dict[LineWitness, bool | None], test: LineTest | None) -> bool:
-    """Two servers count as two witnesses. One is enough if nothing is known about DNS."""
-    if test is not None and not test.is_online and (test.servers > 1 or works[LineWitness.DNS] is None):
+def _are_enough(works: dict[LineIndicator, bool | None], test: LineTest | None) -> bool:
+    """Two servers count as two indicators. One is enough if nothing is known about DNS."""
+    if test is not None and not test.is_online and (test.servers > 1 or works[LineIndicator.DNS] is None):
         return True
     return sum(result is False for result in works.values()) > 1
 

@@ -28,7 +28,7 @@ from vagus_controller.core.incidents import dependencies, lost_contact, machine_
 from vagus_controller.core.incidents.scopes import Because, IncidentCause, Trouble, own_cause
 from vagus_controller.core.incidents.situation import Blame, FaultSituation
 from vagus_protocol.machine.check_results import FAILING_CHECK
-from vagus_protocol.machine.checks.kubernetes_services import UNREADY_SERVICE
+from vagus_protocol.machine.specs.kubernetes_services import UNREADY_SERVICE
 
 # Seconds before a new incident is announced. A higher value groups more consequences; a lower one alerts sooner.
 SETTLE_S: Final = 5.0

@@ -29,7 +29,7 @@ from vagus_controller.core.detect.verdict import LoadFacts, QuorumFacts, awaitin
 from vagus_controller.core.incidents import machine_causes
 from vagus_controller.core.incidents.scopes import SIMULTANEOUS_S, Because, IncidentCause, Trouble
 from vagus_controller.core.incidents.situation import FaultSituation
-from vagus_protocol.machine.checks.tailscale import BROKEN_TAILSCALE
+from vagus_protocol.machine.specs.tailscale import BROKEN_TAILSCALE
 
 # A cause may be noticed this many seconds after its consequence. When a node dies, its links may fail first.
 _NOTICED_LATER_S: Final = 60.0

@@ -11,7 +11,7 @@ from vagus_controller.core.detect.thresholds import Limits
 from vagus_controller.core.detect.verdict import AcceptedLoad, LinkFacts, Verdict
 from vagus_controller.core.incidents.report import Ending
 from vagus_controller.core.incidents.scopes import Trouble
-from vagus_protocol.machine.checks.memory import OUT_OF_MEMORY
+from vagus_protocol.machine.specs.memory import OUT_OF_MEMORY
 
 # The states of a last verdict that are no recovery. etcd's state is "none" once no agent watches a member.
 _FAULT_ENDINGS: Final = {

@@ -34,8 +34,8 @@ from vagus_controller.models.records import (
 )
 from vagus_controller.models.records import worst as most_severe
 from vagus_protocol.machine.check_results import FAILING_CHECK
-from vagus_protocol.machine.checks import BY_CODE
 from vagus_protocol.machine.oom import TAILSCALE
+from vagus_protocol.machine.specs import BY_CODE
 
 # The maximum number of entries in a timeline. When a timeline grows too long, the first `_FIRST_STEPS` entries and the
 # newest entries are kept.
@@ -838,7 +838,7 @@ def _blocks_upgrade(trouble: Trouble) -> bool:
         return not trouble.facts.is_lasting
     if trouble.key[0] != "machine" or trouble.state not in BY_CODE:
         return not any(kind.is_usable and trouble.state == kind for kind in FileFaultKind)
-    return (trouble.fault.check if trouble.fault is not None else BY_CODE[trouble.state]).blocks_upgrade
+    return (trouble.fault.spec if trouble.fault is not None else BY_CODE[trouble.state]).blocks_upgrade
 
 
 def _reported_grade(trouble: Trouble) -> str:

@@ -78,8 +78,8 @@ from vagus_controller.models.records import (
     RestartView,
     Severity,
 )
-from vagus_protocol.machine.checks import THRESHOLDS
-from vagus_protocol.machine.checks.memory import OUT_OF_MEMORY
+from vagus_protocol.machine.specs import THRESHOLDS
+from vagus_protocol.machine.specs.memory import OUT_OF_MEMORY
 from vagus_protocol.tolerance import from_later_json
 
 # A new incident stays hidden until its nodes have reported again, because their reports may reveal the real cause. This

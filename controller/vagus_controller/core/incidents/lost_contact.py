@@ -14,7 +14,7 @@ from vagus_controller.core.detect.verdict import LinkFacts
 from vagus_controller.core.fleet.contact_loss import ContactLoss
 from vagus_controller.core.incidents.scopes import IncidentCause, Trouble, own_cause
 from vagus_controller.core.incidents.situation import FaultSituation
-from vagus_protocol.machine.checks.kubernetes_services import UNREADY_SERVICE
+from vagus_protocol.machine.specs.kubernetes_services import UNREADY_SERVICE
 
 CONTROLLER: Final[IncidentCause] = own_cause(("controller", ""))
 # Seconds that Tailscale gets to find its peers again, unless a trouble's own time is longer.
@@ -38,7 +38,7 @@ def explains(situation: FaultSituation, trouble: Trouble, recovery_s: float) -> 
     if loss.ended_at is not None and not situation.is_before(loss.ended_at + max(recovery_s, _TUNNELS_S)):
         return False
     if is_known:
-        # A node behind the controller's dead line seems to be dead until a second witness has missed the line.
+        # A node behind the controller's dead line seems to be dead until a second indicator has missed the line.
         return loss.is_own and trouble.key[0] == "liveness" and _needs_network(trouble, loss)
     return blame.is_announced and _needs_network(trouble, loss)
 

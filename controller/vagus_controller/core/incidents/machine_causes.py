@@ -8,11 +8,11 @@ from vagus_controller.core.detect.link.status import UNUSABLE
 from vagus_controller.core.detect.machine.fault import explains
 from vagus_controller.core.detect.verdict import LoadFacts, awaiting_restart, stuck_tailscaled
 from vagus_controller.core.incidents.scopes import Trouble
-from vagus_protocol.machine.check import ETCD_MEMBER, LASTING, NOT_READY, THRASHING_LOAD
-from vagus_protocol.machine.checks.hardware import HEAT
-from vagus_protocol.machine.checks.memory import OUT_OF_MEMORY
-from vagus_protocol.machine.checks.network import DnsFailure
-from vagus_protocol.machine.checks.tailscale import BROKEN_TAILSCALE, is_failed_tailscaled
+from vagus_protocol.machine.spec import ETCD_MEMBER, LASTING, NOT_READY, THRASHING_LOAD
+from vagus_protocol.machine.specs.hardware import HEAT
+from vagus_protocol.machine.specs.memory import OUT_OF_MEMORY
+from vagus_protocol.machine.specs.network import DnsFailure
+from vagus_protocol.machine.specs.tailscale import BROKEN_TAILSCALE, is_failed_tailscaled
 from vagus_protocol.messages import UnreadyService
 
 
@@ -22,7 +22,7 @@ def can_cause(cause: Trouble, effect: Trouble) -> bool:
         return False
     code, subject = (effect.state, effect.fault.subject) if effect.fault is not None else (NOT_READY, "")
     facts = effect.fault.facts if effect.fault is not None else None
-    return explains(cause.fault.check, cause.fault.subject, code, subject, facts, effect.started_at - cause.started_at)
+    return explains(cause.fault.spec, cause.fault.subject, code, subject, facts, effect.started_at - cause.started_at)
 
 
 def may_follow_tailscaled(trouble: Trouble) -> bool:
@@ -57,7 +57,7 @@ def awaits_repair(effect: Trouble, troubles: Iterable[Trouble]) -> bool:
 
 
 def can_stop_etcd(trouble: Trouble) -> bool:
-    if trouble.fault is None or (is_related := trouble.fault.check.explains.get(ETCD_MEMBER)) is None:
+    if trouble.fault is None or (is_related := trouble.fault.spec.explains.get(ETCD_MEMBER)) is None:
         return False
     return is_related(trouble.fault.subject, "")
 
@@ -66,7 +66,7 @@ def can_cause_load(cause: Trouble, load: Trouble) -> bool:
     if cause.fault is None or not (isinstance(load.facts, LoadFacts) and load.facts.kinds[:1] == ("memory",)):
         return False
     later_s = load.started_at - cause.started_at
-    return explains(cause.fault.check, cause.fault.subject, THRASHING_LOAD, "", None, later_s)
+    return explains(cause.fault.spec, cause.fault.subject, THRASHING_LOAD, "", None, later_s)
 
 
 def is_out_of_memory(trouble: Trouble) -> bool:

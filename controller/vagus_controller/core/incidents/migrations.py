@@ -15,7 +15,7 @@ from vagus_controller.core.incidents.occurrences import Occurrence, Occurrences
 from vagus_controller.core.incidents.saved import SavedTrouble, escape, unescape
 from vagus_controller.core.incidents.spikes import RECURS_S, spike_key
 from vagus_controller.models.records import Severity, rank
-from vagus_protocol.machine.checks import BY_CODE
+from vagus_protocol.machine.specs import BY_CODE
 from vagus_protocol.schemas import prepared
 
 # A loss that a release before 0.8 had seen within this many seconds of saving was still known to its channel.

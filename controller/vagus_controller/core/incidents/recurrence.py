@@ -210,7 +210,7 @@ def _is_back_soon(incident: Incident) -> bool:
     if not 0 < series.longest_gap_s <= _SOON_S:
         return False
     faults = (each.fault for each in incident.troubles.values() if incident.is_cause(each))
-    timings = (fault.check.timing for fault in faults if fault is not None)
+    timings = (fault.spec.timing for fault in faults if fault is not None)
     is_intermittent = any(timing.comes_and_goes and timing.hold_s < BLIP_S for timing in timings)
     # Two dips within minutes may be one disturbance.
     are_dips = is_intermittent and series.latest[0].lasted_s < _BRIEF_S and series.longest_gap_s >= MIN_QUIET_S

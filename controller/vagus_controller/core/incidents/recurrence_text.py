@@ -66,7 +66,7 @@ def known_remedy(trouble: Trouble) -> str:
     elif log := _read_log(fault):
         return f"On {node_label(fault.node)}, {log}."
     else:
-        remedy, is_lasting = fault_text.advice(fault), fault.check.timing.comes_and_goes
+        remedy, is_lasting = fault_text.advice(fault), fault.spec.timing.comes_and_goes
     return remedy if is_lasting or not remedy else f"While it lasts: {sentence(remedy, trouble.nodes)}"
 
 
@@ -74,7 +74,7 @@ def _read_log(fault: MachineFault) -> str:
     if workload := getattr(fault.facts, "workload", None):
         return log_remedy(workload) if workload.runtime else ""
     return f"run `sudo journalctl -eu {quote(fault.subject)} --no-pager` to see why" * (
-        fault.check.code == "failed-service"
+        fault.spec.code == "failed-service"
     )
 
 

@@ -9,7 +9,7 @@ from vagus_controller.core.fleet.fleet import Fleet
 from vagus_controller.core.incidents.incident import Incident
 from vagus_controller.core.incidents.report import RestartNote
 from vagus_controller.models.records import RestartView, Severity
-from vagus_protocol.machine.checks.tailscale import BROKEN_TAILSCALE
+from vagus_protocol.machine.specs.tailscale import BROKEN_TAILSCALE
 from vagus_protocol.messages import RestartState
 
 

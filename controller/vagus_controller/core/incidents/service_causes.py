@@ -20,8 +20,8 @@ from vagus_controller.core.detect.link.status import UNUSABLE
 from vagus_controller.core.incidents.scopes import Because, Trouble
 from vagus_controller.core.incidents.situation import FaultSituation
 from vagus_protocol.machine.check_results import NO_ANSWER, TOGETHER_S, FailingCheck
-from vagus_protocol.machine.checks.network import DnsFailure
-from vagus_protocol.machine.checks.service_checks import ExpiringHttpsCertificate, UnwatchedChecks
+from vagus_protocol.machine.specs.network import DnsFailure
+from vagus_protocol.machine.specs.service_checks import ExpiringHttpsCertificate, UnwatchedChecks
 from vagus_protocol.messages import CheckFailure
 
 # Seconds that a check gets to pass after its cause has ended: two minutes for the service to start, and the time until

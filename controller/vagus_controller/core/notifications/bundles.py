@@ -12,7 +12,7 @@ from typing import Final, Protocol, TypeVar
 
 from vagus_controller.core.incidents.report import IncidentReport
 from vagus_controller.models.records import Severity
-from vagus_protocol.machine.checks import GROUPED_CODES
+from vagus_protocol.machine.specs import GROUPED_CODES
 
 _MANY: Final = 4
 

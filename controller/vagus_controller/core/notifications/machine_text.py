@@ -81,7 +81,7 @@ def _faults(view: IncidentReport) -> list[MachineFault]:
 
 
 def _how_to_ignore(view: IncidentReport, trouble: TroubleView) -> str:
-    same = (fault for fault in _faults(view) if (fault.check.code, fault.subject) == (trouble.state, trouble.name))
+    same = (fault for fault in _faults(view) if (fault.spec.code, fault.subject) == (trouble.state, trouble.name))
     return next(map(fault_text.how_to_ignore, same), "")
 
 

@@ -55,4 +55,4 @@ class Reminders:
 
 def _has_reminders(view: IncidentReport) -> bool:
     facts = (fault.facts for fault in view.faults.values())
-    return any(not isinstance(each, MachineFault) or each.check.has_reminders for each in facts)
+    return any(not isinstance(each, MachineFault) or each.spec.has_reminders for each in facts)

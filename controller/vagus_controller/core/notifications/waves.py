@@ -33,7 +33,7 @@ from vagus_controller.core.detect.verdict import LoadFacts
 from vagus_controller.core.incidents.report import IncidentFault, IncidentReport, NotificationKind
 from vagus_controller.core.incidents.scopes import Trouble
 from vagus_controller.models.records import Severity
-from vagus_protocol.machine.checks.hardware import HEAT
+from vagus_protocol.machine.specs.hardware import HEAT
 
 # This many nodes with one fault suggest that more will follow. A critical fault of fewer nodes never waits.
 _MANY: Final = 3
@@ -154,7 +154,7 @@ def member_of(view: IncidentReport) -> WaveMember | None:
     if cause.kind == "link" and cause.scope == "node":
         return WaveMember(SharedFault("link", first.grade, cause.path, view.severity), (cause.target,))
     if cause.kind == "machine" and len(faults) == 1:
-        title = first.facts.check.title if isinstance(first.facts, MachineFault) else ""
+        title = first.facts.spec.title if isinstance(first.facts, MachineFault) else ""
         fault = SharedFault("machine", first.state, parse_fault(first.subject)[2], view.severity, title)
         return WaveMember(fault, (cause.target,))
     return None

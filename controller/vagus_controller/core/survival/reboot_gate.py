@@ -88,7 +88,7 @@ class RebootGate:
         ends = {name for pair, connection in fleet.pairs.items() if len(connection.links) > 1 for name in pair}
         return [name for name in sorted(ends - down) if not fleet.nodes[name].reports and states[name].presence]
 
-    def _witnesses(self, fleet: Evidence) -> Iterator[str]:
+    def _must_confirm(self, fleet: Evidence) -> Iterator[str]:
         yield from (member.name for member in fleet.members)
         if fleet.nodes[self._node].relays:
             yield from (name for name, each in fleet.nodes.items() if each.relays)
@@ -96,7 +96,7 @@ class RebootGate:
             yield self._node
 
     def _unconfirmed(self, fleet: Evidence) -> list[str]:
-        trusted = (name for name in sorted(fleet.nodes.keys() & self._witnesses(fleet)) if fleet.nodes[name].reports)
+        trusted = (name for name in sorted(fleet.nodes.keys() & self._must_confirm(fleet)) if fleet.nodes[name].reports)
         return [name for name in trusted if not self._is_new(self._engine.fleet.nodes[name])]
 
     def _is_new(self, state: NodeState) -> bool:

@@ -15,8 +15,8 @@ from vagus_agent.diagnostics.finding import BLIND_SPOT, FAULT, STOPS_PROGRAMS, U
 from vagus_agent.diagnostics.machine import causes, faults
 from vagus_agent.diagnostics.model import MachineFacts, MachineState
 from vagus_protocol import messages
-from vagus_protocol.machine.check import Check
-from vagus_protocol.machine.checks import CHECKS
+from vagus_protocol.machine.spec import FaultSpec
+from vagus_protocol.machine.specs import SPECS
 from vagus_protocol.messages import Disk, Report, System, Throttling, Units, Unread
 
 CONFIG = Config(
@@ -192,7 +192,7 @@ def test_many_failed_units_fit_on_one_screen() -> None:
 
 
 def test_new_row_appears_in_the_doctor_without_another_edit(monkeypatch: pytest.MonkeyPatch) -> None:
-    row = Check(
+    row = FaultSpec(
         code="stopped-fan",
         find=lambda seen: [("fan", ())] if seen.system and seen.system.sensors.get("fan_speed") == 0 else [],
         facts=tuple,
@@ -200,8 +200,8 @@ def test_new_row_appears_in_the_doctor_without_another_edit(monkeypatch: pytest.
         recovery="the fan on {node} turns again",
         remedy=lambda _: "check its cable",
     )
-    assert faults.CHECKS is CHECKS
-    monkeypatch.setattr(faults, "CHECKS", (*CHECKS, row))
+    assert faults.SPECS is SPECS
+    monkeypatch.setattr(faults, "SPECS", (*SPECS, row))
     assert codes(own(sensors={"fan_speed": 900})) == []
     assert codes(own(sensors={"fan_speed": 0})) == ["stopped-fan"]
     assert "Fault: the fan has stopped on tokyo.\n  To do: check its cable." in output(own(sensors={"fan_speed": 0}))

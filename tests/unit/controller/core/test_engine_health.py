@@ -24,7 +24,7 @@ from vagus_controller.upgrade import health_gate
 from vagus_lab.offline import messages as build
 from vagus_lab.offline.notifications import notification_kinds as kinds
 from vagus_protocol import topics
-from vagus_protocol.machine.checks import BY_CODE
+from vagus_protocol.machine.specs import BY_CODE
 from vagus_protocol.messages import (
     ActiveServices,
     Certificate,

@@ -241,7 +241,7 @@ class ContactDetector:
 
 def _without_line(fleet: Fleet, now: float) -> ControllerContact:
     home = max(map(fleet.homes.of, _reporting(fleet, now)), default="")
-    return ControllerContact(Contact.NO_LINE, home=home, witnesses=tuple(fleet.line.failing))
+    return ControllerContact(Contact.NO_LINE, home=home, indicators=tuple(fleet.line.failing))
 
 
 def _follow_loss(fleet: Fleet, contact: ControllerContact, now: float) -> ControllerContact:

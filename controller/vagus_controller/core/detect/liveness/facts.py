@@ -6,7 +6,7 @@ from enum import Enum, StrEnum, auto
 from typing import Literal, NamedTuple
 
 from vagus_controller.core.detect.certificates.facts import ExpiringCertificate
-from vagus_controller.core.fleet.line import LineWitness
+from vagus_controller.core.fleet.line import LineIndicator
 from vagus_protocol.messages import LinkState
 
 
@@ -52,8 +52,8 @@ class ControllerContact(NamedTuple):
     is_online: bool = False
     are_reached: bool = False
     expired: ExpiringCertificate | None = None
-    # Without the line: the witnesses that show it, and whether the silent nodes are on the controller's own LAN.
-    witnesses: tuple[LineWitness, ...] = ()
+    # Without the line: the indicators that show it, and whether the silent nodes are on the controller's own LAN.
+    indicators: tuple[LineIndicator, ...] = ()
     has_lost_lan: bool = False
     # The only node that still reports then, which is the controller's own machine.
     host: str = ""

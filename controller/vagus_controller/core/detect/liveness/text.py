@@ -17,7 +17,7 @@ from vagus_controller.core.detect.liveness.facts import (
     Rebooted,
 )
 from vagus_controller.core.detect.verdict import ControllerFacts, Facts
-from vagus_controller.core.fleet.line import LineWitness
+from vagus_controller.core.fleet.line import LineIndicator
 from vagus_controller.core.fleet.text import duplicates
 from vagus_controller.models.labels import node_label, node_labels, site_label
 from vagus_controller.models.phrases import join_and, join_limited, limit_lines, path_label
@@ -26,10 +26,10 @@ from vagus_protocol.durations import seconds
 OWN_LINE: Final = "no other home reports, so vagus cannot rule out a fault of the controller's own internet connection"
 _LOST_LINE: Final = "the controller lost its internet connection"
 _LOST_CONTACT: Final = "the controller lost contact with the fleet"
-_WITNESSES: Final = {
-    LineWitness.SERVERS: "the servers of the notification channels do not answer",
-    LineWitness.DNS: "DNS lookups fail",
-    LineWitness.TAILSCALE: "Tailscale cannot reach its coordination server",
+_LINE_INDICATORS: Final = {
+    LineIndicator.SERVERS: "the servers of the notification channels do not answer",
+    LineIndicator.DNS: "DNS lookups fail",
+    LineIndicator.TAILSCALE: "Tailscale cannot reach its coordination server",
 }
 
 
@@ -178,7 +178,7 @@ def observer_brief(observer: ControllerContact) -> str:
         case Contact.RECONNECTING:
             return f"waiting for {silent}"
         case Contact.NO_LINE:
-            return join_and([_WITNESSES[each] for each in observer.witnesses])
+            return join_and([_LINE_INDICATORS[each] for each in observer.indicators])
         case Contact.MASS_SILENCE:
             return f"{silent} stopped reporting at once: {_likely_cause(observer)}"
     return f"the last error was: {observer.session}" if observer.contact is Contact.DISCONNECTED else ""

@@ -1,1 +1,1 @@
-"""Detects the faults of each node's machine. `checks/` has the table of everything that is checked."""
+"""Detects the faults of each node's machine. `vagus_protocol/machine/specs` has the table of faults."""

@@ -1,4 +1,4 @@
-"""Runs the table of checks on each node's reports, and gives every fault a verdict of its own."""
+"""Runs the table of faults on each node's reports, and gives every fault a verdict of its own."""
 
 from __future__ import annotations
 
@@ -28,21 +28,21 @@ from vagus_controller.core.detect.verdict import Verdict
 from vagus_controller.core.fleet.node import NodeState
 from vagus_controller.models.records import Severity, rank
 from vagus_protocol.json_text import from_json
-from vagus_protocol.machine.check import Check
 from vagus_protocol.machine.check_names import CHECK_PREFIX
 from vagus_protocol.machine.check_results import EXPIRING_CERTIFICATE, FAILING_CHECK, FailingCheck
-from vagus_protocol.machine.checks import BY_CODE, CHECKS, hardware, network
-from vagus_protocol.machine.checks.tailscale import BROKEN_TAILSCALE
+from vagus_protocol.machine.fleet_findings import FleetFindings
 from vagus_protocol.machine.observation import ClaimRefusal, Observation, RepairNote, Surroundings
 from vagus_protocol.machine.oom import SERVICE
 from vagus_protocol.machine.rules import NodeRules
+from vagus_protocol.machine.spec import FaultSpec
+from vagus_protocol.machine.specs import BY_CODE, SPECS, hardware, network
+from vagus_protocol.machine.specs.tailscale import BROKEN_TAILSCALE
 from vagus_protocol.machine.trends import SavedTrends, Trends
-from vagus_protocol.machine.witnesses import Witnesses
 from vagus_protocol.messages import ActiveServices, Report, System, Workload
 
 _NOTHING_KNOWN: Final = Surroundings()
 _OF_SERVICES: Final = (BY_CODE[FAILING_CHECK], BY_CODE[EXPIRING_CERTIFICATE])
-_POSITION: Final = {check: index for index, check in enumerate(CHECKS)}
+_POSITION: Final = {spec: index for index, spec in enumerate(SPECS)}
 
 
 class _Machine:
@@ -53,7 +53,7 @@ class _Machine:
         self.verdicts: dict[str, Verdict] = {}
         # Whether an earlier controller process had reports from the node.
         self.was_known = False
-        # What the checks saw in the latest report.
+        # What the table of faults saw in the latest report.
         self.seen: Observation | None = None
 
     @property
@@ -71,7 +71,7 @@ class MachineDetector:
         self._thresholds = thresholds
         self._site_of = site_of
         self._machines: defaultdict[str, _Machine] = defaultdict(_Machine)
-        self._witnesses = Witnesses(self._is_reporting, self._holders)
+        self._findings = FleetFindings(self._is_reporting, self._holders)
         self._refusals: Mapping[str, Sequence[ClaimRefusal]] = {}
         self._updates: list[Verdict] = []
         # The number of nodes that have joined the fleet since this process started.
@@ -103,7 +103,7 @@ class MachineDetector:
     def is_hidden(self, node: str, code: str, subject: str) -> bool:
         """Return whether the node's latest report could not have shown that fault, as with an unreadable sensor."""
         seen = self._machines[node].seen if node in self._machines else None
-        return seen is not None and all(check.is_hidden(seen, subject) for check in CHECKS if check.code == code)
+        return seen is not None and all(spec.is_hidden(seen, subject) for spec in SPECS if spec.code == code)
 
     def count_ignored(self, node: str) -> int:
         return len(self._ignored(node))
@@ -142,12 +142,12 @@ class MachineDetector:
             machine.tracker.joined_at = now
             self.joined += 1
         machine.trends.observe(report, now)
-        self._witnesses.observe(report)
-        self._witnesses.checks.observe(report, around.checks, machine.trends.watched_s, now, around.wall_offset)
+        self._findings.observe(report)
+        self._findings.checks.observe(report, around.checks, machine.trends.watched_s, now, around.wall_offset)
         for service in report.services:
             if service.peer in self._machines:
                 self._machines[service.peer].trends.oom.track(SERVICE + service.name, now, running=service.ok)
-        self._run(CHECKS, report, around, machine.trends.step_s, now)
+        self._run(SPECS, report, around, machine.trends.step_s, now)
         self._follow_checks_of_silent_nodes(node, around, machine.trends.step_s, now)
 
     def set_refusals(self, refusals: Mapping[str, Sequence[ClaimRefusal]], now: float) -> None:
@@ -160,7 +160,7 @@ class MachineDetector:
     def on_presence(self, state: NodeState | None, now: float) -> None:
         """Forget a node's running measurements when its agent shuts down. Its faults stay until the next report."""
         if state is not None and state.stopped_cleanly and state.name in self._machines:
-            self._witnesses.on_agent_stopped(state.name)
+            self._findings.on_agent_stopped(state.name)
             self._machines[state.name].trends.oom.on_agent_stopped()
 
     def reword(self) -> None:
@@ -168,9 +168,9 @@ class MachineDetector:
         for node, machine in self._machines.items():
             for name, old in machine.verdicts.items():
                 if isinstance(fault := old.facts, MachineFault):
-                    remedy = text.remedy(fault.check, node, fault.facts, fault.repair, fault.more_remedy)
+                    remedy = text.remedy(fault.spec, node, fault.facts, fault.repair, fault.more_remedy)
                     fault = replace(
-                        fault, brief=text.title(fault.check, node, fault.subject, fault.facts), remedy=remedy
+                        fault, brief=text.title(fault.spec, node, fault.subject, fault.facts), remedy=remedy
                     )
                     if (reason := text.describe(fault)) != old.reason:
                         machine.verdicts[name] = replace(old, reason=reason, facts=fault)
@@ -195,7 +195,7 @@ class MachineDetector:
                     self._run(_OF_SERVICES, Report.empty(node), around, step_s, now)
 
     def _run(
-        self, checks: Sequence[Check[Any]], report: Report, around: Surroundings, step_s: float, now: float
+        self, specs: Sequence[FaultSpec[Any]], report: Report, around: Surroundings, step_s: float, now: float
     ) -> None:
         node = report.node
         machine = self._machines[node]
@@ -208,13 +208,13 @@ class MachineDetector:
             limits=self._thresholds.for_node(node),
             rules=self.rules(node),
             trends=machine.trends,
-            witnesses=self._witnesses,
+            fleet=self._findings,
             refusals=self._refusals.get(node, ()),
             faults=machine.tracker.faults,
         )
-        if checks is CHECKS:
+        if specs is SPECS:
             machine.seen = seen
-        dropped = machine.tracker.update(seen, checks, step_s)
+        dropped = machine.tracker.update(seen, specs, step_s)
         after = _leading_stages(machine.tracker.records.values())
         previous = machine.verdicts
         repair = machine.seen.around.repair if machine.seen is not None else None
@@ -249,11 +249,11 @@ class MachineDetector:
             yield from ((node, record) for record in records if record.is_fault and record.facts is not None)
 
     def restore_fault(self, node: str, fault: FaultRecord) -> None:
-        self._machines[node].tracker.records[fault.check.code, fault.subject] = fault
+        self._machines[node].tracker.records[fault.spec.code, fault.subject] = fault
         self._machines[node].was_known = True
 
     def restore_ignored(self, node: str, fault: FaultRecord) -> None:
-        self._machines[node].tracker.ignored[fault.check.code, fault.subject] = fault
+        self._machines[node].tracker.ignored[fault.spec.code, fault.subject] = fault
 
     def adopt(self, restored: Iterable[Verdict]) -> None:
         """Watch the faults of restored incidents, so that they end even if the faults themselves were not saved."""
@@ -262,64 +262,64 @@ class MachineDetector:
             if verdict.kind != "machine" or is_removed:
                 continue
             node, _, subject = parse_fault(verdict.key[1])
-            rows = (check for check in CHECKS if check.code == verdict.state)
-            check = min(rows, key=lambda row: row.severity is not verdict.severity, default=None)
-            if check is None or fault_id(check, subject) != verdict.fault:
-                # Only a newer release can check this fault.
+            rows = (spec for spec in SPECS if spec.code == verdict.state)
+            spec = min(rows, key=lambda row: row.severity is not verdict.severity, default=None)
+            if spec is None or fault_id(spec, subject) != verdict.fault:
+                # Only a newer release knows this fault.
                 self._updates.append(replace(verdict, state=IGNORED, severity=Severity.OK))
             elif verdict.fault not in _leading_stages(self._machines[node].tracker.records.values()):
-                self.restore_fault(node, FaultRecord(check, subject, None, verdict.since, is_fault=True))
+                self.restore_fault(node, FaultRecord(spec, subject, None, verdict.since, is_fault=True))
 
     def retain(self, nodes: Collection[str]) -> None:
         """Forget every node that is not in `nodes`. The saved state may include nodes that have left the fleet."""
         for node in self._machines.keys() - set(nodes):
             del self._machines[node]
         facts = (record.facts for _, record in (*self.open_faults(), *self.open_faults(ignored=True)))
-        self._witnesses.checks.removed = {each.source for each in facts if isinstance(each, FailingCheck)} - {*nodes}
+        self._findings.checks.removed = {each.source for each in facts if isinstance(each, FailingCheck)} - {*nodes}
 
 
 def _leading_stages(records: Iterable[FaultRecord]) -> dict[str, FaultRecord]:
     """Return the worst stage of each fault by the fault's ID, the most serious first, and then the newest."""
     shown = (record for record in records if record.severity is not Severity.OK)
     stages: dict[str, FaultRecord] = {}
-    for record in sorted(shown, key=lambda each: (-rank(each.severity), _POSITION[each.check], -each.began_at)):
-        stages.setdefault(fault_id(record.check, record.subject), record)
+    for record in sorted(shown, key=lambda each: (-rank(each.severity), _POSITION[each.spec], -each.began_at)):
+        stages.setdefault(fault_id(record.spec, record.subject), record)
     return stages
 
 
 def _verdict(node: str, record: FaultRecord, previous: Verdict | None, repair: RepairNote | None = None) -> Verdict:
     """Return the verdict on a fault, or `previous` itself if nothing has changed."""
-    check, subject = record.check, record.subject
+    spec, subject = record.spec, record.subject
     # A consequence, such as failing DNS, mentions only a planned restart. Its cause explains why there is none.
-    is_cause = check.code == BROKEN_TAILSCALE
-    if repair is not None and not (check.ends_with_repair and (is_cause or repair.is_planned)):
+    is_cause = spec.code == BROKEN_TAILSCALE
+    if repair is not None and not (spec.ends_with_repair and (is_cause or repair.is_planned)):
         repair = None
     if previous is not None and isinstance(old := previous.facts, MachineFault):
-        is_same = (old.check, old.facts, old.is_hidden, old.repair) == (check, record.facts, record.is_hidden, repair)
+        is_same = (old.spec, old.facts, old.is_hidden, old.repair) == (spec, record.facts, record.is_hidden, repair)
         is_same = is_same and old.more_remedy == record.more_remedy
         if is_same and (previous.severity, old.risen_from) == (record.severity, record.risen_from):
             return previous
     fault = MachineFault(
         node=node,
-        check=check,
+        spec=spec,
         subject=subject,
         facts=record.facts,
         at_joining=record.at_joining,
         is_hidden=record.is_hidden,
         risen_from=record.risen_from,
-        brief=text.title(check, node, subject, record.facts),
-        remedy=text.remedy(check, node, record.facts, repair, record.more_remedy),
+        brief=text.title(spec, node, subject, record.facts),
+        remedy=text.remedy(spec, node, record.facts, repair, record.more_remedy),
         more_remedy=record.more_remedy,
         repair=repair,
         awaiting_restart=(node,) if is_cause and repair and repair.is_planned else (),
         unrepaired=(node,) if is_cause and repair and repair.is_held_back else (),
     )
-    name = fault_id(check, subject)
-    return Verdict("machine", node, check.code, record.severity, text.describe(fault), (), record.began_at, fault, name)
+    name = fault_id(spec, subject)
+    return Verdict("machine", node, spec.code, record.severity, text.describe(fault), (), record.began_at, fault, name)
 
 
 def _ending(node: str, record: FaultRecord, state: str, now: float) -> Verdict:
     describe = text.recovery if state in (WELL, RECOVERED) else text.title_of
-    reason = describe(record.check.code, node, record.subject)
-    name = fault_id(record.check, record.subject)
+    reason = describe(record.spec.code, node, record.subject)
+    name = fault_id(record.spec, record.subject)
     return Verdict("machine", node, state, Severity.OK, reason, (), now - record.absent_s, fault=name)

@@ -6,12 +6,12 @@ from typing import Any, Final
 
 from vagus_controller.core.detect.machine.variants import variant_of
 from vagus_controller.core.detect.verdict import RepairableFacts
-from vagus_protocol.machine.check import LASTING, Check
 from vagus_protocol.machine.check_names import named
 from vagus_protocol.machine.check_results import FailingCheck
-from vagus_protocol.machine.checks.mounts import SERVICE_FAULTS
-from vagus_protocol.machine.checks.service_checks import ExpiringHttpsCertificate, UnwatchedChecks
 from vagus_protocol.machine.observation import RepairNote
+from vagus_protocol.machine.spec import LASTING, FaultSpec
+from vagus_protocol.machine.specs.mounts import SERVICE_FAULTS
+from vagus_protocol.machine.specs.service_checks import ExpiringHttpsCertificate, UnwatchedChecks
 from vagus_protocol.metrics import SENSORS
 
 # The states of the verdict that ends a fault. It is "well" if the machine has no other fault, and "recovered" if it
@@ -45,13 +45,13 @@ CODE_ONLY: Final = {
 class MachineFault(RepairableFacts, frozen=True, gc=False, kw_only=True):
     """One fault of one machine, as the facts of its verdict.
 
-    `facts` has the type that `check` names. It is None if only the fault's incident survived a restart of the
+    `facts` has the type that `spec` names. It is None if only the fault's incident survived a restart of the
     controller. `at_joining` is true if the node already had the fault when it joined the fleet. `is_hidden` is true
     while the fault cannot be checked.
     """
 
     node: str
-    check: Check[Any]
+    spec: FaultSpec[Any]
     subject: str
     facts: object
     at_joining: bool = False
@@ -74,11 +74,11 @@ class MachineFault(RepairableFacts, frozen=True, gc=False, kw_only=True):
 
     @property
     def variant(self) -> str:
-        return variant_of(self.check.code, self.facts, has_risen=self.risen_from is not None)
+        return variant_of(self.spec.code, self.facts, has_risen=self.risen_from is not None)
 
 
-def fault_id(check: Check[Any], subject: str) -> str:
-    return f"{check.family}:{subject}"
+def fault_id(spec: FaultSpec[Any], subject: str) -> str:
+    return f"{spec.family}:{subject}"
 
 
 def parse_fault(name: str) -> tuple[str, str, str]:
@@ -88,7 +88,7 @@ def parse_fault(name: str) -> tuple[str, str, str]:
     return node, code, subject
 
 
-def explains(cause: Check[Any], cause_subject: str, code: str, subject: str, facts: object, later_s: float) -> bool:
+def explains(cause: FaultSpec[Any], cause_subject: str, code: str, subject: str, facts: object, later_s: float) -> bool:
     """Return whether a fault can have caused the fault (`code`, `subject`), which began `later_s` seconds after it.
 
     The agent reads some things only now and then, so an effect can be seen shortly before its cause. `facts` are

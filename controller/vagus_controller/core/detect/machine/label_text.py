@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from vagus_protocol.machine.checks import BY_CODE, CHECKS
+from vagus_protocol.machine.specs import BY_CODE, SPECS
 from vagus_protocol.metrics import SENSORS
 
 _ABBREVIATIONS: Final = {
@@ -35,7 +35,7 @@ FAULT_LABELS: Final = {
 # The subjects that are a fixed word, as they read inside a sentence.
 # Every other subject is the name of a unit, a mount or a device.
 SUBJECT_LABELS: Final = {
-    **{check.fixed_subject: f"the {_words(check.fixed_subject)}" for check in CHECKS if check.fixed_subject},
+    **{spec.fixed_subject: f"the {_words(spec.fixed_subject)}" for spec in SPECS if spec.fixed_subject},
     "address": "the refused address",
     "agent-state": "the agent's state file",
     "agent-version": "the agent's version",

@@ -12,21 +12,21 @@ from vagus_controller.core.detect.machine.variants import MILDER_STAGES, parse_r
 from vagus_controller.models.labels import node_label
 from vagus_controller.models.phrases import join_limited, printable, sentence
 from vagus_protocol import workloads
-from vagus_protocol.machine.check import Check
 from vagus_protocol.machine.check_names import CHECK_PREFIX, named
-from vagus_protocol.machine.checks import BY_CODE
-from vagus_protocol.machine.checks.kubernetes_services import SERVICE_PREFIX
-from vagus_protocol.machine.checks.service_checks import ALL_CHECKS
-from vagus_protocol.machine.checks.unwatched_cluster import UNWATCHED_PROGRAMS
 from vagus_protocol.machine.observation import RepairNote
+from vagus_protocol.machine.spec import FaultSpec
+from vagus_protocol.machine.specs import BY_CODE
+from vagus_protocol.machine.specs.kubernetes_services import SERVICE_PREFIX
+from vagus_protocol.machine.specs.service_checks import ALL_CHECKS
+from vagus_protocol.machine.specs.unwatched_cluster import UNWATCHED_PROGRAMS
 from vagus_protocol.machine.text import fill
 
 _HIDDEN: Final = "vagus cannot check this at the moment"
 
 
-def title(check: Check[Any], node: str, subject: str, facts: object = None) -> str:
-    exact = check.exact_title(facts) if check.exact_title is not None and facts is not None else ""
-    return printable(exact) or fill(check.title, node, subject)
+def title(spec: FaultSpec[Any], node: str, subject: str, facts: object = None) -> str:
+    exact = spec.exact_title(facts) if spec.exact_title is not None and facts is not None else ""
+    return printable(exact) or fill(spec.title, node, subject)
 
 
 def title_of(code: str, node: str, subject: str) -> str:
@@ -39,7 +39,7 @@ def title_of(code: str, node: str, subject: str) -> str:
 
 
 def shared_title(template: str, code: str, nodes: Sequence[str], subject: str) -> str:
-    """Return the title of a fault that all of `nodes` have. `template` is the check's title, or "" if it is unknown."""
+    """Return the title of a fault that all of `nodes` have. `template` is the spec's title, or "" if it is unknown."""
     template = template or title_of(code, "{node}", "{subject}")
     if len(nodes) == 1:
         return fill(template, nodes[0], subject)
@@ -82,14 +82,14 @@ def eased(fault_title: str) -> str:
     return f'"{fault_title}" has eased to the level that is ignored'
 
 
-def remedy(check: Check[Any], node: str, facts: object, repair: RepairNote | None = None, more: str = "") -> str:
+def remedy(spec: FaultSpec[Any], node: str, facts: object, repair: RepairNote | None = None, more: str = "") -> str:
     if repair is not None and repair.is_planned:
         return repair.text
     if facts is None:
         return ""
     return printable(
-        f"on {node_label(node)}, " * check.is_remedy_local
-        + check.remedy(facts)
+        f"on {node_label(node)}, " * spec.is_remedy_local
+        + spec.remedy(facts)
         + (f". {more}" if more else "")
         + (f". {repair.text}" if repair else "")
     )
@@ -97,11 +97,11 @@ def remedy(check: Check[Any], node: str, facts: object, repair: RepairNote | Non
 
 def detail(fault: MachineFault) -> str:
     """Return whole sentences with the fault's measurements and its effect, or "" if the title says it all."""
-    check = fault.check
-    measured = check.detail(fault.facts) if check.detail is not None and fault.facts is not None else ""
+    spec = fault.spec
+    measured = spec.detail(fault.facts) if spec.detail is not None and fault.facts is not None else ""
     if fault.risen_from is not None:
         measured += f", up from {fault.risen_from} when this fault was ignored"
-    clauses = (_HIDDEN, check.impact) if fault.is_hidden else (measured, check.impact)
+    clauses = (_HIDDEN, spec.impact) if fault.is_hidden else (measured, spec.impact)
     names = (fault.node, node_label(getattr(fault.facts, "source", "")))
     return printable(" ".join(sentence(clause, names) for clause in clauses if clause))
 
@@ -113,7 +113,7 @@ def advice(fault: MachineFault) -> str:
 def how_to_ignore(fault: MachineFault, *, everywhere: bool = False) -> str:
     """Return the command that ignores just this fault, or "" if a notification should not suggest that."""
     rule = rule_name(fault.variant, fault.subject)
-    if not (rule and fault.check.can_be_harmless):
+    if not (rule and fault.spec.can_be_harmless):
         return ""
     command = f"sudo vagusctl health ignore {quote(rule)}"
     return printable(f"`{command}` ignores it on all nodes." if everywhere else f"`{command} --node {fault.node}`")

@@ -11,14 +11,14 @@ from collections.abc import Callable
 from typing import Any, Final
 
 from vagus_protocol.machine.check_names import named
-from vagus_protocol.machine.checks import BY_CODE
-from vagus_protocol.machine.checks.blind_spots import OmittedUnits
-from vagus_protocol.machine.checks.memory import Thrashing
-from vagus_protocol.machine.checks.mounts import BtrfsErrors, CrashedMount, DiskErrors
-from vagus_protocol.machine.checks.redundancy import InactiveRaid
-from vagus_protocol.machine.checks.services import RestartingUnit, StoppedUnit
-from vagus_protocol.machine.checks.space import FullDisk, LowInodes, LowSpace
-from vagus_protocol.machine.checks.workloads import (
+from vagus_protocol.machine.specs import BY_CODE
+from vagus_protocol.machine.specs.blind_spots import OmittedUnits
+from vagus_protocol.machine.specs.memory import Thrashing
+from vagus_protocol.machine.specs.mounts import BtrfsErrors, CrashedMount, DiskErrors
+from vagus_protocol.machine.specs.redundancy import InactiveRaid
+from vagus_protocol.machine.specs.services import RestartingUnit, StoppedUnit
+from vagus_protocol.machine.specs.space import FullDisk, LowInodes, LowSpace
+from vagus_protocol.machine.specs.workloads import (
     RestartingWorkload,
     StoppedWorkload,
     UnhealthyContainer,

@@ -1,4 +1,4 @@
-"""One example for each row of the table of checks, and a way to have several of them on node a at once."""
+"""One example for each row of the table of faults, and a way to have several of them on node a at once."""
 
 from __future__ import annotations
 

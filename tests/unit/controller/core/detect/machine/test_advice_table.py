@@ -3,15 +3,15 @@
 from __future__ import annotations
 
 from advice_table import FIRST_ROUND, NOT_CAUSED, OWN_KERNEL, RUNTIME_FAULTS, SECOND_ROUND, WORKLOADS, row_name
-from vagus_protocol.machine.checks import CHECKS
+from vagus_protocol.machine.specs import SPECS
 
 FAULTS = (*FIRST_ROUND, *SECOND_ROUND, *OWN_KERNEL, *WORKLOADS, *RUNTIME_FAULTS)
 
 
 def test_every_entry_names_a_check_and_is_either_pasted_or_excluded_with_a_reason() -> None:
-    """test_checks.py requires an entry for each check whose advice has a command."""
+    """test_specs.py requires an entry for each row whose advice has a command."""
     pasted = {fault.row for fault in FAULTS}
-    assert {*pasted, *NOT_CAUSED} <= set(map(row_name, CHECKS))
+    assert {*pasted, *NOT_CAUSED} <= set(map(row_name, SPECS))
     assert pasted.isdisjoint(NOT_CAUSED)
     assert all(NOT_CAUSED.values())
 

@@ -1,4 +1,4 @@
-"""Tests the labels that are derived from the table of checks."""
+"""Tests the labels that are derived from the table of faults."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The checks of Kubernetes, the CPU and the clock."""
+"""The faults of Kubernetes, the CPU and the clock."""
 
 from __future__ import annotations
 
@@ -7,10 +7,10 @@ from shlex import quote
 from typing import Any, Final, NamedTuple
 
 from vagus_protocol.durations import seconds
-from vagus_protocol.machine.check import AT_ONCE, Check, Timing
-from vagus_protocol.machine.checks.network import follows_line, nodes_without, other_nodes, remaining_hold
 from vagus_protocol.machine.eviction import disks_of, find_kubelet
 from vagus_protocol.machine.observation import Observation
+from vagus_protocol.machine.spec import AT_ONCE, FaultSpec, Timing
+from vagus_protocol.machine.specs.network import follows_line, nodes_without, other_nodes, remaining_hold
 from vagus_protocol.phrases import join_and
 
 # A clock's error in seconds at which the fault begins and ends.
@@ -80,13 +80,13 @@ def _stolen_cpu(seen: Observation) -> Iterator[tuple[str, StolenCpu]]:
 def _wrong_clock(seen: Observation) -> Iterator[tuple[str, WrongClock]]:
     if (clock := seen.report.clock) is None or follows_line(seen, "wrong-clock", "clock"):
         return
-    error_s = seen.witnesses.clock.error_s(seen.node, clock, seen.around.wall_offset, seen.now)
+    error_s = seen.fleet.clock.error_s(seen.node, clock, seen.around.wall_offset, seen.now)
     if error_s is not None and abs(error_s) >= _CLOCK_ERROR_S[seen.is_open("wrong-clock", "clock")]:
         yield "clock", WrongClock(round(error_s))
 
 
-CHECKS: Final[tuple[Check[Any], ...]] = (
-    Check(
+SPECS: Final[tuple[FaultSpec[Any], ...]] = (
+    FaultSpec(
         code="kubernetes-api-failure",
         find=_no_api_server,
         facts=ApiServerDown,
@@ -102,7 +102,7 @@ CHECKS: Final[tuple[Check[Any], ...]] = (
         is_remedy_local=False,
         blocks_upgrade=True,
     ),
-    Check(
+    FaultSpec(
         code="kubernetes-pressure",
         find=_disk_pressure,
         facts=DiskPressure,
@@ -117,7 +117,7 @@ CHECKS: Final[tuple[Check[Any], ...]] = (
         impact="pods may be evicted",
         remedy=lambda node: f"run `sudo du -xh -d2 {quote(node.mount)} | sort -h | tail` to see what takes the space",
     ),
-    Check(
+    FaultSpec(
         code="kubernetes-pressure",
         find=lambda seen: [("kubernetes", NodePressure(seen.around.pressures))] if seen.around.pressures else [],
         facts=NodePressure,
@@ -131,7 +131,7 @@ CHECKS: Final[tuple[Check[Any], ...]] = (
         remedy=lambda _: "run `sudo kubectl describe nodes` on a server to see what has run low",
         is_remedy_local=False,
     ),
-    Check(
+    FaultSpec(
         code="busy-cpu",
         find=_busy_cpu,
         facts=BusyCpu,
@@ -149,7 +149,7 @@ CHECKS: Final[tuple[Check[Any], ...]] = (
         remedy=lambda _: "run `top`, and stop a process that is stuck",
         can_be_harmless=True,
     ),
-    Check(
+    FaultSpec(
         code="stolen-cpu",
         find=_stolen_cpu,
         facts=StolenCpu,
@@ -166,7 +166,7 @@ CHECKS: Final[tuple[Check[Any], ...]] = (
         is_remedy_local=False,
         can_be_harmless=True,
     ),
-    Check(
+    FaultSpec(
         code="wrong-clock",
         find=_wrong_clock,
         facts=WrongClock,

@@ -1,4 +1,4 @@
-"""The checks of a node's own networking. Links have their own detector."""
+"""The faults of a node's own networking. Links have their own detector."""
 
 from __future__ import annotations
 
@@ -11,9 +11,9 @@ from vagus_protocol import claims_text
 from vagus_protocol.codec import MAX_FAILOVER_NODES
 from vagus_protocol.durations import seconds
 from vagus_protocol.labels import node_label, node_labels
-from vagus_protocol.machine.check import LASTING, WARM_UP_S, WHILE_REPORTED, Check, Timing, always, never
-from vagus_protocol.machine.checks.tailscale import current_gaps
 from vagus_protocol.machine.observation import Observation
+from vagus_protocol.machine.spec import LASTING, WARM_UP_S, WHILE_REPORTED, FaultSpec, Timing, always, never
+from vagus_protocol.machine.specs.tailscale import current_gaps
 from vagus_protocol.messages import LinkState, RefusedClaim
 from vagus_protocol.phrases import join_limited
 from vagus_protocol.tailscale_gaps import justify_restart
@@ -73,7 +73,7 @@ def nodes_without(seen: Observation, code: str, server: str, *, is_lost: bool) -
         # This node lists the fault as ignored, and leaves it to the other nodes to report their own loss.
         nodes_without(seen, code, server, is_lost=False)
         return (seen.node,)
-    return seen.witnesses.sharing(
+    return seen.fleet.sharing(
         server, seen.node, seen.now, seen.trends.step_s, is_lost=is_lost, is_open=seen.is_open(code, server)
     )
 
@@ -83,7 +83,7 @@ def remaining_hold(server: str, hold_s: float) -> Callable[[Observation], float]
 
     Some time always remains, because the nodes do not notice at the same moment that the server is back.
     """
-    return lambda seen: max(hold_s - seen.witnesses.waited_s(server, seen.node), LASTING.hold_s)
+    return lambda seen: max(hold_s - seen.fleet.waited_s(server, seen.node), LASTING.hold_s)
 
 
 def follows_line(seen: Observation, code: str, subject: str) -> bool:
@@ -147,12 +147,12 @@ def _may_lack_coordination(seen: Observation, _subject: str) -> bool:
 
 
 def _stalls(seen: Observation) -> Iterator[tuple[str, Stalled]]:
-    if stalls := seen.witnesses.stalls_caused_by(seen.node):
+    if stalls := seen.fleet.stalls_caused_by(seen.node):
         longest_s = max(each.longest_s for each in stalls.values())
         yield "stalls", Stalled(tuple(sorted(stalls)), longest_s, seen.system.wifi if seen.system else "")
 
 
-REFUSED_ADDRESS: Final = Check(
+REFUSED_ADDRESS: Final = FaultSpec(
     code="refused-address",
     find=_refused,
     facts=FalseClaim,
@@ -171,9 +171,9 @@ REFUSED_ADDRESS: Final = Check(
     blocks_upgrade=True,
 )
 
-CHECKS: Final[tuple[Check[Any], ...]] = (
+SPECS: Final[tuple[FaultSpec[Any], ...]] = (
     REFUSED_ADDRESS,
-    Check(
+    FaultSpec(
         code="left-out",
         find=_left_out,
         facts=LeftOut,
@@ -193,7 +193,7 @@ CHECKS: Final[tuple[Check[Any], ...]] = (
         is_remedy_local=False,
         has_reminders=False,
     ),
-    Check(
+    FaultSpec(
         code="full-conntrack-table",
         find=_conntrack,
         facts=FullConntrack,
@@ -206,7 +206,7 @@ CHECKS: Final[tuple[Check[Any], ...]] = (
         remedy=lambda _: _CONNTRACK_REMEDY,
         explains=dict.fromkeys(("failing-check", "kubernetes-api-failure", "dns-failure"), always),
     ),
-    Check(
+    FaultSpec(
         code="dns-failure",
         find=_no_dns,
         facts=DnsFailure,
@@ -224,7 +224,7 @@ CHECKS: Final[tuple[Check[Any], ...]] = (
         ends_with_repair=True,
         explains=dict.fromkeys(("failing-check", "kubernetes-api-failure", "no-coordination-server"), always),
     ),
-    Check(
+    FaultSpec(
         code="no-coordination-server",
         find=_no_coordination,
         facts=NoCoordination,
@@ -238,7 +238,7 @@ CHECKS: Final[tuple[Check[Any], ...]] = (
         impact="Tailscale learns of no changes",
         remedy=lambda _: "run `tailscale status` and `tailscale netcheck`",
     ),
-    Check(
+    FaultSpec(
         code="network-stalls",
         find=_stalls,
         facts=Stalled,

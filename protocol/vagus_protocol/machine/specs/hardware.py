@@ -1,4 +1,4 @@
-"""The checks of power, heat and other sensors."""
+"""The faults of power, heat and other sensors."""
 
 from __future__ import annotations
 
@@ -6,8 +6,8 @@ from collections.abc import Iterator, Mapping
 from typing import Any, Final, NamedTuple
 
 from vagus_protocol.health import DEFAULT_LIMIT_C
-from vagus_protocol.machine.check import Check, Timing
 from vagus_protocol.machine.observation import Observation
+from vagus_protocol.machine.spec import FaultSpec, Timing
 from vagus_protocol.messages import System, Throttling
 from vagus_protocol.metrics import SENSORS, Sensor
 
@@ -62,7 +62,7 @@ def _too_hot(seen: Observation) -> Iterator[tuple[str, HighReading]]:
             yield "temperature", HighReading(system.temperature_c, threshold)
 
 
-def _sensor_check(sensor: Sensor) -> Check[HighReading]:
+def _sensor_spec(sensor: Sensor) -> FaultSpec[HighReading]:
     def reading(seen: Observation) -> float | None:
         return seen.system.sensors.get(sensor.name) if seen.system is not None else None
 
@@ -71,7 +71,7 @@ def _sensor_check(sensor: Sensor) -> Check[HighReading]:
         if value is not None and threshold is not None and value >= threshold:
             yield sensor.name, HighReading(value, threshold)
 
-    return Check(
+    return FaultSpec(
         code=sensor.state,
         find=find,
         facts=HighReading,
@@ -86,8 +86,8 @@ def _sensor_check(sensor: Sensor) -> Check[HighReading]:
     )
 
 
-CHECKS: Final[tuple[Check[Any], ...]] = (
-    Check(
+SPECS: Final[tuple[FaultSpec[Any], ...]] = (
+    FaultSpec(
         code="undervoltage",
         find=lambda seen: [("power", Undervoltage())] if _flags(seen).undervoltage else [],
         facts=Undervoltage,
@@ -100,7 +100,7 @@ CHECKS: Final[tuple[Check[Any], ...]] = (
         impact="the machine may crash, and damage its SD card",
         remedy=lambda _: "replace the power supply or its cable",
     ),
-    Check(
+    FaultSpec(
         code="thermal-throttling",
         find=_throttled,
         facts=Throttled,
@@ -113,7 +113,7 @@ CHECKS: Final[tuple[Check[Any], ...]] = (
         detail=lambda heat: f"it is throttled at {heat.celsius:.0f} °C" if heat.celsius else "",
         remedy=lambda _: "improve the cooling",
     ),
-    Check(
+    FaultSpec(
         code="high-temperature",
         find=_too_hot,
         facts=HighReading,
@@ -127,5 +127,5 @@ CHECKS: Final[tuple[Check[Any], ...]] = (
         detail=lambda high: f"it is {high.value:.0f} °C (threshold {high.threshold:.0f} °C)",
         remedy=lambda _: "improve the cooling",
     ),
-    *map(_sensor_check, SENSORS),
+    *map(_sensor_spec, SENSORS),
 )

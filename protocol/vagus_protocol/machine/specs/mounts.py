@@ -1,4 +1,4 @@
-"""The checks of file systems and the devices under them."""
+"""The faults of file systems and the devices under them."""
 
 from __future__ import annotations
 
@@ -10,20 +10,20 @@ from typing import Any, Final, NamedTuple
 
 from vagus_protocol.durations import duration
 from vagus_protocol.health import BROKEN, CRASHED, DISK_STALLS_WITHIN_S, NOT_MOUNTED, mount_point
-from vagus_protocol.machine.check import (
+from vagus_protocol.machine.disk_stalls import STALLED_S, StallingDisk
+from vagus_protocol.machine.observation import Observation
+from vagus_protocol.machine.spec import (
     ETCD_MEMBER,
     NOT_READY,
     WHILE_REPORTED,
-    Check,
+    FaultSpec,
     Timing,
     always,
     never,
     same_subject,
 )
-from vagus_protocol.machine.checks import blind_spots
-from vagus_protocol.machine.checks.services import runs_kubernetes
-from vagus_protocol.machine.disk_stalls import STALLED_S, StallingDisk
-from vagus_protocol.machine.observation import Observation
+from vagus_protocol.machine.specs import blind_spots
+from vagus_protocol.machine.specs.services import runs_kubernetes
 from vagus_protocol.messages import DamagedMount, Disk, Unread, UnreadCause, Unwritten, WornDisk
 from vagus_protocol.phrases import count
 
@@ -179,8 +179,8 @@ def _write_error(file: Unwritten) -> tuple[str, str]:
     return _WRITE_ERRORS.get(file.cause, (f"of {file.cause}", "see `sudo journalctl -eu vagus-agent --no-pager`"))
 
 
-CHECKS: Final[tuple[Check[Any], ...]] = (
-    Check(
+SPECS: Final[tuple[FaultSpec[Any], ...]] = (
+    FaultSpec(
         code="read-only-disk",
         find=lambda seen: ((mount, ReadOnlyDisk(mount)) for mount in _read_only(seen, of_pods=False)),
         facts=ReadOnlyDisk,
@@ -196,7 +196,7 @@ CHECKS: Final[tuple[Check[Any], ...]] = (
         explains={**REFUSED_WRITES, "disk-errors": same_subject},
         takes_data_away=True,
     ),
-    Check(
+    FaultSpec(
         code="read-only-disk",
         find=lambda seen: ((mount, ReadOnlyVolume(mount)) for mount in _read_only(seen, of_pods=True)),
         facts=ReadOnlyVolume,
@@ -207,7 +207,7 @@ CHECKS: Final[tuple[Check[Any], ...]] = (
         remedy=lambda _: "run `sudo dmesg` to see why. Then delete the pod, so that its volume is mounted again",
         explains={"disk-errors": same_subject},
     ),
-    Check(
+    FaultSpec(
         code="missing-mount",
         find=_missing,
         facts=MissingMount,
@@ -220,7 +220,7 @@ CHECKS: Final[tuple[Check[Any], ...]] = (
         explains=_STOPPED_SERVICES,
         takes_data_away=True,
     ),
-    Check(
+    FaultSpec(
         code="disk-errors",
         find=_errors,
         facts=DiskErrors,
@@ -238,7 +238,7 @@ CHECKS: Final[tuple[Check[Any], ...]] = (
             else "run `sudo dmesg`, and check a USB disk's cable and power. Back up the data, and repair it with fsck"
         ),
     ),
-    Check(
+    FaultSpec(
         code="disk-errors",
         find=_btrfs_errors,
         facts=BtrfsErrors,
@@ -254,7 +254,7 @@ CHECKS: Final[tuple[Check[Any], ...]] = (
             f"`sudo btrfs scrub start -B {quote(disk.mount)} && sudo btrfs device stats -z {quote(disk.mount)}`"
         ),
     ),
-    Check(
+    FaultSpec(
         code="disk-errors",
         find=lambda seen: ((entry.what, CrashedMount(entry.what)) for entry in seen.unread if entry.cause == CRASHED),
         facts=CrashedMount,
@@ -268,7 +268,7 @@ CHECKS: Final[tuple[Check[Any], ...]] = (
         explains=_STOPPED_SERVICES,
         takes_data_away=True,
     ),
-    Check(
+    FaultSpec(
         code="worn-disk",
         find=lambda seen: ((disk.device, disk) for disk in (seen.system.worn_disks if seen.system else ())),
         facts=WornDisk,
@@ -285,7 +285,7 @@ CHECKS: Final[tuple[Check[Any], ...]] = (
         impact="it may soon turn read-only or lose data",
         remedy=lambda _: "back up the data, and move the system to other storage",
     ),
-    Check(
+    FaultSpec(
         code="stalling-disk",
         find=lambda seen: ((f"/dev/{name}", disk) for name, disk in seen.trends.disk_stalls.findings.items()),
         facts=StallingDisk,
@@ -308,7 +308,7 @@ CHECKS: Final[tuple[Check[Any], ...]] = (
         can_be_harmless=True,
         explains=dict.fromkeys(("io-stall", "slow-etcd-disk"), always),
     ),
-    Check(
+    FaultSpec(
         code="unresponsive-device",
         find=_hanging,
         facts=Unread,
@@ -318,7 +318,7 @@ CHECKS: Final[tuple[Check[Any], ...]] = (
         impact="programs that use it hang",
         remedy=_advise_hanging,
     ),
-    Check(
+    FaultSpec(
         code="unwritable-disk",
         find=lambda seen: [("agent-state", seen.report.unwritten)] if seen.report.unwritten is not None else [],
         facts=Unwritten,

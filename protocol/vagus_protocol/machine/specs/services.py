@@ -1,4 +1,4 @@
-"""The checks of systemd units."""
+"""The faults of systemd units."""
 
 from __future__ import annotations
 
@@ -7,19 +7,19 @@ from collections.abc import Iterator
 from shlex import quote
 from typing import Any, Final, NamedTuple
 
-from vagus_protocol.machine.check import (
+from vagus_protocol.machine.check_names import CHECK_PREFIX
+from vagus_protocol.machine.observation import Observation
+from vagus_protocol.machine.spec import (
     AT_ONCE,
     ETCD_MEMBER,
     NOT_READY,
     WARM_UP_S,
-    Check,
+    FaultSpec,
     Timing,
     never,
 )
-from vagus_protocol.machine.check_names import CHECK_PREFIX
-from vagus_protocol.machine.checks import workloads
-from vagus_protocol.machine.checks.blind_spots import may_be_omitted
-from vagus_protocol.machine.observation import Observation
+from vagus_protocol.machine.specs import workloads
+from vagus_protocol.machine.specs.blind_spots import may_be_omitted
 from vagus_protocol.messages import Units
 from vagus_protocol.units import is_watched
 from vagus_protocol.workloads import SNAP_DOCKER_UNIT, is_workload, needs_docker
@@ -157,8 +157,8 @@ _FAILED_SERVICE: Final[dict[str, Any]] = {
     "stops_a_server": True,
 }
 
-CHECKS: Final[tuple[Check[Any], ...]] = (
-    Check(
+SPECS: Final[tuple[FaultSpec[Any], ...]] = (
+    FaultSpec(
         **_FAILED_SERVICE,
         find=lambda seen: ((name, FailedUnit(name)) for name in _failed(seen)),
         facts=FailedUnit,
@@ -168,7 +168,7 @@ CHECKS: Final[tuple[Check[Any], ...]] = (
         remedy=_read_log,
         can_be_harmless=True,
     ),
-    Check(
+    FaultSpec(
         **_FAILED_SERVICE,
         find=lambda seen: ((name, RestartingUnit(name)) for name in _restarting(seen)),
         facts=RestartingUnit,
@@ -181,7 +181,7 @@ CHECKS: Final[tuple[Check[Any], ...]] = (
         remedy=_read_log,
         can_be_harmless=True,
     ),
-    Check(
+    FaultSpec(
         **_FAILED_SERVICE,
         find=_stopped,
         facts=StoppedUnit,
@@ -190,7 +190,7 @@ CHECKS: Final[tuple[Check[Any], ...]] = (
         title="{subject} is not running on {node}",
         remedy=lambda unit: f"run `sudo systemctl start {quote(unit.name)}`",
     ),
-    Check(
+    FaultSpec(
         code="unknown-service-state",
         find=_unknown,
         facts=UnknownUnit,

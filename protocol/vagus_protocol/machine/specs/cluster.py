@@ -9,9 +9,9 @@ from typing import Any, Final, NamedTuple
 
 from vagus_protocol import health
 from vagus_protocol.durations import duration
-from vagus_protocol.machine.check import AT_ONCE, Check, Timing
 from vagus_protocol.machine.etcd_disk import SlowEtcdDisk
 from vagus_protocol.machine.observation import Observation
+from vagus_protocol.machine.spec import AT_ONCE, FaultSpec, Timing
 from vagus_protocol.phrases import count
 from vagus_protocol.severity import Severity
 
@@ -61,8 +61,8 @@ def _renewal(certificate: ClusterCertificate) -> str:
     )
 
 
-CHECKS: Final[tuple[Check[Any], ...]] = (
-    Check(
+SPECS: Final[tuple[FaultSpec[Any], ...]] = (
+    FaultSpec(
         code="slow-etcd-disk",
         find=_slow_etcd_disk,
         facts=SlowEtcdDisk,
@@ -75,7 +75,7 @@ CHECKS: Final[tuple[Check[Any], ...]] = (
         impact="etcd's writes can time out, and it can lose its leader",
         remedy=lambda _: "move etcd's data to an SSD, or stop other heavy writes to that disk",
     ),
-    Check(
+    FaultSpec(
         code="expired-certificate",
         find=partial(_certificate, expired=True),
         facts=ClusterCertificate,
@@ -90,7 +90,7 @@ CHECKS: Final[tuple[Check[Any], ...]] = (
         impact="new connections that use it fail",
         remedy=_renewal,
     ),
-    Check(
+    FaultSpec(
         code="expiring-certificate",
         find=partial(_certificate, expired=False),
         facts=ClusterCertificate,

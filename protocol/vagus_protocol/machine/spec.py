@@ -1,4 +1,4 @@
-"""Defines a row of the table of checks."""
+"""Defines a row of the table of faults."""
 
 from __future__ import annotations
 
@@ -63,8 +63,8 @@ def never(_seen: Observation, _subject: str) -> bool:
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)
-class Check(Generic[F]):
-    """One thing that vagus checks on every machine.
+class FaultSpec(Generic[F]):
+    """One fault that vagus looks for on every machine.
 
     Several rows can share a code, such as a unit that has failed and one that keeps restarting. They then describe the
     same fault, and the first row whose condition holds applies. `variants.py` tells them apart for Ignore.

@@ -1,4 +1,4 @@
-"""The checks of memory, and of a machine that is stuck waiting for memory or a disk."""
+"""The faults of memory, and of a machine that is stuck waiting for memory or a disk."""
 
 from __future__ import annotations
 
@@ -7,9 +7,9 @@ from typing import Any, Final, NamedTuple
 
 from vagus_protocol.durations import seconds
 from vagus_protocol.health import are_disks_idle
-from vagus_protocol.machine.check import AT_ONCE, THRASHING_LOAD, WARM_UP_S, WHILE_REPORTED, Check, Timing, always
 from vagus_protocol.machine.observation import Observation
 from vagus_protocol.machine.oom import SERVICE
+from vagus_protocol.machine.spec import AT_ONCE, THRASHING_LOAD, WARM_UP_S, WHILE_REPORTED, FaultSpec, Timing, always
 from vagus_protocol.metrics import MEMORY_USED, memory_used
 from vagus_protocol.phrases import join_limited
 
@@ -91,8 +91,8 @@ def _describe_kills(oom: OutOfMemory) -> str:
     return f"{killed}, which is probably why {victims} stopped" if victims else killed
 
 
-CHECKS: Final[tuple[Check[Any], ...]] = (
-    Check(
+SPECS: Final[tuple[FaultSpec[Any], ...]] = (
+    FaultSpec(
         code=OUT_OF_MEMORY,
         find=_killed,
         facts=OutOfMemory,
@@ -109,7 +109,7 @@ CHECKS: Final[tuple[Check[Any], ...]] = (
         ),
         blocks_upgrade=True,
     ),
-    Check(
+    FaultSpec(
         code="low-memory",
         find=_low,
         facts=LowMemory,
@@ -127,7 +127,7 @@ CHECKS: Final[tuple[Check[Any], ...]] = (
         remedy=lambda _: "run `top -o %MEM`, and stop or move a workload",
         explains=dict.fromkeys(("io-stall", THRASHING_LOAD), always),
     ),
-    Check(
+    FaultSpec(
         code="io-stall",
         find=_thrashing,
         facts=Thrashing,
@@ -143,7 +143,7 @@ CHECKS: Final[tuple[Check[Any], ...]] = (
         remedy=lambda _: "run `top -o %MEM`, and stop or move a workload",
         explains={"low-memory": always},
     ),
-    Check(
+    FaultSpec(
         code="io-stall",
         find=_slow_disk,
         facts=SlowDisk,

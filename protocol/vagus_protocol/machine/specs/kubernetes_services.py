@@ -8,8 +8,8 @@ from typing import Any, Final, NamedTuple
 
 from vagus_protocol.health import service_digest
 from vagus_protocol.labels import node_labels
-from vagus_protocol.machine.check import Check, F, Timing
 from vagus_protocol.machine.observation import Observation
+from vagus_protocol.machine.spec import F, FaultSpec, Timing
 from vagus_protocol.messages import UnreadyService
 from vagus_protocol.phrases import count, join_limited
 
@@ -26,7 +26,7 @@ class UnwatchedServices(NamedTuple):
 
 
 def _held_here(seen: Observation, code: str, found: Mapping[str, F]) -> Iterator[tuple[str, F]]:
-    faults = seen.witnesses.cluster_faults
+    faults = seen.fleet.cluster_faults
     held = {subject for subject in found if seen.is_open(code, subject)}
     # The page's Ignore names the node that had the fault, so that node takes it again.
     ignored = {subject for subject in found if seen.around.reads_kubernetes and seen.rules.ignores(subject, [code])}
@@ -73,8 +73,8 @@ def _detail(service: UnreadyService) -> str:
     return f"it has {count(service.pods, 'pod')}{where}"
 
 
-CHECKS: Final[tuple[Check[Any], ...]] = (
-    Check(
+SPECS: Final[tuple[FaultSpec[Any], ...]] = (
+    FaultSpec(
         code=UNREADY_SERVICE,
         find=_unready,
         facts=UnreadyService,
@@ -91,7 +91,7 @@ CHECKS: Final[tuple[Check[Any], ...]] = (
         is_remedy_local=False,
         can_be_harmless=True,
     ),
-    Check(
+    FaultSpec(
         code="blind-spot",
         find=_unwatched,
         facts=UnwatchedServices,

@@ -9,10 +9,10 @@ from typing import Any, Final, NamedTuple
 
 from vagus_protocol import health
 from vagus_protocol.labels import node_label
-from vagus_protocol.machine.check import AT_ONCE, Check, Timing
 from vagus_protocol.machine.check_names import CHECK_PREFIX, check_name
 from vagus_protocol.machine.check_results import EXPIRING_CERTIFICATE, FAILING_CHECK, NO_ANSWER, CheckNote, FailingCheck
 from vagus_protocol.machine.observation import Observation
+from vagus_protocol.machine.spec import AT_ONCE, FaultSpec, Timing
 from vagus_protocol.messages import CheckFailure
 from vagus_protocol.phrases import count, join_and, join_limited, join_names
 
@@ -66,17 +66,17 @@ class UnwatchedChecks(NamedTuple):
 
 def _failing(seen: Observation) -> Iterator[tuple[str, FailingCheck]]:
     """Report one fault for each service, even if several nodes check it."""
-    return ((CHECK_PREFIX + check.name, check) for check in seen.witnesses.checks.failing(seen.node, seen.now))
+    return ((CHECK_PREFIX + check.name, check) for check in seen.fleet.checks.failing(seen.node, seen.now))
 
 
 def _may_still_fail(seen: Observation, subject: str) -> bool:
     check = seen.faults.get((FAILING_CHECK, subject))
-    return isinstance(check, FailingCheck) and seen.witnesses.checks.may_fail(check, seen.around.checks, seen.now)
+    return isinstance(check, FailingCheck) and seen.fleet.checks.may_fail(check, seen.around.checks, seen.now)
 
 
 def _is_failing_check_gone(seen: Observation, subject: str) -> bool:
     check = seen.faults.get((FAILING_CHECK, subject))
-    return isinstance(check, FailingCheck) and seen.witnesses.checks.is_gone(
+    return isinstance(check, FailingCheck) and seen.fleet.checks.is_gone(
         check.source, check.name, check.order, check.target, seen.around.checks
     )
 
@@ -125,7 +125,7 @@ def _remedy(check: FailingCheck) -> str:
 
 
 def _expiring(seen: Observation) -> Iterator[tuple[str, ExpiringHttpsCertificate]]:
-    for each, left_s, note in seen.witnesses.checks.certificates(seen.node, seen.now):
+    for each, left_s, note in seen.fleet.checks.certificates(seen.node, seen.now):
         if left_s < min(health.CERTIFICATE_NOTICE_S, _LIFETIME_LEFT * (each.certificate_lifetime_s or math.inf)):
             days_left, note = max(math.ceil(left_s / _DAY_S), 0), CheckNote(same_certificate=note.same_certificate)
             yield (
@@ -140,20 +140,20 @@ def _certificate_title(certificate: ExpiringHttpsCertificate) -> str:
 
 
 def _is_certificate_unseen(seen: Observation, subject: str) -> bool:
-    found = seen.witnesses.checks.certificates(seen.node, seen.now)
+    found = seen.fleet.checks.certificates(seen.node, seen.now)
     return not any(CHECK_PREFIX + each.result.name == subject for each in found)
 
 
 def _is_certificate_check_gone(seen: Observation, subject: str) -> bool:
     check = seen.faults.get((EXPIRING_CERTIFICATE, subject))
-    return isinstance(check, ExpiringHttpsCertificate) and seen.witnesses.checks.is_gone(
+    return isinstance(check, ExpiringHttpsCertificate) and seen.fleet.checks.is_gone(
         seen.node, check.name, check.order, check.target, seen.around.checks
     )
 
 
 def _unrun(seen: Observation) -> Iterator[tuple[str, UnrunChecks]]:
     if ordered := seen.around.checks.ordered(seen.node):
-        running = {each.name for each in seen.witnesses.checks.results(seen.node) if each.order}
+        running = {each.name for each in seen.fleet.checks.results(seen.node) if each.order}
         if names := tuple(check_name(name) for name in ordered if name not in running):
             yield ALL_CHECKS, UnrunChecks(names, seen.around.checks.is_accepted)
 
@@ -162,7 +162,7 @@ def _unwatched(seen: Observation) -> Iterator[tuple[str, UnwatchedChecks]]:
     """The checks' own node cannot report this, so one of the other nodes holds the fault."""
     for node, names in seen.around.checks.unwatched.items():
         subject = f"{CHECK_PREFIX}({node})"
-        if node != seen.node and seen.witnesses.checks.claims(seen.node, _BLIND_SPOT, subject, seen.now):
+        if node != seen.node and seen.fleet.checks.claims(seen.node, _BLIND_SPOT, subject, seen.now):
             yield subject, UnwatchedChecks(node, names)
 
 
@@ -180,8 +180,8 @@ def _unrun_remedy(checks: UnrunChecks) -> str:
     return f"move the checks to another node, or {remedies[checks.is_accepted]}"
 
 
-CHECKS: Final[tuple[Check[Any], ...]] = (
-    Check(
+SPECS: Final[tuple[FaultSpec[Any], ...]] = (
+    FaultSpec(
         code=FAILING_CHECK,
         find=_failing,
         facts=FailingCheck,
@@ -196,7 +196,7 @@ CHECKS: Final[tuple[Check[Any], ...]] = (
         remedy=_remedy,
         is_remedy_local=False,
     ),
-    Check(
+    FaultSpec(
         code=EXPIRING_CERTIFICATE,
         find=_expiring,
         facts=ExpiringHttpsCertificate,
@@ -214,7 +214,7 @@ CHECKS: Final[tuple[Check[Any], ...]] = (
         is_remedy_local=False,
         can_be_harmless=True,
     ),
-    Check(
+    FaultSpec(
         code=_BLIND_SPOT,
         find=_unrun,
         facts=UnrunChecks,
@@ -229,7 +229,7 @@ CHECKS: Final[tuple[Check[Any], ...]] = (
         is_remedy_local=False,
         has_reminders=False,
     ),
-    Check(
+    FaultSpec(
         code=_BLIND_SPOT,
         find=_unwatched,
         facts=UnwatchedChecks,

@@ -1,12 +1,12 @@
-"""The checks of vagus' own installation."""
+"""The faults of vagus' own installation."""
 
 from __future__ import annotations
 
 from collections.abc import Iterator
 from typing import Any, Final, NamedTuple
 
-from vagus_protocol.machine.check import AT_ONCE, Check, never
 from vagus_protocol.machine.observation import Observation
+from vagus_protocol.machine.spec import AT_ONCE, FaultSpec, never
 
 
 class LostUpgrade(NamedTuple):
@@ -27,8 +27,8 @@ def _lost_upgrade(seen: Observation) -> Iterator[tuple[str, LostUpgrade]]:
         yield "upgrade", LostUpgrade(seen.around.lost_upgrade)
 
 
-CHECKS: Final[tuple[Check[Any], ...]] = (
-    Check(
+SPECS: Final[tuple[FaultSpec[Any], ...]] = (
+    FaultSpec(
         code="lost-upgrade",
         find=_lost_upgrade,
         facts=LostUpgrade,
@@ -42,7 +42,7 @@ CHECKS: Final[tuple[Check[Any], ...]] = (
         remedy=lambda _: "make the root file system writable and upgrade again, or replace the card",
         has_reminders=False,
     ),
-    Check(
+    FaultSpec(
         code="failed-upgrade",
         find=_failed_upgrade,
         facts=FailedUpgrade,

@@ -1,4 +1,4 @@
-"""Tests what must hold for every row of the table of checks, alone and beside every other row."""
+"""Tests what must hold for every row of the table of faults, alone and beside every other row."""
 
 from __future__ import annotations
 
@@ -18,12 +18,12 @@ from vagus_controller.core.detect.machine.fault import fault_id
 from vagus_controller.core.notifications.notification import Notification
 from vagus_controller.settings.loader import validation_errors
 from vagus_lab.offline.notifications import NOON
-from vagus_protocol.machine.check import ETCD_MEMBER, NOT_READY, THRASHING_LOAD
-from vagus_protocol.machine.checks import BY_CODE, CHECKS
+from vagus_protocol.machine.spec import ETCD_MEMBER, NOT_READY, THRASHING_LOAD
+from vagus_protocol.machine.specs import BY_CODE, SPECS
 
 STEP_S = 60.0
 LONGEST_HOLD_S = 4000.0
-ROWS = {(check.code, check.facts.__name__): check for check in CHECKS}
+ROWS = {(spec.code, spec.facts.__name__): spec for spec in SPECS}
 # The pairs of rows that cannot both apply, or that are two stages of one fault.
 EXCLUSIVE = (
     {"stopped-tailscale-StoppedTailscale", "broken-tailscale-BrokenTailscale"},
@@ -99,7 +99,7 @@ def on_a_healthy_node(name: str) -> tuple[Notification, float]:
 
 def test_every_row_has_a_sample() -> None:
     assert sorted((sample.code, sample.facts) for sample in SAMPLES) == sorted(ROWS)
-    assert len(ROWS) == len(CHECKS)
+    assert len(ROWS) == len(SPECS)
 
 
 def test_a_rule_can_name_every_subject() -> None:
@@ -107,7 +107,7 @@ def test_a_rule_can_name_every_subject() -> None:
 
 
 def test_every_consequence_is_a_known_code() -> None:
-    assert {code for check in CHECKS for code in check.explains} <= {*BY_CODE, NOT_READY, ETCD_MEMBER, THRASHING_LOAD}
+    assert {code for spec in SPECS for code in spec.explains} <= {*BY_CODE, NOT_READY, ETCD_MEMBER, THRASHING_LOAD}
 
 
 @every_sample
@@ -172,7 +172,7 @@ def test_new_fault_beside_an_old_one_is_notified_as_on_a_healthy_node(sample: Sa
         if not is_related and (i + j + (i < j)) % 2 != is_acknowledged:
             continue
         # The rows of the table are compared by identity, so the copy must share them.
-        harness = copy.deepcopy(before, {id(check): check for check in CHECKS})
+        harness = copy.deepcopy(before, {id(spec): spec for spec in SPECS})
         alone, alone_s = on_a_healthy_node(str(new))
         sent, took_s = start(harness, old, new, since_s=old_s, limit_s=alone_s)
         [listed] = [

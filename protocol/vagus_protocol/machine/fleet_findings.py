@@ -16,7 +16,7 @@ from vagus_protocol.messages import Report, Stalls
 _MIN_STALLS: Final = 4
 
 
-class Witnesses:
+class FleetFindings:
     def __init__(self, is_reporting: Callable[[str, float], bool], holders: Holders) -> None:
         self.clock = FleetClock()
         self.cluster_faults = ClusterFaults(is_reporting)

@@ -1,4 +1,4 @@
-"""The checks of md arrays, btrfs file systems and ZFS pools that have lost a disk."""
+"""The faults of md arrays, btrfs file systems and ZFS pools that have lost a disk."""
 
 from __future__ import annotations
 
@@ -6,9 +6,9 @@ from collections.abc import Iterator
 from shlex import quote
 from typing import Any, Final, NamedTuple
 
-from vagus_protocol.machine.check import Check
-from vagus_protocol.machine.checks.blind_spots import cannot_read
 from vagus_protocol.machine.observation import Observation
+from vagus_protocol.machine.spec import FaultSpec
+from vagus_protocol.machine.specs.blind_spots import cannot_read
 from vagus_protocol.messages import DegradedPool, DegradedRaid
 
 _AT_RISK: Final = "data may be lost if another disk fails"
@@ -47,8 +47,8 @@ def _describe_pool(pool: DegradedPool) -> str:
     return f"{pool.type} has lost a disk" + ", and is rebuilding" * pool.rebuilding
 
 
-CHECKS: Final[tuple[Check[Any], ...]] = (
-    Check(
+SPECS: Final[tuple[FaultSpec[Any], ...]] = (
+    FaultSpec(
         code="degraded-raid",
         find=lambda seen: ((raid.device, raid) for raid in _raids(seen) if not raid.inactive),
         facts=DegradedRaid,
@@ -61,7 +61,7 @@ CHECKS: Final[tuple[Check[Any], ...]] = (
         impact=_AT_RISK,
         remedy=lambda raid: _raid_remedy(f"sudo mdadm --detail {quote(raid.device)}", is_rebuilding=raid.rebuilding),
     ),
-    Check(
+    FaultSpec(
         code="degraded-raid",
         find=lambda seen: ((raid.device, InactiveRaid(raid.device)) for raid in _raids(seen) if raid.inactive),
         facts=InactiveRaid,
@@ -72,7 +72,7 @@ CHECKS: Final[tuple[Check[Any], ...]] = (
         remedy=lambda raid: f"run `sudo mdadm --detail {quote(raid.device)}`, and check its disks' cables and power",
         can_be_harmless=True,
     ),
-    Check(
+    FaultSpec(
         code="degraded-raid",
         find=_pools,
         facts=DegradedPool,

@@ -5,9 +5,9 @@ from __future__ import annotations
 from typing import Any, Final, NamedTuple
 
 from vagus_protocol.health import ETCD, K3S, UNWATCHED_IMPACTS, UNWATCHED_REMEDY
-from vagus_protocol.machine.check import Check, Timing
-from vagus_protocol.machine.checks.blind_spots import BLIND_SPOT_COLUMNS
 from vagus_protocol.machine.observation import Observation
+from vagus_protocol.machine.spec import FaultSpec, Timing
+from vagus_protocol.machine.specs.blind_spots import BLIND_SPOT_COLUMNS
 
 # The subjects are written as units, because release 0.9 accepts no new word in a rule that ignores them.
 UNWATCHED_PROGRAMS: Final = {f"{program}.service": program for program in (ETCD, K3S)}
@@ -28,7 +28,7 @@ def _is_watched(seen: Observation, program: str) -> bool:
     return seen.report.etcd is not None if program == ETCD else seen.around.pressures is not None
 
 
-def _check(subject: str, program: str) -> Check[Any]:
+def _spec(subject: str, program: str) -> FaultSpec[Any]:
     facts = UnwatchedEtcd if program == ETCD else UnwatchedK3s
 
     def find(seen: Observation) -> list[tuple[str, object]]:
@@ -39,7 +39,7 @@ def _check(subject: str, program: str) -> Check[Any]:
         has_searched = seen.system is not None and seen.trends.watched_s >= _SEARCH_S
         return has_searched and not _is_watched(seen, program) and not find(seen)
 
-    return Check(
+    return FaultSpec(
         **BLIND_SPOT_COLUMNS,
         find=find,
         facts=facts,
@@ -52,4 +52,4 @@ def _check(subject: str, program: str) -> Check[Any]:
     )
 
 
-CHECKS: Final[tuple[Check[Any], ...]] = tuple(_check(*each) for each in UNWATCHED_PROGRAMS.items())
+SPECS: Final[tuple[FaultSpec[Any], ...]] = tuple(_spec(*each) for each in UNWATCHED_PROGRAMS.items())

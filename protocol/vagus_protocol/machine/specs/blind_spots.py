@@ -1,6 +1,6 @@
-"""The checks for blind spots: disks, files and services that the agent should monitor but cannot read.
+"""The blind spots: disks, files and services that the agent should monitor but cannot read.
 
-Other checks use the helpers here so that they do not mistake missing data for a recovery.
+Other rows use the helpers here so that they do not mistake missing data for a recovery.
 """
 
 from __future__ import annotations
@@ -11,8 +11,8 @@ from shlex import quote
 from typing import Any, Final, NamedTuple
 
 from vagus_protocol.health import is_blind_spot
-from vagus_protocol.machine.check import Check, Timing, always
 from vagus_protocol.machine.observation import Observation
+from vagus_protocol.machine.spec import FaultSpec, Timing, always
 from vagus_protocol.messages import Unread, UnreadCause
 from vagus_protocol.phrases import count
 from vagus_protocol.upgrades import OLDEST_RELEASE, is_older
@@ -89,7 +89,7 @@ def _omitted_units(seen: Observation) -> Iterator[tuple[str, OmittedUnits]]:
 
 
 def _unread_certificates(seen: Observation) -> Iterator[tuple[str, UnreadCertificates]]:
-    """A stopped k3s shows no certificate either, and a silent API server has its own check."""
+    """A stopped k3s shows no certificate either, and a silent API server has its own row."""
     if seen.report.cluster_certificates is None:
         active = seen.trends.units.active
         is_running = active is not None and any(unit.startswith("k3s") for unit in active.running)
@@ -132,8 +132,8 @@ def _explain(entry: Unread) -> tuple[str, str]:
     return f"reading it fails with {entry.cause}", f"run `sudo -u vagus-agent df {quote(entry.what)}` to see why"
 
 
-CHECKS: Final[tuple[Check[Any], ...]] = (
-    Check(
+SPECS: Final[tuple[FaultSpec[Any], ...]] = (
+    FaultSpec(
         **BLIND_SPOT_COLUMNS,
         find=lambda seen: ((entry.what, entry) for entry in seen.unread if is_blind_spot(entry)),
         facts=Unread,
@@ -143,7 +143,7 @@ CHECKS: Final[tuple[Check[Any], ...]] = (
         impact="a fault there may go unnoticed",
         remedy=lambda entry: _explain(entry)[1],
     ),
-    Check(
+    FaultSpec(
         **BLIND_SPOT_COLUMNS,
         find=_omitted_mounts,
         facts=OmittedMounts,
@@ -153,7 +153,7 @@ CHECKS: Final[tuple[Check[Any], ...]] = (
         detail=lambda omitted: f"a report has no room for the {count(omitted.number, 'emptiest one')}",
         remedy=lambda _: "run `sudo df -h`, and free space or unmount those that you do not need",
     ),
-    Check(
+    FaultSpec(
         **BLIND_SPOT_COLUMNS,
         find=_no_systemd,
         facts=NoSystemd,
@@ -165,7 +165,7 @@ CHECKS: Final[tuple[Check[Any], ...]] = (
         remedy=lambda _: "run `sudo apt-get install -y dbus && sudo systemctl start dbus`",
         explains={"unknown-service-state": always},
     ),
-    Check(
+    FaultSpec(
         **BLIND_SPOT_COLUMNS,
         find=_omitted_units,
         facts=OmittedUnits,
@@ -176,7 +176,7 @@ CHECKS: Final[tuple[Check[Any], ...]] = (
             "run `systemctl --failed --no-pager`, and clear the old failures with `sudo systemctl reset-failed`"
         ),
     ),
-    Check(
+    FaultSpec(
         **BLIND_SPOT_COLUMNS,
         find=_unread_certificates,
         facts=UnreadCertificates,
@@ -186,7 +186,7 @@ CHECKS: Final[tuple[Check[Any], ...]] = (
         impact="they would expire without a warning",
         remedy=lambda _: "check in the log of k3s that its kubelet has started, and listens on 127.0.0.1:10250",
     ),
-    Check(
+    FaultSpec(
         code=_CODE,
         find=_old_agent,
         facts=OldAgent,

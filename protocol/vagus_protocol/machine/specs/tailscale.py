@@ -1,6 +1,6 @@
-"""The checks for faults of Tailscale that vagus' own addresses, routes, rules and names would hide.
+"""The faults of Tailscale that vagus' own addresses, routes, rules and names would hide.
 
-On a frugal node, no link shows that Tailscale has stopped, so that is a check too. So is a key that is about to
+On a frugal node, no link shows that Tailscale has stopped, so that is a row too. So is a key that is about to
 expire.
 """
 
@@ -13,9 +13,9 @@ from typing import Any, Final, NamedTuple
 from vagus_protocol import tailscale_gaps
 from vagus_protocol.durations import seconds
 from vagus_protocol.labels import node_labels
-from vagus_protocol.machine.check import Check, Timing, always
-from vagus_protocol.machine.checks.services import FailedUnit
 from vagus_protocol.machine.observation import Observation
+from vagus_protocol.machine.spec import FaultSpec, Timing, always
+from vagus_protocol.machine.specs.services import FailedUnit
 from vagus_protocol.messages import Report
 from vagus_protocol.phrases import join_limited
 from vagus_protocol.units import TAILSCALED
@@ -54,7 +54,7 @@ def _expiring_key(seen: Observation) -> list[tuple[str, ExpiringKey]]:
     if _is_key_unknown(seen, _KEY):
         return []
     left_s = seen.report.tailscale.key_expires_s if seen.report.tailscale is not None else None
-    keys, has_warning = seen.witnesses.key_expiries, any(seen.is_open(code, _KEY) for code in _KEY_CODES)
+    keys, has_warning = seen.fleet.key_expiries, any(seen.is_open(code, _KEY) for code in _KEY_CODES)
     # A node that ignores its key leaves it to the others to warn of theirs.
     is_shared = left_s is not None and not seen.rules.ignores(_KEY, _KEY_CODES)
     keys.note(seen.node, left_s if is_shared else None, seen.now, has_warning=has_warning)
@@ -96,7 +96,7 @@ def current_gaps(report: Report) -> tuple[str, ...] | None:
 
 
 def _no_magic_dns(seen: Observation) -> Iterator[tuple[str, NoMagicDns]]:
-    """If public names fail too, the check of DNS covers this."""
+    """If public names fail too, the row for DNS covers this."""
     status = seen.report.tailscale
     if status is not None and status.backend_state == "Running" and status.names_fail and seen.report.dns is not False:
         yield "magicdns", NoMagicDns()
@@ -119,21 +119,21 @@ _KEY_COLUMNS: Final[dict[str, Any]] = {
     "has_reminders": False,
 }
 
-CHECKS: Final[tuple[Check[Any], ...]] = (
-    Check(
+SPECS: Final[tuple[FaultSpec[Any], ...]] = (
+    FaultSpec(
         **_KEY_COLUMNS,
         code="due-tailscale-key",
         find=lambda seen: [each for each in _expiring_key(seen) if each[1].left_s <= _KEY_DUE_S],
         stage_of="expiring-tailscale-key",
         title="the Tailscale key of {node} must be renewed now",
     ),
-    Check(
+    FaultSpec(
         **_KEY_COLUMNS,
         code="expiring-tailscale-key",
         find=lambda seen: [each for each in _expiring_key(seen) if each[1].left_s > _KEY_DUE_S],
         title="the Tailscale key of {node} expires soon",
     ),
-    Check(
+    FaultSpec(
         code=BROKEN_TAILSCALE,
         find=lambda seen: [(TAILSCALE_ROUTING, BrokenTailscale(gaps))] if (gaps := current_gaps(seen.report)) else [],
         facts=BrokenTailscale,
@@ -150,7 +150,7 @@ CHECKS: Final[tuple[Check[Any], ...]] = (
         ends_with_repair=True,
         explains=dict.fromkeys(("dns-failure", "magicdns-failure"), always),
     ),
-    Check(
+    FaultSpec(
         code="stopped-tailscale",
         find=_stopped,
         facts=StoppedTailscale,
@@ -166,7 +166,7 @@ CHECKS: Final[tuple[Check[Any], ...]] = (
         ),
         explains=dict.fromkeys(("dns-failure", "failing-check"), always),
     ),
-    Check(
+    FaultSpec(
         code="magicdns-failure",
         find=_no_magic_dns,
         facts=NoMagicDns,

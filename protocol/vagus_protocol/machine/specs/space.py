@@ -1,4 +1,4 @@
-"""The checks of disk space and inodes."""
+"""The faults of disk space and inodes."""
 
 from __future__ import annotations
 
@@ -7,10 +7,10 @@ from shlex import quote
 from typing import Any, Final, NamedTuple
 
 from vagus_protocol.health import DEFAULT_DISK_USED
-from vagus_protocol.machine.check import AT_ONCE, WHILE_REPORTED, Check, always
-from vagus_protocol.machine.checks.mounts import REFUSED_WRITES, is_unmounted, is_unread
 from vagus_protocol.machine.eviction import disks_of, find_kubelet
 from vagus_protocol.machine.observation import Observation
+from vagus_protocol.machine.spec import AT_ONCE, WHILE_REPORTED, FaultSpec, always
+from vagus_protocol.machine.specs.mounts import REFUSED_WRITES, is_unmounted, is_unread
 from vagus_protocol.messages import Disk
 from vagus_protocol.severity import Severity
 from vagus_protocol.workloads import space_remedy
@@ -133,8 +133,8 @@ def _find_small_files(disk: LowInodes) -> str:
 
 _HAS_ROOM: Final = "disk {subject} on {node} has room again"
 
-CHECKS: Final[tuple[Check[Any], ...]] = (
-    Check(
+SPECS: Final[tuple[FaultSpec[Any], ...]] = (
+    FaultSpec(
         code="full-disk",
         find=_full,
         facts=LowSpace,
@@ -152,7 +152,7 @@ CHECKS: Final[tuple[Check[Any], ...]] = (
         explains={**REFUSED_WRITES, "kubernetes-pressure": always},
         blocks_upgrade=True,
     ),
-    Check(
+    FaultSpec(
         code="full-disk",
         find=lambda seen: _inodes_above(seen, "full-disk", _NO_INODES),
         facts=LowInodes,
@@ -168,7 +168,7 @@ CHECKS: Final[tuple[Check[Any], ...]] = (
         explains={**REFUSED_WRITES, "kubernetes-pressure": always},
         blocks_upgrade=True,
     ),
-    Check(
+    FaultSpec(
         code="full-disk",
         find=_above_threshold,
         facts=FullDisk,
@@ -184,7 +184,7 @@ CHECKS: Final[tuple[Check[Any], ...]] = (
         more_remedy=_find_container_data,
         blocks_upgrade=True,
     ),
-    Check(
+    FaultSpec(
         code="low-disk-space",
         find=_low,
         facts=LowSpace,
@@ -198,7 +198,7 @@ CHECKS: Final[tuple[Check[Any], ...]] = (
         more_remedy=_find_container_data,
         explains={"kubernetes-pressure": always},
     ),
-    Check(
+    FaultSpec(
         code="low-disk-space",
         find=lambda seen: _inodes_above(seen, "low-disk-space", DEFAULT_DISK_USED),
         facts=LowInodes,
@@ -210,7 +210,7 @@ CHECKS: Final[tuple[Check[Any], ...]] = (
         remedy=_find_small_files,
         explains={"kubernetes-pressure": always},
     ),
-    Check(
+    FaultSpec(
         code="low-disk-space",
         find=_near_eviction,
         facts=NearEviction,

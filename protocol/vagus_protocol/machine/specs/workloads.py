@@ -1,4 +1,4 @@
-"""The checks of containers and user services, and of the runtimes that run them."""
+"""The faults of containers and user services, and of the runtimes that run them."""
 
 from __future__ import annotations
 
@@ -9,11 +9,11 @@ from typing import Any, Final, NamedTuple, TypeVar
 from msgspec.structs import replace
 
 from vagus_protocol import workloads
-from vagus_protocol.machine.check import AT_ONCE, WARM_UP_S, Check, same_subject
 from vagus_protocol.machine.check_names import CHECK_PREFIX
 from vagus_protocol.machine.check_results import FAILING_CHECK
-from vagus_protocol.machine.checks.blind_spots import BLIND_SPOT_COLUMNS
 from vagus_protocol.machine.observation import Observation
+from vagus_protocol.machine.spec import AT_ONCE, WARM_UP_S, FaultSpec, same_subject
+from vagus_protocol.machine.specs.blind_spots import BLIND_SPOT_COLUMNS
 from vagus_protocol.messages import RuntimeProblem, Workload
 from vagus_protocol.workloads import RuntimeCause, WorkloadState
 
@@ -151,8 +151,8 @@ _FAILED_WORKLOAD: Final[dict[str, Any]] = {
 }
 _UNKNOWN_STATES: Final = {"unknown-service-state": lambda _, name: workloads.is_workload(name)}
 
-CHECKS: Final[tuple[Check[Any], ...]] = (
-    Check(
+SPECS: Final[tuple[FaultSpec[Any], ...]] = (
+    FaultSpec(
         code="unresponsive-runtime",
         find=_hanging,
         facts=RuntimeProblem,
@@ -163,7 +163,7 @@ CHECKS: Final[tuple[Check[Any], ...]] = (
         remedy=workloads.hang_remedy,
         explains=_UNKNOWN_STATES,
     ),
-    Check(
+    FaultSpec(
         **_FAILED_WORKLOAD,
         find=_in_state(WorkloadState.RESTARTING, RestartingWorkload),
         facts=RestartingWorkload,
@@ -174,7 +174,7 @@ CHECKS: Final[tuple[Check[Any], ...]] = (
         remedy=lambda facts: workloads.log_remedy(facts.workload),
         can_be_harmless=True,
     ),
-    Check(
+    FaultSpec(
         **_FAILED_WORKLOAD,
         find=_failed_services,
         facts=FailedUserService,
@@ -183,7 +183,7 @@ CHECKS: Final[tuple[Check[Any], ...]] = (
         remedy=lambda facts: workloads.log_remedy(facts.workload),
         can_be_harmless=True,
     ),
-    Check(
+    FaultSpec(
         **_FAILED_WORKLOAD,
         find=_in_state(WorkloadState.DEAD, DeadWorkload),
         facts=DeadWorkload,
@@ -193,7 +193,7 @@ CHECKS: Final[tuple[Check[Any], ...]] = (
         remedy=lambda facts: workloads.revive_remedy(facts.workload),
         can_be_harmless=True,
     ),
-    Check(
+    FaultSpec(
         **_FAILED_WORKLOAD,
         find=_in_state(WorkloadState.UNHEALTHY, UnhealthyContainer),
         facts=UnhealthyContainer,
@@ -203,7 +203,7 @@ CHECKS: Final[tuple[Check[Any], ...]] = (
         remedy=lambda facts: workloads.health_remedy(facts.workload),
         can_be_harmless=True,
     ),
-    Check(
+    FaultSpec(
         **_FAILED_WORKLOAD,
         find=_stopped,
         facts=StoppedWorkload,
@@ -212,7 +212,7 @@ CHECKS: Final[tuple[Check[Any], ...]] = (
         title="{subject} is not running on {node}",
         remedy=lambda facts: workloads.start_remedy(facts.workload),
     ),
-    Check(
+    FaultSpec(
         **BLIND_SPOT_COLUMNS,
         find=_unwatched,
         facts=RuntimeProblem,
@@ -223,7 +223,7 @@ CHECKS: Final[tuple[Check[Any], ...]] = (
         remedy=lambda problem: workloads.explain_blind_spot(problem)[1],
         explains=_UNKNOWN_STATES,
     ),
-    Check(
+    FaultSpec(
         code="blind-spot",
         find=_in_state(WorkloadState.UNREADABLE, UnreadableContainer),
         facts=UnreadableContainer,
@@ -236,7 +236,7 @@ CHECKS: Final[tuple[Check[Any], ...]] = (
         remedy=lambda facts: workloads.inspect_remedy(facts.workload),
         explains={"unknown-service-state": same_subject},
     ),
-    Check(
+    FaultSpec(
         **BLIND_SPOT_COLUMNS,
         find=_in_state(WorkloadState.REPEATING, RepeatingService),
         facts=RepeatingService,
