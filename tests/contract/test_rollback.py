@@ -194,8 +194,11 @@ def test_rollback_and_second_upgrade_keep_everything(
         until(lambda: channel(api, "ops")["last_sent_at"], "the delivery is recorded")
         history = read_history(api)
         # An incident loses these fields if it is opened again, which depends on how long each release has run.
-        for incident in history["/incidents?show=all"].values():
+        incidents = history["/incidents?show=all"]
+        for incident in incidents.values():
             del incident["acknowledged_by"], incident["resolved_by"], incident["resolution"]
+        # The previous release starts an incident when it notices the cause. This one dates it back to the cause.
+        noticed_at = {number: each.pop("at") for number, each in incidents.items() if each["at"] > rolled_back_at}
 
         switch_release(controller, api, __version__, {})
         assert channel(api, "ops")["last_sent_at"] > rolled_back_at
@@ -208,6 +211,8 @@ def test_rollback_and_second_upgrade_keep_everything(
         assert not list(controller.folder.glob("*.damaged"))
         assert api.get("/join-lines") == join_lines
         assert_fleet_is_kept(controller, api, history, secrets)
+        for number, at in noticed_at.items():
+            assert api.get(f"/incidents/{number}")["at"] <= at
         assert_alert_is_delivered(nodes, webhook, "/after-upgrade")
         assert published_peering(controller, broker).every_pair is False
 
