@@ -301,7 +301,14 @@ def obstacles(link: LinkStatus, only: str = "", without: Iterable[str] = ()) -> 
     """
     skipped = set(map(node_label, without))
     ends = ((node, seen.link.obstacle) for node, _, seen in _reporting_ends(link) if node_label(only) in ("", node))
-    return ". ".join(f"{node} reports: {obstacle}" for node, obstacle in ends if obstacle and node not in skipped)
+    quoted = [(node, obstacle) for node, obstacle in ends if obstacle and node not in skipped]
+    return ". ".join(f"{node} reports{_aliases(link, obstacle)}: {obstacle}" for node, obstacle in quoted)
+
+
+def _aliases(link: LinkStatus, quote: str) -> str:
+    """Say which nodes an agent means. It knows no labels, and its remedies need the names in its settings."""
+    aliases = [f"{name} is {node_label(name)}" for name in link.pair if name in quote and node_label(name) != name]
+    return f" ({join_and(aliases)})" * bool(aliases)
 
 
 def _names(link: LinkStatus, end: int) -> tuple[str, str]:

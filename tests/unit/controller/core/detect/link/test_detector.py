@@ -13,6 +13,7 @@ from vagus_controller.core.detect.link.detector import LinkDetector
 from vagus_controller.core.detect.link.status import Confirmation, LinkStatus, Outage, ProofGap
 from vagus_controller.core.detect.link.text import unproven
 from vagus_controller.core.detect.verdict import Verdict
+from vagus_controller.models.labels import use_labels
 from vagus_controller.models.records import Severity
 from vagus_lab.offline.messages import FleetHarness, event, goodbye, link, presence
 from vagus_protocol.messages import Link, LinkState, PathOffer, Relay
@@ -382,6 +383,15 @@ def test_explanation_of_a_dead_link_includes_the_host_problems_of_both_ends() ->
     assert harness.verdict().state == "down"
     assert harness.verdict().reason.endswith(f". austin-1 reports: {DROP}. tokyo-1 reports: {strict}")
     assert harness.proven()[1].endswith(f". austin-1 reports: {DROP}. tokyo-1 reports: {strict}")
+
+
+def test_quoted_diagnosis_says_which_labelled_node_it_names() -> None:
+    use_labels({"austin-1": "Attic", "tokyo-1": "Garage"})
+    harness = LinkVerdictHarness()
+    harness.report_both(
+        overlay_link(B, "down", since_s=9.0, obstacle="tokyo-1 does not answer"), overlay_link(A, "down", since_s=9.0)
+    )
+    assert harness.verdict().reason.endswith(". Attic reports (tokyo-1 is Garage): tokyo-1 does not answer")
 
 
 def test_host_problem_is_only_a_warning_while_the_link_works() -> None:
