@@ -18,6 +18,7 @@ MODULES: Final = (
                 "k3s",
                 "cluster",
                 "outside",
+                "blocked_ports",
                 "advertised",
                 "consent",
                 "repair",

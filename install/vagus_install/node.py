@@ -10,6 +10,7 @@ from typing import Final
 
 from vagus_install import (
     advertised,
+    blocked_ports,
     cluster,
     consent,
     frugality,
@@ -325,11 +326,13 @@ def _withdraw_addresses(run: InstallRun, node: NodeSpec, old: str, wanted: list[
 
 def _configure_external(run: InstallRun, config: settings.Table, confirm: consent.Confirm) -> Iterator[str]:
     system, tunnels = run.system, settings.tunnels(config)
+    notes = []
     if firewall := survey.firewall(system):
         steps = [outside.open_interface(firewall, path["interface"]) for path in tunnels]
         reachable = [path for path in tunnels if path.get("endpoint")]
         steps += [outside.open_port(firewall, f"{settings.port(path)}/udp", "the backup") for path in reachable]
-        yield from consent.run_steps(run, steps, confirm)
+        notes = list(consent.run_steps(run, steps, confirm))
+    yield from notes or blocked_ports.notes(system, blocked_ports.to_backup(system, config), is_managed=bool(firewall))
     own_routes = outside.routes(config["addresses"])
     if len(config["paths"]) == 1:
         yield "install Tailscale or another VPN, and add it to [[paths]]: this node has only one path"

@@ -24,7 +24,7 @@ from vagus_agent.netfilter.trace import (
 )
 
 _GET_CHAIN, _GET_SET_ELEMENTS = 4, 13
-_FORWARD, _POSTROUTING = 2, 4
+_INPUT, _FORWARD, _POSTROUTING = 1, 2, 4
 _FAMILY_NAMES: Final = {nft.INET: "inet", nft.IPV4: "ip", nft.IPV6: "ip6"}
 # The maximum size of an nftables set that the agent reads. Larger sets are usually block lists, and reading one would
 # exceed the agent's memory limit. The contents of a larger set count as unknown.
@@ -47,6 +47,7 @@ _HEADER: Final = {
     4: ((Field.PROTOCOL, 9, 1), (Field.SOURCE, 12, 4), (Field.DESTINATION, 16, 4)),
     6: ((Field.PROTOCOL, 6, 1), (Field.SOURCE, 8, 16), (Field.DESTINATION, 24, 16)),
 }
+_PORTS: Final = ((Field.SOURCE_PORT, 0, 2), (Field.DESTINATION_PORT, 2, 2))
 _VERDICTS: Final = {0: Action.DROP, 1: Action.ACCEPT, -3: Action.JUMP, -4: Action.GOTO, -5: Action.RETURN}
 _STATEMENTS: Final = {"masq": Action.MASQUERADE, "nat": Action.SNAT, "reject": Action.DROP}
 _IPTABLES_TARGETS: Final = {"MASQUERADE": Action.MASQUERADE, "SNAT": Action.SNAT, "REJECT": Action.DROP}
@@ -57,6 +58,10 @@ _UNKNOWN: Final = Condition(Field.UNKNOWN)
 # flags and the state mask.
 _CONNTRACK_MATCH: Final = struct.Struct("=146xHHH")
 _MATCH_STATE, _STATE_ALIAS, _PLAIN_STATES = 1, 1 << 13, 0x0F
+# struct xt_tcp and xt_udp start with the ranges of source and destination ports. Flags follow.
+_PORT_RANGES: Final = struct.Struct("=4H")
+# struct xt_multiport_v1: which port to compare, the count, the ports, whether each starts a range, and the inversion.
+_MULTIPORT: Final = struct.Struct("=BB30s15sB")
 
 _Attributes = dict[int, bytes]
 
@@ -93,10 +98,17 @@ class _Register(NamedTuple):
 
 def read(version: int) -> Ruleset:
     """Read the forward and source NAT chains for one IP version, skipping vagus's own tables."""
-    hooks_by_type: dict[tuple[int, bytes], list[tuple[int, Hook]]] = {
-        (_FORWARD, b"filter\0"): [],
-        (_POSTROUTING, b"nat\0"): [],
-    }
+    return Ruleset(*_read_hooks(version, (_FORWARD, b"filter\0"), (_POSTROUTING, b"nat\0")))
+
+
+def read_input(version: int) -> tuple[Hook, ...]:
+    """Read the chains that filter packets to this host, skipping vagus's own tables."""
+    return _read_hooks(version, (_INPUT, b"filter\0"))[0]
+
+
+def _read_hooks(version: int, *types: tuple[int, bytes]) -> list[tuple[Hook, ...]]:
+    """Return the base chains of each hook number and chain type, in the order in which they run."""
+    hooks_by_type: dict[tuple[int, bytes], list[tuple[int, Hook]]] = {each: [] for each in types}
     for family in (nft.INET, nft.IPV4 if version == 4 else nft.IPV6):
         for chain in nft.dump(family, _GET_CHAIN):
             hook, table, name = (
@@ -111,9 +123,7 @@ def read(version: int) -> Ruleset:
                 hooks.append(
                     (_number(hook, nfta.HOOK_PRIORITY), Hook(f"{_FAMILY_NAMES[family]} {table}", name, policy, chains))
                 )
-    return Ruleset(
-        *(tuple(hook for _, hook in sorted(hooks, key=lambda entry: entry[0])) for hooks in hooks_by_type.values())
-    )
+    return [tuple(hook for _, hook in sorted(hooks, key=lambda entry: entry[0])) for hooks in hooks_by_type.values()]
 
 
 class _TableDecoder:
@@ -160,9 +170,9 @@ class _TableDecoder:
                 condition = self._in_set(registers.get(_number(data, nfta.LOOKUP_SREG), _Register()), data)
                 registers.pop(_number(data, nfta.LOOKUP_DREG), None)
             elif name == "match":
-                condition = _iptables_match(
-                    _text(data[nfta.MATCH_NAME]), _number(data, nfta.MATCH_REV), data[nfta.MATCH_INFO]
-                )
+                match = _text(data[nfta.MATCH_NAME]), _number(data, nfta.MATCH_REV), data[nfta.MATCH_INFO]
+                rule = rule._replace(conditions=(*rule.conditions, *_iptables_ports(*match)))
+                condition = _iptables_match(*match)
             elif name in _OTHER_MATCHES:
                 condition = _UNKNOWN
             elif name == "target":
@@ -200,9 +210,10 @@ class _TableDecoder:
             return _Register(*_META[_number(data, nfta.META_KEY)])
         if name == "ct" and _number(data, nfta.CT_KEY) == nft.CT_STATE:
             return _Register(Field.STATE, 4)
-        if name == "payload" and _number(data, nfta.PAYLOAD_BASE) == nft.NETWORK_HEADER:
+        if name == "payload":
+            headers = {nft.NETWORK_HEADER: _HEADER[self._version], nft.TRANSPORT_HEADER: _PORTS}
             offset, length = _number(data, nfta.PAYLOAD_OFFSET), _number(data, nfta.PAYLOAD_LEN)
-            for field, start, size in _HEADER[self._version]:
+            for field, start, size in headers.get(_number(data, nfta.PAYLOAD_BASE), ()):
                 if start <= offset and offset + length <= start + size:
                     return _Register(field, size, offset - start)
         return _Register()
@@ -297,9 +308,12 @@ def _with_meta(
 def _iptables_match(name: str, revision: int, info: bytes) -> Condition | None:
     """Decode an iptables match that iptables-nft has not translated to native nftables expressions.
 
-    Return None if the match accepts every packet, as a comment does.
+    Return None if the match has no condition other than those of `_iptables_ports`.
     """
-    if name == "comment":
+    if name in ("comment", "udp") or (name == "multiport" and revision == 1 and info[0] < len(_PORTS)):
+        return None
+    # The next two bytes select a TCP option and TCP flags.
+    if name == "tcp" and not any(info[_PORT_RANGES.size : _PORT_RANGES.size + 2]):
         return None
     if name == "mark" and revision == 1:
         mark = int.from_bytes(info[:4])
@@ -309,6 +323,20 @@ def _iptables_match(name: str, revision: int, info: bytes) -> Condition | None:
         if flags & ~_STATE_ALIAS == _MATCH_STATE and states & _PLAIN_STATES:
             return Condition(Field.STATE, host_order(states & _PLAIN_STATES), ((0, 0),), not inverted & _MATCH_STATE)
     return _UNKNOWN
+
+
+def _iptables_ports(name: str, revision: int, info: bytes) -> Iterator[Condition]:
+    if name in ("tcp", "udp"):
+        bounds, inverted = _PORT_RANGES.unpack_from(info), info[_PORT_RANGES.size + (3 if name == "tcp" else 0)]
+        for index, (field, _, _) in enumerate(_PORTS):
+            low, high = bounds[2 * index : 2 * index + 2]
+            if (low, high) != (0, 0xFFFF):
+                yield Condition(field, -1, ((low, high),), bool(inverted >> index & 1))
+    elif name == "multiport" and revision == 1 and info[0] < len(_PORTS):
+        which, count, packed, starts_range, inverted = _MULTIPORT.unpack_from(info)
+        ports = struct.unpack("=15H", packed)
+        ranges = tuple((ports[index], ports[index + bool(starts_range[index])]) for index in range(count))
+        yield Condition(_PORTS[which][0], -1, ranges, bool(inverted))
 
 
 def _iptables_target(rule: ChainRule, name: str, revision: int, info: bytes) -> ChainRule:

@@ -3,8 +3,8 @@
 The packet's source and destination can be address ranges, so one evaluation can cover a whole network.
 
 This module can evaluate only the packet fields listed in `Field`. A rule that also depends on something else, such as a
-port, is skipped. The verdict therefore describes an ordinary connection, for which the firewall has no special rule.
-The skipped rules are listed in `Trace.exceptions`.
+rate, is skipped. So is a rule for a port, unless the packet has ports. The verdict then describes an ordinary
+connection, for which the firewall has no special rule. The skipped rules are listed in `Trace.exceptions`.
 """
 
 from __future__ import annotations
@@ -38,6 +38,8 @@ class Field(Enum):
     OUT_INDEX = auto()
     FAMILY = auto()
     PROTOCOL = auto()
+    SOURCE_PORT = auto()
+    DESTINATION_PORT = auto()
     STATE = auto()
     MARK = auto()
     UNKNOWN = auto()
@@ -103,6 +105,8 @@ class TracedPacket(NamedTuple):
     out_interface: FirewallInterface
     protocol: int = TCP
     is_reply: bool = False
+    # The source and destination port, or None for any.
+    ports: tuple[int, int] | None = None
 
 
 class FirewallVerdict(NamedTuple):
@@ -166,6 +170,8 @@ class _Tracer:
         if packet.in_interface is not None:
             exact[Field.IN_INTERFACE] = _name_value(packet.in_interface.name)
             exact[Field.IN_INDEX] = host_order(packet.in_interface.number)
+        if packet.ports is not None:
+            exact[Field.SOURCE_PORT], exact[Field.DESTINATION_PORT] = packet.ports
         self._values = {name: (value, value) for name, value in exact.items()}
         self._values |= {Field.SOURCE: packet.source, Field.DESTINATION: packet.destination}
 

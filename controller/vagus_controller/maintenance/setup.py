@@ -5,7 +5,7 @@ from __future__ import annotations
 import filecmp
 import os
 import shutil
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from pathlib import Path
 
 from vagus_controller.config import Config
@@ -13,7 +13,7 @@ from vagus_controller.joining import tailnet_only
 from vagus_controller.joining.provision import Printer, is_managed_by_ansible, provision
 from vagus_controller.maintenance import page_access
 from vagus_controller.settings.loader import load
-from vagus_install import apparmor, consent, mosquitto, outside, plans, survey
+from vagus_install import apparmor, blocked_ports, consent, mosquitto, outside, plans, survey
 from vagus_install.apply import InstallRun
 from vagus_install.machine import (
     BROKER,
@@ -84,9 +84,20 @@ def set_up(
 def _open_firewall(run: InstallRun, config: Config, broker_port: int, confirm: consent.Confirm) -> Iterable[str]:
     """Open the controller's ports with the user's consent. Return the manual steps that remain."""
     firewall, join = survey.firewall(run.system), config.join
-    if not firewall:
-        return ()
     ports = {"the broker": broker_port} | ({"the join line": join.port} if join is not None else {})
+    if firewall and (notes := list(_open_ports(run, config, firewall, ports, confirm))):
+        return notes
+    system, page, address = run.system, config.http, join.address if join is not None else ""
+    packets = [packet for port in ports.values() for packet in blocked_ports.to_port(system, address, "tcp", port)]
+    for address in filter(None, (page.tailnet_address, page.lan_address)):
+        packets += blocked_ports.to_port(system, address, "tcp", page.port)
+    return blocked_ports.notes(system, packets, is_managed=bool(firewall))
+
+
+def _open_ports(
+    run: InstallRun, config: Config, firewall: survey.Firewall, ports: Mapping[str, int], confirm: consent.Confirm
+) -> Iterable[str]:
+    join = config.join
     if join is not None and tailnet_only.applies(join):
         steps = [outside.open_to_tailnet(firewall, number, service) for service, number in ports.items()]
     else:

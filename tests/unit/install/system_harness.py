@@ -91,6 +91,8 @@ class FakeSystem(LocalSystem):
             case ["systemctl", "show", _, unit]:
                 active, enabled = "in" * (unit not in self.active), "en" if unit in self.enabled else "dis"
                 return f"ActiveState={active}active\nUnitFileState={enabled}abled\n"
+            case ["python", "-I", "-m", "vagus_agent.diagnostics.blocked_ports", *_]:
+                return ""
             case ["systemctl", "--version"]:
                 return "systemd 257 (257.9)"
             case ["systemctl", "daemon-reload" | "reset-failed", *_] | [_, "check-config", *_] | ["groupadd", *_]:

@@ -361,7 +361,7 @@ PURE_MODULES = (
     ),
     *within(f"{AGENT}.wireguard", "endpoints peers mesh replay"),
     *within(f"{AGENT}.routing", "layout nat_entries"),
-    *within(f"{AGENT}.netfilter", "trace masquerade forwarding"),
+    *within(f"{AGENT}.netfilter", "trace masquerade forwarding inbound"),
     *within(f"{AGENT}.ports", "proof firewall findings"),
     *within(f"{AGENT}.copies", "plan counts"),
     *within(f"{AGENT}.cluster", "pods plan proof findings"),
