@@ -1,6 +1,6 @@
 """Runs a Debian userland for another CPU architecture under qemu-user.
 
-This needs root, mmdebstrap and qemu-user-static. Only a cached tar file remains afterwards: programs run in temporary
+This needs root, mmdebstrap and a static qemu-user. Only a cached tar file remains afterwards: programs run in temporary
 namespaces, and the machine-wide binfmt_misc registration is removed again.
 """
 
@@ -42,7 +42,7 @@ _ARM_RULE: Final = ":".join(
         ":qemu-arm:M:",
         r"\x7fELF\x01\x01\x01" + r"\x00" * 9 + r"\x02\x00\x28\x00",
         r"\xff" * 7 + r"\x00" + r"\xff" * 8 + r"\xfe\xff\xff\xff",
-        "/usr/bin/qemu-arm-static:F",
+        "{program}:F",
     )
 )
 _RULES: Final = Path("/usr/lib/binfmt.d")
@@ -54,13 +54,24 @@ _MIRROR: Final = "http://deb.debian.org/debian"
 _BASE_PACKAGES: Final = ("base-files",)
 
 
+def qemu_program(processor: str, folder: Path = Path("/usr/bin")) -> Path:
+    """Return the statically linked qemu, which may be missing. Since qemu 9.1, its name needs no suffix."""
+    plain, suffixed = folder / f"qemu-{processor}", folder / f"qemu-{processor}-static"
+    if suffixed.exists() or not plain.exists():
+        return suffixed
+    with plain.open("rb") as program:
+        # A dynamically linked program names its loader right after the ELF headers.
+        return suffixed if b"/ld-linux" in program.read(4096) else plain
+
+
 def check_machine() -> None:
     if os.geteuid() != 0:
         raise Refused("emulating another processor requires root")
     missing = [name for name in ("mmdebstrap",) if shutil.which(name) is None]
-    missing += ["qemu-user-static"] if not Path("/usr/bin/qemu-arm-static").exists() else []
+    missing += [] if qemu_program("arm").exists() else ["qemu-user-static"]
     if missing:
-        raise Refused(f"missing packages: sudo apt-get install --no-install-recommends {' '.join(missing)}")
+        other = " (use qemu-user where apt has no qemu-user-static)" if "qemu-user-static" in missing else ""
+        raise Refused(f"missing packages{other}: sudo apt-get install --no-install-recommends {' '.join(missing)}")
 
 
 def unpack(arch: str, suite: str, packages: Sequence[str], cache: Path, folder: Path) -> None:
@@ -78,9 +89,10 @@ def unpack(arch: str, suite: str, packages: Sequence[str], cache: Path, folder: 
         f"--include={','.join(names)}",
     )
     description = f"creating a Debian {suite} root file system for {arch}"
+    # mmdebstrap builds the tree in TMPDIR. Keep it out of /tmp, which is a small RAM disk on Debian 13.
     tar = cached(
         cache / f"userland-{arch}-{suite}-{key}.tar",
-        lambda file: run(["mmdebstrap", *options, suite, file, _MIRROR], description),
+        lambda file: run(["mmdebstrap", *options, suite, file, _MIRROR], description, TMPDIR=str(file.parent)),
     )
     run(["tar", "-xf", tar, "-C", folder], f"unpacking {tar.name}")
     for name in ("proc", "sys", "dev", "run", "tmp", "root"):
@@ -95,7 +107,7 @@ def emulated(arch: str) -> Iterator[None]:
     """
     processor = PROCESSORS[arch].name
     name = f"vagus-{processor}"
-    with Path(f"/usr/bin/qemu-{processor}-static").open("rb") as qemu:
+    with qemu_program(processor).open("rb") as qemu:
         fcntl.flock(qemu, fcntl.LOCK_EX)
         mounted = not (_BINFMT / "register").exists()
         if mounted:
@@ -133,7 +145,7 @@ def binfmt_rule(processor: str, own_platform: str, folder: Path = _RULES) -> str
     rules = [row for row in file.read_text().splitlines() if row.startswith(":")] if file.exists() else []
     if not rules and processor != "arm":
         raise Refused(f"{file} is missing: sudo apt-get install --reinstall qemu-user-static")
-    return rules[0] if rules else _ARM_RULE
+    return rules[0] if rules else _ARM_RULE.format(program=qemu_program("arm"))
 
 
 def _register(name: str, processor: str) -> None:

@@ -79,3 +79,11 @@ def test_own_binfmt_rule_matches_only_32_bit_arm(tmp_path: Path, elf_class: int,
 def test_machine_never_hands_its_own_programs_to_qemu(tmp_path: Path) -> None:
     with pytest.raises(Refused, match="another one"):
         userland.binfmt_rule("arm", "armv7l", tmp_path)
+
+
+def test_qemu_without_the_suffix_is_used_only_if_it_is_static(tmp_path: Path) -> None:
+    plain = tmp_path / "qemu-arm"
+    plain.write_bytes(Path("/bin/sh").read_bytes())
+    assert not userland.qemu_program("arm", tmp_path).exists()
+    plain.write_bytes(Path("/sbin/ldconfig").read_bytes())
+    assert userland.qemu_program("arm", tmp_path) == plain
