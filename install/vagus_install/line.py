@@ -62,6 +62,7 @@ from vagus_install.system import LocalSystem
 # keep the Tailscale addresses), asked (the settings that the operator chose for this node), and the release's version
 # and digest. monitor_only is true if the node must leave its network alone.
 # In a shared join line, the parameter `node` is empty, because the controller chooses the name during the join.
+# broker_port is the broker's TCP port.
 # new_password is true if the broker learns the node's password only after the join.
 PARAMETERS: dict[str, Any] = {}
 
@@ -382,7 +383,7 @@ def wait_until_proven() -> dict[str, Any]:
     if not state["heard"]:
         raise InstallError(
             "the agent is running and keeps retrying, but has not reached the controller yet: see `sudo journalctl -u "
-            "vagus-agent`"
+            f"vagus-agent`, and check that all firewalls allow the broker's port, TCP {PARAMETERS['broker_port']}"
         )
     return state
 

@@ -11,8 +11,9 @@
     ROOT/cache              The build cache of scripts/set-up-controller.
     /usr/local/bin          Links to the programs, if ROOT is the default.
 
-Each environment uses the system's python3. It also has a site-packages directory for the next system's Python, holding
-the packages that differ and a .pth file for the rest. It therefore keeps working after an OS upgrade.
+Each environment uses the system's python3, unless that is too old. It also has a site-packages directory for the next
+system's Python, holding the packages that differ and a .pth file for the rest. It therefore keeps working after an OS
+upgrade.
 
 Identical files are stored once, as hard links, so a further release takes only the space of what it changes. Never
 write into an installed file: replace it.
@@ -1422,5 +1423,16 @@ def _sync_folder(folder: Path) -> None:
         os.close(handle)
 
 
+def _switch_to_newer_python() -> None:
+    """Run this program again with a Python that is new enough, if there is one. The active release's comes first."""
+    is_new_enough = f"import sys; sys.exit(sys.version_info < {MIN_PYTHON})"
+    for name in (os.path.realpath(f"{DEFAULT_ROOT}/current/bin/python"), *(f"python3.{n}" for n in (14, 13, 12, 11))):
+        python = shutil.which(name)
+        if python and subprocess.run([python, "-Ic", is_new_enough], capture_output=True, check=False).returncode == 0:
+            os.execv(python, [python, "-I", *sys.argv])
+
+
 if __name__ == "__main__":
+    if sys.version_info < MIN_PYTHON:
+        _switch_to_newer_python()
     sys.exit(main())

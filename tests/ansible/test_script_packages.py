@@ -12,6 +12,18 @@ INSTALL = """bash -euc '
 apt-get() {{ [ "$2" = update ] || command apt-get "$@"; }}
 . /root/scripts/lib
 need_packages {}' 2>&1"""
+LOCKED = {
+    "apt/lists/lock": "bash -euc '. scripts/lib; quiet_apt update -o Dir::Etc::SourceList=- --no-list-cleanup'",
+    "dpkg/lock-frontend": INSTALL.format("rsync"),
+}
+HOLD_LOCK = """
+import fcntl, subprocess, sys
+with open(sys.argv[1], "w") as lock:
+    fcntl.lockf(lock, fcntl.LOCK_EX)
+    script = subprocess.Popen(sys.argv[2], shell=True, stdout=subprocess.PIPE, text=True)
+    print(next(line for line in script.stdout if "Waiting" in line))
+sys.exit(script.wait())
+"""
 STATE = "systemctl show --value -p ExecMainPID -p UnitFileState mosquitto"
 
 
@@ -32,6 +44,11 @@ def test_new_services_never_start_and_existing_ones_are_left_alone(booted: Calla
     running = host.ssh(f"systemctl enable --now mosquitto >&2 && {STATE}").stdout
     host.ssh(INSTALL.format("mosquitto mosquitto-clients"), timeout_s=300)
     assert host.ssh(STATE).stdout == running
+
+    # The other program ends only after the script has said that it waits.
+    for lock, command in LOCKED.items():
+        host.ssh(["python3", "-c", HOLD_LOCK, f"/var/lib/{lock}", command], timeout_s=300)
+    host.ssh("rsync --version")
 
     failure = host.ssh(INSTALL.format("no-such-package"), check=False)
     assert failure.returncode == 1

@@ -2,13 +2,12 @@
 
 from __future__ import annotations
 
-import asyncio
 from pathlib import Path
 from typing import Final
 
+import conda_forge
 from base_root import run_checked
 from build_cache import cached, user_cache
-from vagus_lab.harness.namespaces import LabError
 
 VERSION: Final = "1.34.3"
 HOME_ASSISTANT: Final = "2026.12.2"
@@ -20,30 +19,15 @@ def programs() -> Path:
     """Return the folder with kube-apiserver, kube-controller-manager, kube-proxy, kubelet and kubectl."""
     packages = [f"kubernetes-{part}={VERSION}" for part in ("server", "node", "client")]
     entry = user_cache("vagus-tests") / f"conda-kubernetes-cluster-{VERSION}"
-    return cached(entry, lambda prefix: asyncio.run(_install(prefix, packages))) / "bin"
+    return cached(entry, lambda prefix: conda_forge.install(prefix, *packages)) / "bin"
 
 
 def home_assistant_python() -> Path:
     """Return an interpreter that can import Home Assistant, which needs a newer Python than Debian has."""
 
     def build(prefix: Path) -> None:
-        asyncio.run(_install(prefix, ["python=3.14", "pip"]))
+        conda_forge.install(prefix, "python=3.14", "pip")
         pip = [str(prefix / "bin/python"), "-I", "-m", "pip", "install", "--no-compile", "--no-cache-dir"]
         run_checked([*pip, f"homeassistant=={HOME_ASSISTANT}", *_MQTT_REQUIREMENTS], "installing Home Assistant")
 
     return cached(user_cache("vagus-tests") / f"conda-home-assistant-{HOME_ASSISTANT}", build) / "bin/python"
-
-
-async def _install(prefix: Path, packages: list[str]) -> None:
-    try:
-        import rattler
-    except ImportError:
-        raise LabError("py-rattler is missing: scripts/test kubernetes installs it") from None
-    downloads = prefix.with_name("downloads")
-    records = await rattler.solve(
-        ["conda-forge"],
-        packages,
-        gateway=rattler.Gateway(downloads / "index"),
-        virtual_packages=rattler.VirtualPackage.detect(),
-    )
-    await rattler.install(records, prefix, cache_dir=downloads / "packages", show_progress=False)

@@ -22,7 +22,16 @@ from vagus_controller.config import Config, JoinConfig
 from vagus_controller.core.fleet.facts import JoinRecord
 from vagus_controller.history import restore_marker
 from vagus_controller.history.database import START_TIMEOUT_S
-from vagus_controller.joining import endpoints, issued_keys, key_salts, kinds, registry, registry_file, registry_merge
+from vagus_controller.joining import (
+    endpoints,
+    issued_keys,
+    key_salts,
+    kinds,
+    registry,
+    registry_file,
+    registry_merge,
+    tailnet_only,
+)
 from vagus_controller.joining.kinds import BackupUse, NodeKind
 from vagus_controller.joining.progress import JoinProgress
 from vagus_controller.joining.provision import build_archive, keys_file
@@ -48,11 +57,22 @@ _RECENT_REMOVAL_S: Final = 600.0
 # A machine that has fetched its script keeps its place among the nodes that fail over for this many seconds. It is thus
 # not refused after it has installed vagus, which takes some minutes on a slow Pi.
 _PLACE_HELD_S: Final = 900.0
+# The script needs `exec`: in a pipeline, sudo-rs hands the terminal only to the process that it has started itself.
+# The daemons' sandbox hides the home folders, so a Python in one of them is of no use.
 _SCRIPT: Final = """\
 # Makes this machine a node of a vagus fleet. Nothing runs before all of this has arrived.
 vagus_join() {{
-  command -v python3 >/dev/null || {{ echo "vagus: python3 is missing: sudo apt-get install python3" >&2; return 1; }}
-  python3 -I - "$@" <<'END-OF-VAGUS'
+  for python in python3 python3.14 python3.13 python3.12 python3.11 ""; do
+    "$python" -Ic 'import sys; v = sys.version_info[:2]
+sys.exit(not (3, 11) <= v <= (3, 14) or sys.base_prefix.startswith(("/home/", "/root/")))' 2>/dev/null && break
+  done
+  if [ -z "$python" ]; then
+    echo "vagus: nothing was changed: this machine has no system-wide Python 3.11 to 3.14. Install one, then run the
+same line again. On Debian 12 or 13: sudo apt-get install python3
+On Ubuntu 22.04: sudo apt-get install python3.11-venv" >&2
+    return 1
+  fi
+  exec "$python" -I - "$@" <<'END-OF-VAGUS'
 {program}
 END-OF-VAGUS
 }}
@@ -226,8 +246,11 @@ class Joiner(TableStore):
         pin = self._read_pin(self.settings.certificate_file)
         self._offered_digest()
         secret = secrets.token_urlsafe(24)
+        obstacles = "Tailscale and firewalls" if tailnet_only.applies(self.settings) else "all firewalls"
+        advice = f"Check that the controller runs, and that {obstacles} allow TCP {self.settings.port}."
+        download = f"curl -fsSk --pinnedpubkey '{pin}' {self._url(secret)}"
         # If curl fails, `sh` would get empty input and succeed, so feed it "exit 1" instead.
-        return secret, f"(curl -fsSk --pinnedpubkey '{pin}' {self._url(secret)} || echo exit 1) | sudo sh"
+        return secret, f"({download} || (echo '{advice}' >&2; echo exit 1)) | sudo sh"
 
     def set_failover(self, name: str, *, enabled: bool, who: str) -> LineView:
         """Return the join line that turns a node's failover on or off. It is "" if the machine needs no change.
@@ -366,6 +389,7 @@ class Joiner(TableStore):
             "ca": decode(Path(self._config.mqtt.ca_file).read_bytes(), "replace"),
             "node": node,
             "fleet": self._config.fleet,
+            "broker_port": join.broker_port,
             "digest": digest,
             "version": releases.read_version(Path(join.release)),
             "keep": join.keep_addresses,

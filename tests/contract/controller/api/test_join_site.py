@@ -295,6 +295,9 @@ def test_install_command_fails_when_the_controller_is_unreachable(join_server: J
     result = subprocess.run(line.replace("sudo ", ""), shell=True, capture_output=True, check=False)
     assert (result.returncode, result.stdout) == (1, b"")
     assert b"curl: (7)" in result.stderr
+    assert re.search(
+        rb"port (\d+) .*\nCheck that the controller runs, and that all firewalls allow TCP \1\.\n", result.stderr
+    )
     join_server.start()
 
 
