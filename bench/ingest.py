@@ -396,7 +396,7 @@ async def _count_by_session(
 class ControllerProcess:
     """A real controller in its own process, queried only through its API."""
 
-    def __init__(self, port: int, folder: Path) -> None:
+    def __init__(self, port: int, folder: Path, program: Sequence[str] = ("-m", "vagus_controller")) -> None:
         self._http_port = free_port()
         self._folder = folder
         _write_private(folder / "fleet.key", secrets.token_hex(32))
@@ -408,7 +408,7 @@ class ControllerProcess:
             f'[store]\nurl = "sqlite:///{folder}/vagus.db"\n'
             f'[[mqtt.brokers]]\nhost = "127.0.0.1"\nport = {port}\n'
         )
-        argv = [sys.executable, "-m", "vagus_controller", "run", "--config", str(folder / "controller.toml")]
+        argv = [sys.executable, *program, "run", "--config", str(folder / "controller.toml")]
         self._log = folder / "log"
         with self._log.open("wb") as log:
             self.process = subprocess.Popen(argv, stderr=log)

@@ -46,7 +46,8 @@ class LiveAgents:
         self._client = mqtt.Client(CallbackAPIVersion.VERSION2, protocol=mqtt.MQTTv5)
         self._client.on_message = lambda _client, _data, message: self._received.put(message)
         self._client.connect("127.0.0.1", port)
-        self._client.subscribe([(topics.roster(fleet, "+"), 1), (topics.controller(fleet, "+"), 1)])
+        wanted = (topics.roster(fleet, "+"), topics.controller(fleet, "+"), topics.node(fleet, "+", "desired"))
+        self._client.subscribe([(topic, 1) for topic in wanted])
 
     def __enter__(self) -> LiveAgents:
         self._client.loop_start()
@@ -87,6 +88,9 @@ class LiveAgents:
     def _deliver(self, message: mqtt.MQTTMessage) -> None:
         if message.topic.endswith("/roster"):
             self.agents[message.topic.split("/")[-2]].on_roster(message.payload)
+        elif message.topic.endswith("/desired"):
+            if message.payload:
+                self.agents[message.topic.split("/")[-2]].on_desired(message.payload)
         else:
             for agent in self.agents.values():
                 agent.on_controller(message.payload)

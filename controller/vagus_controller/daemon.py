@@ -30,6 +30,7 @@ from vagus_controller.api.auth import load_token
 from vagus_controller.api.health import ControllerHealth
 from vagus_controller.api.join_site import serve_joining
 from vagus_controller.api.operator import LiveOperator
+from vagus_controller.api.slices import read_fleet
 from vagus_controller.api.stream import ChangeFeed
 from vagus_controller.checks.declared import DeclaredChecks
 from vagus_controller.checks.editor import CheckEditor
@@ -473,7 +474,9 @@ class Controller:
         while True:
             await self.broker.barrier()
             if self._engine.leadership.leads and not self._home_assistant.idle:
-                self._home_assistant.sync(self.operator.fleet())
+                view = await read_fleet(self.operator.snapshot)
+                if self._engine.leadership.leads and self.broker.settled:
+                    self._home_assistant.sync(view)
             await asyncio.sleep(HOME_ASSISTANT_INTERVAL_S)
 
     async def _tick_loop(self) -> None:

@@ -8,7 +8,6 @@ from typing import Final, cast
 from urllib.parse import urlsplit
 
 from litestar import Litestar, Router
-from litestar.config.compression import CompressionConfig
 from litestar.datastructures import MutableScopeHeaders, State
 from litestar.handlers import HTTPRouteHandler
 from litestar.openapi import OpenAPIConfig
@@ -20,6 +19,7 @@ from vagus_controller.api.account_routes import account_routes
 from vagus_controller.api.auth import SESSION_COOKIE, AuthMiddleware, SiteOrigin
 from vagus_controller.api.channel_routes import channel_routes
 from vagus_controller.api.check_routes import check_routes
+from vagus_controller.api.compression import with_compression
 from vagus_controller.api.guide_routes import guide_routes
 from vagus_controller.api.head import with_head_support
 from vagus_controller.api.heartbeat_routes import heartbeat_routes
@@ -106,6 +106,7 @@ def create_app(
     site = SiteOrigin(http.url)
     availability = availability or Availability()
     oidc = _oidc_routes(access, site, http, clock)
+    renderer = OpenApiRenderer()
     return Litestar(
         before_request=store_body,
         route_handlers=[
@@ -132,13 +133,11 @@ def create_app(
             *status_routes(http.public_status, operator, availability.nodes, clock, checks),
             *cast("Sequence[ControllerRouterHandler]", page_routes(http.ssh_tunnel(settings.config.join))),
         ],
-        middleware=[AuthMiddleware(access, site)],
+        middleware=[AuthMiddleware(access, site), with_compression],
         lifespan=[access.running],
         exception_handlers=EXCEPTION_HANDLERS,
         before_send=[_add_headers],
         request_max_body_size=MAX_BODY_BYTES,
-        # Static files and the stream of changes are excluded. Their own routes compress the data once for all clients.
-        compression_config=CompressionConfig("gzip", gzip_compress_level=4, exclude=["^/static/", "^/api/v1/stream$"]),
         logging_config=None,
         state=State({"changes": changes}),
         openapi_config=OpenAPIConfig(
@@ -146,8 +145,8 @@ def create_app(
             version=__version__,
             description="Monitor and control a vagus fleet. Errors are RFC 9457 problem details.",
             # Serve only the OpenAPI document: an interactive viewer would load scripts from other hosts.
-            path="/api/v1/openapi.json",
-            render_plugins=[OpenApiRenderer()],
+            openapi_router=renderer.router("/api/v1/openapi.json"),
+            render_plugins=[renderer],
             components=Components(
                 security_schemes={
                     "token": SecurityScheme(type="http", scheme="bearer"),

@@ -45,8 +45,8 @@ def _to_csv(timestamps: Sequence[int], series: Sequence[Series]) -> str:
     buffer = io.StringIO()
     writer = csv.writer(buffer)
     writer.writerow(["time", *(name for name, _ in series)])
-    for slot, timestamp in enumerate(timestamps):
+    for timestamp, *values in zip(timestamps, *(values for _, values in series), strict=True):
         # Separate date and time with a space, because spreadsheets do not parse the "T" of ISO 8601.
         formatted = datetime.fromtimestamp(timestamp, UTC).strftime("%Y-%m-%d %H:%M:%S")
-        writer.writerow([formatted, *(values[slot] for _, values in series)])
+        writer.writerow([formatted, *values])
     return buffer.getvalue()

@@ -5,9 +5,10 @@ from __future__ import annotations
 import asyncio
 import math
 from collections.abc import Callable
-from typing import Annotated, Final, Literal
+from typing import Annotated, Final, Literal, TypeVar, cast
 
-from litestar import get
+import msgspec
+from litestar import MediaType, Response, get
 from litestar.exceptions import HTTPException
 from litestar.handlers import HTTPRouteHandler
 from litestar.params import FromPath, QueryParameter
@@ -49,6 +50,15 @@ Peers = Annotated[
     list[Annotated[str, Meta(max_length=63)]] | None,
     QueryParameter(max_items=100, description="Only links to these peers; repeat `peer=NAME` for several."),
 ]
+
+
+_History = TypeVar("_History", NodeHistory, PairHistory)
+
+
+async def _json_response(history: _History) -> Response[_History]:
+    """Encode chart data in a thread. The event loop can run whenever the encoder converts a series."""
+    body = await asyncio.to_thread(msgspec.json.encode, history, enc_hook=list)
+    return Response(cast("_History", body), media_type=MediaType.JSON)
 
 
 def history_routes(
@@ -112,8 +122,10 @@ def history_routes(
         step: Step = None,
         links: WithLinks = False,
         peer: Peers = None,
-    ) -> NodeHistory:
-        return await load_node_history(name, resolve_period(range, since, until, step), links, peer)
+    ) -> Response[NodeHistory]:
+        return await _json_response(
+            await load_node_history(name, resolve_period(range, since, until, step), links, peer)
+        )
 
     @get("/nodes/{name:str}/history.csv", media_type=CSV_MEDIA_TYPE, summary="The same data as CSV")
     async def node_table(
@@ -125,21 +137,23 @@ def history_routes(
         links: WithLinks = False,
         peer: Peers = None,
     ) -> str:
-        return chart_csv.node_csv(await load_node_history(name, resolve_period(range, since, until, step), links, peer))
+        history = await load_node_history(name, resolve_period(range, since, until, step), links, peer)
+        return await asyncio.to_thread(chart_csv.node_csv, history)
 
     @get(
         "/links/{pair:str}/history", summary="A pair's paths over time, from both ends, and which path carried traffic"
     )
     async def pair_history(
         pair: FromPath[str], range: Range = None, since: Since = None, until: Until = None, step: Step = None
-    ) -> PairHistory:
-        return await load_pair_history(pair, resolve_period(range, since, until, step))
+    ) -> Response[PairHistory]:
+        return await _json_response(await load_pair_history(pair, resolve_period(range, since, until, step)))
 
     @get("/links/{pair:str}/history.csv", media_type=CSV_MEDIA_TYPE, summary="The same data as CSV")
     async def pair_table(
         pair: FromPath[str], range: Range = None, since: Since = None, until: Until = None, step: Step = None
     ) -> str:
-        return chart_csv.pair_csv(await load_pair_history(pair, resolve_period(range, since, until, step)))
+        history = await load_pair_history(pair, resolve_period(range, since, until, step))
+        return await asyncio.to_thread(chart_csv.pair_csv, history)
 
     async def load_check_history(name: str, period: tuple[int, int, int]) -> NodeHistory:
         return await asyncio.to_thread(charts.check_history, find_check(checks, name).id, *period)
@@ -147,14 +161,15 @@ def history_routes(
     @get("/checks/{name:str}/history", summary="A check's response time over time")
     async def check_history(
         name: FromPath[str], range: Range = None, since: Since = None, until: Until = None, step: Step = None
-    ) -> NodeHistory:
-        return await load_check_history(name, resolve_period(range, since, until, step))
+    ) -> Response[NodeHistory]:
+        return await _json_response(await load_check_history(name, resolve_period(range, since, until, step)))
 
     @get("/checks/{name:str}/history.csv", media_type=CSV_MEDIA_TYPE, summary="The same data as CSV")
     async def check_table(
         name: FromPath[str], range: Range = None, since: Since = None, until: Until = None, step: Step = None
     ) -> str:
-        return chart_csv.node_csv(await load_check_history(name, resolve_period(range, since, until, step)))
+        history = await load_check_history(name, resolve_period(range, since, until, step))
+        return await asyncio.to_thread(chart_csv.node_csv, history)
 
     @get("/sparklines", summary="Load per core of every node in the last hour")
     async def sparklines() -> Sparklines:

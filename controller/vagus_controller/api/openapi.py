@@ -6,13 +6,15 @@ optional values.
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Iterator
 from typing import Any, Final, get_args, get_origin
 
 import msgspec
-from litestar import Request
+from litestar import Litestar, Request, Router
+from litestar.connection import ASGIConnection
 from litestar.di import Provide
-from litestar.handlers import HTTPRouteHandler
+from litestar.handlers import BaseRouteHandler, HTTPRouteHandler
 from litestar.openapi.plugins import JsonRenderPlugin
 from litestar.response import Response
 
@@ -25,18 +27,31 @@ class OpenApiRenderer(JsonRenderPlugin):
     def __init__(self) -> None:
         super().__init__(path="/")
         self._rendered = b""
+        self._building = asyncio.Lock()
+
+    def router(self, path: str) -> Router:
+        """Return the document's router. Its guard builds the document in a thread, which takes a third of a second."""
+
+        async def build_once(connection: ASGIConnection[Any, Any, Any, Any], _handler: BaseRouteHandler) -> None:
+            async with self._building:
+                self._rendered = self._rendered or await asyncio.to_thread(_build_document, connection.app)
+
+        return Router(path, route_handlers=[], guards=[build_once], include_in_schema=False)
 
     def render(self, request: Request[Any, Any, Any], openapi_schema: dict[str, Any]) -> bytes:
-        if not self._rendered:
-            routes = [
-                (method.lower(), route.path_format, handler)
-                for route in request.app.routes
-                for handler in getattr(route, "route_handlers", ())
-                for method in handler.http_methods
-                if route.path_format in openapi_schema["paths"]
-            ]
-            self._rendered = msgspec.json.encode(add_exact_schemas(openapi_schema, routes))
         return self._rendered
+
+
+def _build_document(app: Litestar) -> bytes:
+    document = app.plugins.get("OpenAPIPlugin").provide_openapi_schema()
+    routes = [
+        (method.lower(), route.path_format, handler)
+        for route in app.routes
+        for handler in getattr(route, "route_handlers", ())
+        for method in handler.http_methods
+        if route.path_format in document["paths"]
+    ]
+    return msgspec.json.encode(add_exact_schemas(document, routes))
 
 
 def add_exact_schemas(document: dict[str, Any], routes: list[tuple[str, str, HTTPRouteHandler]]) -> dict[str, Any]:

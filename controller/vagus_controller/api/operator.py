@@ -24,7 +24,7 @@ from vagus_controller.models.records import (
     RestartView,
 )
 from vagus_controller.models.survival import CONFIRM_REBOOT_S, KubernetesView, RebootView, SurvivalView
-from vagus_controller.models.views import AgentView, ChannelView, CheckView, FaultView, FleetView, NotificationTest
+from vagus_controller.models.views import AgentView, ChannelView, CheckView, FaultView, NotificationTest
 from vagus_controller.mqtt.client import BrokerSession
 from vagus_controller.notify.heartbeat import HeartbeatSender
 from vagus_controller.notify.service import NotificationService
@@ -58,9 +58,6 @@ class LiveOperator:
         self._has_lost_channels = has_lost_channels
 
     # --- Views -------------------------------------------------------------------------------------------------------
-
-    def fleet(self) -> FleetView:
-        return self.snapshot().full_view()
 
     def snapshot(self) -> EngineSnapshot:
         now = monotonic()

@@ -8,7 +8,7 @@ timeline is paged by time, with `until`.
 from __future__ import annotations
 
 from bisect import bisect_right
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from typing import Annotated, Final, Protocol, TypeVar
 from urllib.parse import urlencode
 
@@ -69,20 +69,14 @@ def paginate_timeline(request: ApiRequest, page: TimelinePage) -> Response[list[
     return Response(page.entries, headers=_next_link(request, "until", page.entries[-1].at) if has_next else {})
 
 
-V = TypeVar("V")
-
-
-def paginate_by_name(
-    request: ApiRequest, names: Sequence[str], build_view: Callable[[str], V], limit: int | None, after: str | None
-) -> Response[tuple[V, ...]]:
-    """Return one page of the sorted `names`, with each name converted to its view by `build_view`."""
+def page_of_names(
+    request: ApiRequest, names: Sequence[str], limit: int | None, after: str | None
+) -> tuple[Sequence[str], dict[str, str]]:
+    """Return one page of the sorted `names`, and the headers of its response."""
     start = bisect_right(names, after) if after is not None else 0
     end = len(names) if limit is None else start + limit
     page = names[start:end]
-    return Response(
-        tuple(map(build_view, page)),
-        headers=_next_link(request, "after", page[-1]) if page and end < len(names) else {},
-    )
+    return page, _next_link(request, "after", page[-1]) if page and end < len(names) else {}
 
 
 def _next_link(request: ApiRequest, key: str, value: float | str) -> dict[str, str]:

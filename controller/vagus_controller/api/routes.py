@@ -29,10 +29,11 @@ from vagus_controller.api.paging import (
     Since,
     Subject,
     Until,
-    paginate_by_name,
+    page_of_names,
     paginate_history,
     paginate_timeline,
 )
+from vagus_controller.api.slices import read_fleet, read_pairs
 from vagus_controller.api.stream import (
     ChangeFeed,
     StreamResponse,
@@ -183,14 +184,15 @@ class HealthView(View, frozen=True, kw_only=True):
 
 
 def api_routes(operator: Operator, history: HistoryReader, changes: ChangeFeed) -> tuple[HTTPRouteHandler, ...]:
-    @get("/fleet", sync_to_thread=False, summary="The state of the whole fleet")
-    def fleet() -> FleetView:
-        return operator.fleet()
+    @get("/fleet", summary="The state of the whole fleet")
+    async def fleet() -> FleetView:
+        return await read_fleet(operator.snapshot, encoded=True)
 
     @get("/nodes", sync_to_thread=False, response_headers=[LINK_HEADER], summary="All nodes, by name")
     def nodes(request: ApiRequest, limit: OptionalLimit = None, after: After = None) -> Response[tuple[NodeView, ...]]:
         snapshot = operator.snapshot()
-        return paginate_by_name(request, snapshot.names, snapshot.node, limit, after)
+        names, headers = page_of_names(request, snapshot.names, limit, after)
+        return Response(tuple(map(snapshot.node, names)), headers=headers)
 
     @get("/nodes/{name:str}", sync_to_thread=False, summary="One node")
     def node(name: FromPath[str]) -> NodeView:
@@ -205,15 +207,15 @@ def api_routes(operator: Operator, history: HistoryReader, changes: ChangeFeed) 
             raise not_found("node", name, operator.snapshot().names) from None
 
     @get(
-        "/links",
-        sync_to_thread=False,
-        response_headers=[LINK_HEADER],
-        summary="All pairs of nodes, by name, with their paths from both ends",
+        "/links", response_headers=[LINK_HEADER], summary="All pairs of nodes, by name, with their paths from both ends"
     )
-    def links(request: ApiRequest, limit: OptionalLimit = None, after: After = None) -> Response[tuple[PairView, ...]]:
-        snapshot = operator.snapshot()
-        available = {"--".join(pair): pair for pair in snapshot.pairs}
-        return paginate_by_name(request, [*available], lambda name: snapshot.pair(available[name]), limit, after)
+    async def links(
+        request: ApiRequest, limit: OptionalLimit = None, after: After = None
+    ) -> Response[tuple[PairView, ...]]:
+        available = {"--".join(pair): pair for pair in operator.snapshot().pairs}
+        names, headers = page_of_names(request, [*available], limit, after)
+        views = await read_pairs(operator.snapshot, [available[name] for name in names], encoded=True)
+        return Response(views, headers=headers)
 
     @get("/links/{pair:str}", sync_to_thread=False, summary="One pair of nodes")
     def link(pair: FromPath[str]) -> PairView:
@@ -474,7 +476,7 @@ def monitoring_routes(
     @get("/metrics", include_in_schema=False, media_type=metrics.CONTENT_TYPE)
     async def prometheus() -> bytes:
         current_problems = problems()
-        fleet, channels = operator.fleet(), operator.channels()
+        fleet, channels = await read_fleet(operator.snapshot), operator.channels()
         return await asyncio.to_thread(
             metrics.render_metrics, fleet, changes.subscribers, len(current_problems), channels, checks()
         )

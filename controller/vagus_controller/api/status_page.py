@@ -7,6 +7,7 @@ few seconds, however many requests arrive.
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 import html
 import ipaddress
@@ -22,6 +23,7 @@ from litestar.handlers import HTTPRouteHandler
 from litestar.response import Response
 
 from vagus_controller.api.page import render_template
+from vagus_controller.api.slices import read_fleet
 from vagus_controller.checks.listing import CheckListing, PublicCheck
 from vagus_controller.config import PublicStatusConfig, StatusGroup
 from vagus_controller.history.uptime import DAY_S, Uptime, UptimeSummary
@@ -201,11 +203,15 @@ class StatusPage:
         self._nodes = nodes
         self._text = ""
         self._rendered_at = -PAGE_TTL_S
+        # Visitors who arrive while the fleet is being read wait for the same page.
+        self._rendering = asyncio.Lock()
 
-    def text(self, now: float, at: float) -> str:
+    async def text(self, now: float, at: float) -> str:
         """Return the page, rebuilding it if it is stale. `now` is monotonic time, and `at` is Unix time."""
-        if now - self._rendered_at >= PAGE_TTL_S:
-            fleet, days = self._operator.fleet(), self._status.uptime_days
+        async with self._rendering:
+            if now - self._rendered_at < PAGE_TTL_S:
+                return self._text
+            fleet, days = await read_fleet(self._operator.snapshot), self._status.uptime_days
             uptimes = {
                 group.name: self._nodes.summary((node.name for node in group_members(fleet, group)), DAY_S, days, at)
                 for group in self._status.group
@@ -229,7 +235,7 @@ def status_routes(
     async def public_status() -> Response[str]:
         if status is None and not (checks and checks.has_public):
             raise NotFoundException
-        text = page.text(time.monotonic(), clock())
+        text = await page.text(time.monotonic(), clock())
         return Response(text, media_type="text/html", headers={"Cache-Control": f"public, max-age={int(PAGE_TTL_S)}"})
 
     return (public_status,)

@@ -8,7 +8,7 @@ The controller never waits for a slow client. A client receives these types of m
 - `incident`: a new or changed incident. A client that missed some must read them from /incidents.
 - `ping`: sent when there has been no other message for a while.
 
-Changes are sent at most every 250 ms. Each change is encoded and compressed once for all clients. A full snapshot
+The fleet is checked at most every 250 ms. Each change is encoded and compressed once for all clients. A full snapshot
 reuses the JSON of the nodes and pairs that were already sent. The remaining nodes and pairs are encoded in batches, so
 that the controller can do other work in between. A client that falls too far behind gets a new snapshot instead of the
 changes that it missed.
@@ -35,6 +35,7 @@ from litestar.types import Receive, Scope, Send
 from vagus_controller.api.snapshot_cache import SnapshotCache
 from vagus_controller.models.records import IncidentView, LedgerEntry
 from vagus_controller.models.views import (
+    PAIRS_PER_SLICE,
     EventEntry,
     FleetChange,
     FleetView,
@@ -58,9 +59,6 @@ _SNAPSHOT_TTL_S: Final = 2.0
 # Seconds for which the cache is kept up to date after the last client leaves. When a user follows a link, the old page
 # closes its stream shortly before the new page opens one. Keeping the cache makes the new page load quickly.
 LINGER_S: Final = 30.0
-# A full snapshot encodes the nodes and pairs that are not cached yet in batches of this size. A batch takes about 15
-# ms.
-_BUILD_BATCH: Final = 250
 # Seconds of silence before a ping is sent. The page considers a stream dead after 6 s.
 PING_AFTER_S: Final = 3.0
 # Seconds to wait for a client to accept a message before concluding that it has stopped reading.
@@ -235,14 +233,20 @@ class ChangeFeed:
     def _is_watched(self) -> bool:
         return bool(self._subscribers) or self._linger_timer is not None
 
-    def _poll(self) -> None:
+    def _poll(self, spent_s: float = 0.0) -> None:
+        """Do one step of a check for changes. `spent_s` is the CPU time of its earlier steps."""
         self._timer = None
         if not self._is_watched or self._get_snapshot is None:
             return
         loop = asyncio.get_running_loop()
         started = thread_time()
-        self._broadcast(self._deltas.poll(self._get_snapshot(), loop.time()))
-        pause = min((thread_time() - started) / _MAX_POLL_SHARE, _MAX_POLL_INTERVAL_S)
+        step = self._deltas.resume if self._deltas.has_pending else self._deltas.poll
+        self._broadcast(step(self._get_snapshot(), loop.time()))
+        spent_s += thread_time() - started
+        if self._deltas.has_pending:
+            self._timer = loop.call_later(0, self._poll, spent_s)
+            return
+        pause = min(spent_s / _MAX_POLL_SHARE, _MAX_POLL_INTERVAL_S)
         self._next_poll_at = loop.time() + max(pause, MIN_POLL_INTERVAL_S)
 
     def _broadcast(self, change: FleetChange | None) -> None:
@@ -276,7 +280,7 @@ class ChangeFeed:
         now = asyncio.get_running_loop().time
         while self._full_message is None or now() - self._full_message_at > _SNAPSHOT_TTL_S:
             snapshot = get_snapshot()
-            change = self._deltas.backfill(snapshot, now(), _BUILD_BATCH)
+            change = self._deltas.backfill(snapshot, now(), PAIRS_PER_SLICE)
             self._broadcast(change)
             if change is None or not (change.nodes or change.pairs):
                 fleet = self._snapshot_cache.full_snapshot(snapshot.head, snapshot.names, snapshot.pairs, now())

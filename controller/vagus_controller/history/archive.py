@@ -28,7 +28,7 @@ import time
 import zlib
 from collections import deque
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
-from itertools import groupby
+from itertools import chain, groupby
 from pathlib import Path
 from typing import Final, NamedTuple, TypeVar
 
@@ -564,8 +564,8 @@ class Archive:
             },
         )
 
-    def _load_chunks(self, node: str, start: int, end: int, step_s: int) -> list[Chunk]:
-        """Return a node's data from `start` to `end`.
+    def _load_chunks(self, node: str, start: int, end: int, step_s: int) -> Iterator[Chunk]:
+        """Yield a node's data from `start` to `end`. Rows are decoded one at a time, to save memory.
 
         The older data comes from the coarsest rows that are still fine enough for `step_s`. Recent data has no summary
         yet, so it comes from finer rows. The newest samples come from memory.
@@ -575,26 +575,29 @@ class Archive:
         with self._lock:
             waiting = list(self._waiting.get(node, ()))
             number, until = self._node_ids.get(node), dict(self._rolled_until)
-        chunks: list[Chunk] = []
-        seen: set[int] = set()
+        summaries: list[Iterator[Chunk]] = []
+        raw: Iterable[Chunk] = ()
         if number is not None:
             try:
                 with self._database.reading() as connection:
                     if connection is not None:
                         for level in (HOUR, MINUTE):
                             if step_s >= level.record_s and start < until[level]:
-                                chunks += self._read_rows(connection, level, number, start, min(end, until[level]))
+                                summaries += [self._read_rows(connection, level, number, start, min(end, until[level]))]
                                 start = until[level]
-                        raw = list(self._read_rows(connection, RAW, number, start, end))
-                        chunks += raw
-                        seen = {chunk.start + offset for chunk in raw for offset in chunk.offsets}
+                        raw = self._read_rows(connection, RAW, number, start, end)
             except SQLAlchemyError as error:
                 self._on_failure(error)
-        remaining = [sample for sample in waiting if sample.at not in seen]
-        return [*chunks, rollup.build_chunk(remaining)] if remaining else chunks
+        yield from chain.from_iterable(summaries)
+        seen: set[int] = set()
+        for chunk in raw:
+            seen.update(chunk.start + offset for offset in chunk.offsets)
+            yield chunk
+        if remaining := [sample for sample in waiting if sample.at not in seen]:
+            yield rollup.build_chunk(remaining)
 
     def _read_rows(self, connection: Connection, level: Level, number: int, start: int, end: int) -> Iterator[Chunk]:
-        """Yield the node's stored rows that overlap the time from `start` up to, but not including, `end`."""
+        """Fetch the node's rows that overlap the time from `start` to before `end`, and decode them on demand."""
         ids = _rows[level].c.id
         start -= start % level.row_s
         query = (
@@ -602,7 +605,10 @@ class Archive:
             .where(ids >= _row_id(number, start), ids < _row_id(number, end))
             .order_by(ids)
         )
-        for (data,) in connection.execute(query).all():
+        return self._decode_rows(connection.execute(query).scalars().all())
+
+    def _decode_rows(self, rows: Iterable[bytes]) -> Iterator[Chunk]:
+        for data in rows:
             try:
                 yield rollup.decode(_decompress(data))
             except (zlib.error, msgspec.MsgspecError, ValueError, RecursionError) as error:

@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 from array import array
-from collections.abc import Callable, Collection, Iterable, Sequence
-from typing import Final
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
+from math import isnan
+from typing import Any, Final
 
 from vagus_controller.history.figures import LINK_METRICS, ROUTE_METRICS, response_key
 from vagus_controller.history.rollup import Cells, Chunk, aggregate
@@ -24,6 +25,31 @@ SPARK_S: Final = 120
 SPARK_POINTS: Final = 30
 _PER_PEER_METRICS: Final = frozenset((*LINK_METRICS, *ROUTE_METRICS))
 _ORDER: Final = {name: number for number, name in enumerate(METRICS)}
+
+
+class Series(Sequence[float | None]):
+    """The `slots` of stored figures in the metric's unit, with None for NaN. Values are converted when they are read.
+
+    As lists of floats, a day of a node with 49 peers would take 40 MB.
+    """
+
+    def __init__(self, figures: Sequence[float], slots: range, scale: int) -> None:
+        self._figures, self._slots, self._scale = figures, slots, scale
+
+    def __len__(self) -> int:
+        return len(self._slots)
+
+    def __iter__(self) -> Iterator[float | None]:
+        figures = map(self._figures.__getitem__, self._slots)
+        return (None if isnan(figure) else round(figure) / self._scale for figure in figures)
+
+    def __getitem__(self, index: int | slice) -> Any:
+        return list(self)[index]
+
+    def __eq__(self, other: object) -> bool:
+        return isinstance(other, Sequence) and list(self) == list(other)
+
+    __hash__ = None  # type: ignore[assignment]
 
 
 def node_history(
@@ -147,7 +173,7 @@ def _filter_for_peer(peer: str) -> Callable[[str], bool]:
     return accepts
 
 
-def _used_range(samples: Sequence[int]) -> tuple[int, int]:
+def _used_range(samples: Sequence[float]) -> tuple[int, int]:
     """Return slice bounds for `samples` that leave out the empty time slots at the start and at the end."""
     used = [slot for slot, count in enumerate(samples) if count]
     return (used[0], used[-1] + 1) if used else (0, 0)
@@ -157,13 +183,10 @@ def _slot_times(start: int, step_s: int, first: int, last: int) -> list[int]:
     return [start + slot * step_s for slot in range(first, last)]
 
 
-def _band_values(key: str, cells: Cells, first: int, last: int) -> dict[str, list[float | None]]:
+def _band_values(key: str, cells: Cells, first: int, last: int) -> dict[str, Series]:
     scale = METRICS[key.partition(":")[0]].unit.scale
-    parts: dict[str, Sequence[float | None]] = {"low": cells.low, "mean": cells.means(), "high": cells.high}
-    return {
-        name: [None if figure is None else round(figure) / scale for figure in column[first:last]]
-        for name, column in parts.items()
-    }
+    parts = {"low": cells.low, "mean": cells.means(), "high": cells.high}
+    return {name: Series(column, range(first, last), scale) for name, column in parts.items()}
 
 
 def _sort_key(key: str) -> tuple[int, str]:

@@ -16,6 +16,7 @@ happens when the wall clock is set back. Two records for the same moment are the
 
 from __future__ import annotations
 
+import math
 from array import array
 from collections.abc import Callable, Iterable, Sequence
 from typing import Final, NamedTuple
@@ -114,21 +115,24 @@ def build_chunk(samples: Sequence[MetricSample]) -> Chunk:
 
 
 class Cells:
-    """The minimum, maximum, sum and count of one metric in each slot of a chart."""
+    """The minimum, maximum, sum and count of one metric in each slot of a chart. An empty slot has NaN as its extremes.
+
+    A day of a node with 49 peers has 400,000 slots. Arrays need a quarter of the memory that lists would.
+    """
 
     __slots__ = ("counts", "high", "low", "totals")
 
     def __init__(self, slots: int) -> None:
-        self.low: list[Figure] = [None] * slots
-        self.high: list[Figure] = [None] * slots
-        self.totals = [0] * slots
-        self.counts = [0] * slots
+        self.low = array("d", [math.nan]) * slots
+        self.high = array("d", [math.nan]) * slots
+        self.totals = array("d", [0]) * slots
+        self.counts = array("d", [0]) * slots
 
     def add(self, slot: int, low: int, mean: int, high: int, count: int) -> None:
-        lowest, highest = self.low[slot], self.high[slot]
-        if lowest is None or low < lowest:
+        # Every comparison with NaN is false.
+        if not self.low[slot] <= low:
             self.low[slot] = low
-        if highest is None or high > highest:
+        if not self.high[slot] >= high:
             self.high[slot] = high
         self.totals[slot] += mean * count
         self.counts[slot] += count
@@ -139,8 +143,9 @@ class Cells:
             self.add(slot, min(samples), 0, max(samples), len(samples))
             self.totals[slot] += sum(samples)
 
-    def means(self) -> list[float | None]:
-        return [total / count if count else None for total, count in zip(self.totals, self.counts, strict=True)]
+    def means(self) -> array[float]:
+        slots = zip(self.totals, self.counts, strict=True)
+        return array("d", [total / count if count else math.nan for total, count in slots])
 
 
 def aggregate(
@@ -203,9 +208,11 @@ def roll_up(chunks: Iterable[Chunk], start: int, level: Level) -> Chunk | None:
         start, [slot * level.record_s for slot in used_slots], [samples[slot] for slot in used_slots], {}, {}, {}
     )
     for key, cells in cells_by_key.items():
-        means = [None if (mean := value) is None else round(mean) for value in cells.means()]
-        column = rolled.mean[key] = [means[slot] for slot in used_slots]
-        lows, highs = [cells.low[slot] for slot in used_slots], [cells.high[slot] for slot in used_slots]
+        column, lows, highs = (
+            [None if math.isnan(values[slot]) else round(values[slot]) for slot in used_slots]
+            for values in (cells.means(), cells.low, cells.high)
+        )
+        rolled.mean[key] = column
         below = [None if mean is None or low is None else mean - low for mean, low in zip(column, lows, strict=True)]
         above = [
             None if mean is None or high is None else high - mean for mean, high in zip(column, highs, strict=True)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import Collection, Sequence
 from typing import Protocol
 
 from vagus_controller.models.records import View
@@ -11,9 +11,9 @@ from vagus_controller.models.records import View
 class Band(View, frozen=True, kw_only=True):
     """Minimum, mean and maximum of a metric per time slot; null where there is no data."""
 
-    low: list[float | None]
-    mean: list[float | None]
-    high: list[float | None]
+    low: Sequence[float | None]
+    mean: Sequence[float | None]
+    high: Sequence[float | None]
 
 
 class Column(Band, frozen=True, kw_only=True):
@@ -66,9 +66,9 @@ class Shares(View, frozen=True, kw_only=True):
 class Ways(View, frozen=True, kw_only=True):
     """For each time slot, the fractions of time that traffic went directly, through a relay, or over a backup."""
 
-    direct: list[float | None]
-    relayed: list[float | None]
-    backup: list[float | None]
+    direct: Sequence[float | None]
+    relayed: Sequence[float | None]
+    backup: Sequence[float | None]
 
 
 class EndHistory(View, frozen=True, kw_only=True):

@@ -648,6 +648,10 @@ class FleetChange(View, frozen=True, kw_only=True):
     gone_pairs: tuple[str, ...] = ()
 
 
+# The most pairs whose views are built in one turn of the event loop. A view takes 0.1 to 0.3 ms on x86.
+PAIRS_PER_SLICE: Final = 60
+
+
 class Snapshot(Protocol):
     """The fleet's state at one moment, with each part built on demand. `names` and `pairs` are sorted."""
 
@@ -766,7 +770,6 @@ class Operator(Protocol):
     `KeyError(name)`.
     """
 
-    def fleet(self) -> FleetView: ...
     def snapshot(self) -> Snapshot: ...
     def agent(self, node: str) -> AgentView: ...
     def explain(self, pair: str) -> tuple[CheckView, ...]: ...

@@ -13,6 +13,8 @@ way, many small changes cannot add up unnoticed. There are two kinds of change:
 Building a view costs more than comparing it, so each poll builds a limited number of views. A poll checks the nodes and
 pairs that are marked as changed or are unhealthy. It also checks one batch of all nodes and pairs. The batches take
 turns, so that the whole fleet is checked within `_ROUND_S`. In a small fleet, every poll checks everything.
+
+If a poll has more than `PAIRS_PER_SLICE` pairs to check, it leaves them to `resume`, which checks one slice per call.
 """
 
 from __future__ import annotations
@@ -25,7 +27,17 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from vagus_controller.models.records import Severity
-from vagus_controller.models.views import FleetChange, FleetView, LinkEnd, NodeView, Pair, PairView, PathView, Snapshot
+from vagus_controller.models.views import (
+    PAIRS_PER_SLICE,
+    FleetChange,
+    FleetView,
+    LinkEnd,
+    NodeView,
+    Pair,
+    PairView,
+    PathView,
+    Snapshot,
+)
 from vagus_protocol.messages import Link, Report
 
 _T = TypeVar("_T")
@@ -89,6 +101,12 @@ class Deltas:
         # Each poll checks one batch from the list of all nodes, and one from the list of all pairs. The next batches
         # start at these indexes.
         self._next_node = self._next_pair = 0
+        # The pairs that the last poll has yet to check.
+        self._pending: list[Pair] = []
+
+    @property
+    def has_pending(self) -> bool:
+        return bool(self._pending)
 
     def poll(self, snapshot: Snapshot, now: float) -> FleetChange | None:
         """Poll the snapshot, and return the update for subscribers, or None if nothing needs to be sent."""
@@ -106,7 +124,15 @@ class Deltas:
         # limit is found later, because the batches eventually cover every node and pair.
         nodes = dict.fromkeys((*islice((*names, *self._unhealthy_nodes, *affected), _MAX_PER_POLL), *name_batch))
         links = dict.fromkeys((*islice((*pairs, *self._unhealthy_pairs), _MAX_PER_POLL), *pair_batch))
-        return self._compare(snapshot, head, nodes, links, gone, now)
+        self._pending = list(links) if len(links) > PAIRS_PER_SLICE else []
+        return self._compare(snapshot, head, nodes, () if self._pending else links, gone, now)
+
+    def resume(self, snapshot: Snapshot, now: float) -> FleetChange | None:
+        """Check the next slice of the pending pairs. The update repeats the poll's fleet-wide fields."""
+        pairs, self._pending = self._pending[:PAIRS_PER_SLICE], self._pending[PAIRS_PER_SLICE:]
+        present = set(snapshot.pairs)
+        links = [link for pair in pairs if pair in present and (link := self._pair_update(snapshot, pair, now))]
+        return FleetChange(head=self._head, pairs=tuple(links)) if links and self._head else None
 
     def backfill(self, snapshot: Snapshot, now: float, limit: int) -> FleetChange | None:
         """Return an update with nodes and pairs that have never been sent, at most `limit` of each.

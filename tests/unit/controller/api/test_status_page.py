@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import re
 
 import pytest
@@ -10,6 +11,7 @@ from msgspec.structs import replace
 from browser import incident_samples, node_samples, samples
 from browser.reference_fleet import THREE, SimulatedFleet
 from browser.samples import BERLIN, HOSTILE, LISBON, OSAKA, VPS, Severity
+from static_snapshot import StaticSnapshot
 from vagus_controller.api import status_page
 from vagus_controller.api.status_page import GroupStatus, StatusPage, group_members, group_status, render
 from vagus_controller.config import PublicStatusConfig, StatusGroup
@@ -165,20 +167,31 @@ class CountingOperator:
         self.view = samples.healthy()
         self.calls = 0
 
-    def fleet(self) -> FleetView:
+    def snapshot(self) -> StaticSnapshot:
         self.calls += 1
-        return self.view
+        return StaticSnapshot(self.view)
 
 
 def test_status_page_is_cached_for_a_few_seconds() -> None:
     operator = CountingOperator()
     page = StatusPage(PublicStatusConfig(title="x"), operator, Uptime())  # type: ignore[arg-type]
-    texts = {page.text(100.0 + offset_ms / 1000, 0.0) for offset_ms in range(1000)}
-    assert (len(texts), operator.calls) == (1, 1)
+    first, calls = asyncio.run(page.text(100.0, 0.0)), operator.calls
     operator.view = samples.broker_lost()
-    assert page.text(100.0 + status_page.PAGE_TTL_S - 0.1, 0.0) in texts
-    assert page.text(100.0 + status_page.PAGE_TTL_S, 0.0) not in texts
-    assert operator.calls == 2
+    for offset_s in (0.001, 1.0, status_page.PAGE_TTL_S - 0.1):
+        assert asyncio.run(page.text(100.0 + offset_s, 0.0)) == first
+    assert operator.calls == calls
+    assert asyncio.run(page.text(100.0 + status_page.PAGE_TTL_S, 0.0)) != first
+
+
+def test_visitors_who_arrive_together_share_one_reading_of_a_large_fleet() -> None:
+    async def count_calls(visitors: int) -> int:
+        operator = CountingOperator()
+        operator.view = samples.ring(100, 2)
+        page = StatusPage(PublicStatusConfig(title="x"), operator, Uptime())  # type: ignore[arg-type]
+        assert all(await asyncio.gather(*(page.text(100.0, 0.0) for _ in range(visitors))))
+        return operator.calls
+
+    assert asyncio.run(count_calls(5)) == asyncio.run(count_calls(1)) > 2
 
 
 @pytest.mark.parametrize(
@@ -196,6 +209,6 @@ def test_uptime_names_the_time_that_was_seen(spans: list[tuple[float, float, boo
     for start_h, end_h, is_up in spans:
         for node in (BERLIN, OSAKA):
             nodes.record(node, midnight + 3600 * start_h, midnight + 3600 * end_h, is_up=is_up)
-    text = StatusPage(SETTINGS, CountingOperator(), nodes).text(0.0, midnight + 3 * DAY_S)
+    text = asyncio.run(StatusPage(SETTINGS, CountingOperator(), nodes).text(0.0, midnight + 3 * DAY_S))
     assert expected in text
     assert text.count("No uptime data yet") == 1

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from typing import Any
 
 import pytest
@@ -28,7 +29,8 @@ def samples(*values: dict[str, int], start: int = HOUR_START, interval_s: int = 
 
 def band(chunks: list[Chunk], key: str, start: int, end: int, step: int) -> list[tuple[Any, ...]]:
     cells = aggregate(chunks, start, end, step)[0][key]
-    return list(zip(cells.low, cells.means(), cells.high, strict=True))
+    slots = zip(cells.low, cells.means(), cells.high, strict=True)
+    return [tuple(None if math.isnan(figure) else figure for figure in slot) for slot in slots]
 
 
 # --- Metrics extracted from a report ---------------------------------------------------------------------------------

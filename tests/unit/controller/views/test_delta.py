@@ -213,6 +213,22 @@ class CountingSnapshot:
         return (), (), since
 
 
+def poll_whole(deltas: Deltas, page: FakePage, snapshot: Snapshot, now: float) -> None:
+    page.apply(deltas.poll(snapshot, now))
+    while deltas.has_pending:
+        page.apply(deltas.resume(snapshot, now))
+
+
+def test_pair_that_leaves_the_fleet_during_a_poll_is_skipped() -> None:
+    fleet = samples.ring(100, 2)
+    deltas, page = open_page(fleet)
+    page.apply(deltas.poll(StaticSnapshot(fleet), 0.25))
+    smaller = StaticSnapshot(replace(fleet, pairs=tuple(replace(pair, status="held") for pair in fleet.pairs[1:])))
+    while deltas.has_pending:
+        page.apply(deltas.resume(smaller, 0.25))
+    assert [name for name, pair in page.pairs.items() if pair.status != "held"] == [fleet.pairs[0].name]
+
+
 def test_large_fleet_is_checked_for_changes_in_batches_that_cover_all_pairs() -> None:
     quiet = samples.large(60, dead=0)
     deltas, page = open_page(quiet)
@@ -224,7 +240,7 @@ def test_large_fleet_is_checked_for_changes_in_batches_that_cover_all_pairs() ->
     for _ in range(24):
         now += 0.25
         snapshot = CountingSnapshot(snapshot_at(changed, now))
-        page.apply(deltas.poll(snapshot, now))
+        poll_whole(deltas, page, snapshot, now)
         assert snapshot.rendered <= 1200
     assert all(pair.status == "held" for pair in page.pairs.values())
 
@@ -240,7 +256,7 @@ def test_pair_marked_as_changed_is_sent_without_waiting_for_the_scan_of_all_pair
         def changed_since(self, since: int) -> tuple[Iterable[str], Iterable[tuple[str, str]], int]:
             return (), (last.nodes,), since + 1
 
-    page.apply(deltas.poll(OnePairChanged(StaticSnapshot(moved)), 0.5))
+    poll_whole(deltas, page, OnePairChanged(StaticSnapshot(moved)), 0.5)
     assert page.pairs[last.name].assigned == "backup"
 
 
@@ -259,7 +275,7 @@ def test_after_a_page_has_loaded_updates_render_only_part_of_a_large_fleet() -> 
     page.apply(deltas.backfill(snapshot, 0.0, _ALL))
     rendered = snapshot.rendered
     assert rendered == len(fleet.nodes) + len(fleet.pairs)
-    deltas.poll(snapshot, 0.01)
+    poll_whole(deltas, page, snapshot, 0.01)
     share = snapshot.rendered - rendered
     assert share < rendered / 2
     last = fleet.nodes[-1]

@@ -1,0 +1,47 @@
+"""Reads the whole fleet in slices, so that the event loop can make failover decisions in between.
+
+The number of pairs grows with the square of the fleet's size. A fleet with at most `PAIRS_PER_SLICE` pairs is read in
+one step. In a larger one, the pairs are slightly newer than the nodes.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Sequence
+from typing import TypeVar, cast
+
+import msgspec
+from msgspec.structs import replace
+
+from vagus_controller.models.views import PAIRS_PER_SLICE, FleetView, Pair, PairView, Snapshot
+
+_V = TypeVar("_V")
+
+
+def as_json(view: _V) -> _V:
+    """Encode a view now. The result can stand in for the view only in an answer that is sent as JSON."""
+    return cast("_V", msgspec.Raw(msgspec.json.encode(view)))
+
+
+async def read_pairs(
+    get_snapshot: Callable[[], Snapshot], pairs: Sequence[Pair], *, encoded: bool = False
+) -> tuple[PairView, ...]:
+    """Return the views of `pairs`, except those that leave the fleet meanwhile. `encoded` applies `as_json`."""
+    views: list[PairView] = []
+    for first in range(0, len(pairs), PAIRS_PER_SLICE):
+        if len(pairs) > PAIRS_PER_SLICE:
+            await asyncio.sleep(0)
+        # The engine may have run, which makes an earlier snapshot invalid.
+        snapshot = get_snapshot()
+        present = set(snapshot.pairs)
+        built = (snapshot.pair(pair) for pair in pairs[first : first + PAIRS_PER_SLICE] if pair in present)
+        views += map(as_json, built) if encoded else built
+    return tuple(views)
+
+
+async def read_fleet(get_snapshot: Callable[[], Snapshot], *, encoded: bool = False) -> FleetView:
+    """Return the view of the whole fleet. `encoded` applies `as_json` to its nodes and pairs."""
+    snapshot = get_snapshot()
+    head, nodes = snapshot.head, tuple(map(snapshot.node, snapshot.names))
+    pairs = await read_pairs(get_snapshot, tuple(snapshot.pairs), encoded=encoded)
+    return replace(head, nodes=tuple(map(as_json, nodes)) if encoded else nodes, pairs=pairs)
