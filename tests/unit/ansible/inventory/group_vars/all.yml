@@ -10,7 +10,8 @@ vagus_backup_networks: [10.88.0.0/24, "fd88::/64"]
 vagus_controller_settings:
   failover:
     mode: recommend
-# Set this in the host_vars of each node that runs an etcd member. First add the systemd drop-in from docs/k3s.md.
+# Set this in the host_vars of each node that runs an etcd member. First add the systemd drop-in from
+# docs/reference/cluster.md, "Configure the member by hand".
 # vagus_agent_settings:
 #   etcd:
 #     endpoint: 127.0.0.1:2379
