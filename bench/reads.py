@@ -10,13 +10,14 @@ controller lists its own routes and pages, so a new one is measured too, or fail
   size     the uncompressed answer, the output of a command, or the compressed downloads of a page
   memory   the controller's resident memory: the peak during the read, and the size afterwards
 
-The yardstick is the row "no read", in which only the controller's own work holds the loop. Times are medians of the
-rounds, so use `--rounds 1` to see what a first request costs.
+The yardstick is the row "no read", whose wall time shows how long the controller's own work holds the loop. Times are
+medians of the rounds, so use `--rounds 1` to see what a first request costs.
 """
 
 from __future__ import annotations
 
 import argparse
+import math
 import re
 import statistics
 import subprocess
@@ -46,11 +47,12 @@ from vagus_lab.polling import until
 _BOUND_MS: Final = 50
 _READY_S: Final = 300.0
 # Seconds for which the yardstick is measured, a stream is read, and a page stays open once it shows its content.
-_WATCH_S: Final = 2.0
+_WATCH_S: Final = 3.0
 # Only these two nodes have charts from before the start, because generating them is slow.
 _NODE, _PEER = "pi-001", "pi-002"
 _PAIR: Final = f"{_NODE}--{_PEER}"
 _CHECK: Final = "shop"
+_STREAM: Final = "/api/v1/stream"
 # Queries that cost more than a route's defaults, or that a route requires.
 _QUERIES: Final = {
     # Litestar adds this route only to answer 404.
@@ -132,11 +134,12 @@ def get(fleet: WatchedFleet, path: str) -> int:
     with fleet.client.stream("GET", fleet.fill_in(path)) as response:
         if response.status_code >= 400:
             raise ReadFailed(f"status {response.status_code}: {response.read().decode()}")
-        is_endless, size = "event-stream" in response.headers.get("content-type", ""), 0
-        deadline = time.monotonic() + _WATCH_S
+        size = 0
+        deadline = math.inf
         for chunk in response.iter_bytes():
             size += len(chunk)
-            if is_endless and time.monotonic() > deadline:
+            deadline = min(deadline, time.monotonic() + _WATCH_S)
+            if path == _STREAM and time.monotonic() > deadline:
                 break
         return size
 
@@ -168,8 +171,10 @@ def list_reads(fleet: WatchedFleet, browser: Browser) -> dict[str, Callable[[], 
     pages = [re.sub(r":\w+", "", path) for page in PAGES.values() for path in page.paths]
     paths = [route + query for route in routes if route not in pages for query in _QUERIES.get(route, ("",))]
     return {
-        **{path: partial(get, fleet, path) for path in paths},
+        **{path: partial(get, fleet, path) for path in paths if path != _STREAM},
         **{f"vagusctl {command}": partial(run_command, fleet, command) for command in _COMMANDS},
+        # These come last, because the controller keeps checking for changes for a while after a stream has closed.
+        _STREAM: partial(get, fleet, _STREAM),
         **{f"page {path}": partial(visit, fleet, browser, path) for path in pages},
     }
 

@@ -95,6 +95,9 @@ _RESTING_STATUS_INTERVAL_S: Final = 10.0
 # The controller restarts after a node is removed. The restart is delayed by this many seconds, so that all clients
 # learn of the removal first.
 _RESTART_DELAY_S: Final = 3.0
+# Seconds for which a thread that builds a chart or the metrics may keep the event loop waiting. The loop waits again
+# after each of its system calls, so Python's default of 5 ms would add up.
+_THREAD_TURN_S: Final = 0.0005
 
 
 def run(file: Path, config: Config, fleet_key: bytes) -> int:
@@ -103,6 +106,7 @@ def run(file: Path, config: Config, fleet_key: bytes) -> int:
     `file` is the settings file from which `config` was loaded. SIGHUP reloads the file.
     """
     memory.use_single_heap()
+    sys.setswitchinterval(_THREAD_TURN_S)
     try:
         controller = Controller(file, config, fleet_key)
         code = asyncio.run(controller.run())

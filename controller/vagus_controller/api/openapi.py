@@ -43,7 +43,8 @@ class OpenApiRenderer(JsonRenderPlugin):
 
 
 def _build_document(app: Litestar) -> bytes:
-    document = app.plugins.get("OpenAPIPlugin").provide_openapi_schema()
+    plugin: Any = app.plugins.get("OpenAPIPlugin")
+    document = plugin.provide_openapi_schema()
     routes = [
         (method.lower(), route.path_format, handler)
         for route in app.routes

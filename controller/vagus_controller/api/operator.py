@@ -9,8 +9,10 @@ import asyncio
 from collections.abc import Callable
 from time import monotonic
 
+from vagus_controller.api.slices import in_slices
 from vagus_controller.core.commands import Commands
 from vagus_controller.core.engine import TICK_S, Engine
+from vagus_controller.core.failover.policy import Pair, Paths
 from vagus_controller.core.survival.forecast import Forecast
 from vagus_controller.core.survival.reboot_gate import RebootGate
 from vagus_controller.models.records import (
@@ -85,18 +87,33 @@ class LiveOperator:
 
     async def survival(self) -> SurvivalView:
         self._guide.on_survival_read()
+        evaluated = await self._evaluate_paths()
         # Use a thread: the forecast simulates every possible failure for every pair, which would block the event loop
         # in a large fleet.
-        return await asyncio.to_thread(Forecast(self._engine, monotonic(), self._broker.broker).view)
+        return await asyncio.to_thread(Forecast(self._engine, monotonic(), self._broker.broker, evaluated).view)
 
     async def may_reboot(self, node: str) -> RebootView:
         asked_at = monotonic()
         gate = RebootGate(self._engine, node, asked_at, self._broker.broker)
-        answer = gate.answer(asked_at)
-        while gate.is_waiting and monotonic() < asked_at + CONFIRM_REBOOT_S:
-            await asyncio.sleep(TICK_S)
-            answer = gate.answer(monotonic())
-        return answer
+        is_confirmed = False
+        while True:
+            evaluated = await self._evaluate_paths()
+            answer = gate.answer(monotonic(), evaluated)
+            if answer.answer == "yes" and not is_confirmed:
+                # The confirming reports may have arrived after their pairs were evaluated, so ask once more.
+                is_confirmed = True
+            elif gate.is_waiting and monotonic() < asked_at + CONFIRM_REBOOT_S:
+                await asyncio.sleep(TICK_S)
+            else:
+                return answer
+
+    async def _evaluate_paths(self) -> dict[Pair, Paths]:
+        fleet, failover = self._engine.fleet, self._engine.failover
+        evaluated: dict[Pair, Paths] = {}
+        async for pairs in in_slices(fleet.pairs()):
+            now = monotonic()
+            evaluated |= {pair: failover.candidates(fleet, pair, now) for pair in pairs if fleet.has(pair)}
+        return evaluated
 
     def kubernetes(self) -> KubernetesView:
         return kubernetes_view(self._engine)

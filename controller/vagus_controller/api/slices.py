@@ -7,7 +7,7 @@ one step. In a larger one, the pairs are slightly newer than the nodes.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Sequence
+from collections.abc import AsyncIterator, Callable, Iterable
 from typing import TypeVar, cast
 
 import msgspec
@@ -23,18 +23,25 @@ def as_json(view: _V) -> _V:
     return cast("_V", msgspec.Raw(msgspec.json.encode(view)))
 
 
+async def in_slices(pairs: Iterable[Pair]) -> AsyncIterator[list[Pair]]:
+    """Yield `pairs` slice by slice. If there are several slices, the event loop has a turn before each."""
+    wanted = list(pairs)
+    for first in range(0, len(wanted), PAIRS_PER_SLICE):
+        if len(wanted) > PAIRS_PER_SLICE:
+            await asyncio.sleep(0)
+        yield wanted[first : first + PAIRS_PER_SLICE]
+
+
 async def read_pairs(
-    get_snapshot: Callable[[], Snapshot], pairs: Sequence[Pair], *, encoded: bool = False
+    get_snapshot: Callable[[], Snapshot], pairs: Iterable[Pair], *, encoded: bool = False
 ) -> tuple[PairView, ...]:
     """Return the views of `pairs`, except those that leave the fleet meanwhile. `encoded` applies `as_json`."""
     views: list[PairView] = []
-    for first in range(0, len(pairs), PAIRS_PER_SLICE):
-        if len(pairs) > PAIRS_PER_SLICE:
-            await asyncio.sleep(0)
+    async for some in in_slices(pairs):
         # The engine may have run, which makes an earlier snapshot invalid.
         snapshot = get_snapshot()
         present = set(snapshot.pairs)
-        built = (snapshot.pair(pair) for pair in pairs[first : first + PAIRS_PER_SLICE] if pair in present)
+        built = (snapshot.pair(pair) for pair in some if pair in present)
         views += map(as_json, built) if encoded else built
     return tuple(views)
 
@@ -43,5 +50,5 @@ async def read_fleet(get_snapshot: Callable[[], Snapshot], *, encoded: bool = Fa
     """Return the view of the whole fleet. `encoded` applies `as_json` to its nodes and pairs."""
     snapshot = get_snapshot()
     head, nodes = snapshot.head, tuple(map(snapshot.node, snapshot.names))
-    pairs = await read_pairs(get_snapshot, tuple(snapshot.pairs), encoded=encoded)
+    pairs = await read_pairs(get_snapshot, snapshot.pairs, encoded=encoded)
     return replace(head, nodes=tuple(map(as_json, nodes)) if encoded else nodes, pairs=pairs)

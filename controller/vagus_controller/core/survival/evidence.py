@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Iterator, Mapping
 from ipaddress import ip_address
 
 from vagus_controller.core.detect.kubernetes.detector import unprotected_addresses
@@ -11,6 +11,7 @@ from vagus_controller.core.detect.liveness.facts import LivenessState
 from vagus_controller.core.detect.quorum.members import peer_hosts
 from vagus_controller.core.engine import Engine
 from vagus_controller.core.failover.guards import is_held, move_limit
+from vagus_controller.core.failover.policy import Paths
 from vagus_controller.core.fleet import access
 from vagus_controller.core.fleet.fleet import Fleet, Pair
 from vagus_controller.core.fleet.node import NodeState
@@ -19,8 +20,11 @@ from vagus_protocol.messages import PodLink
 from vagus_protocol.tailscale import is_tailscale_address
 
 
-def gather(engine: Engine, now: float, broker: str) -> prediction.Evidence:
-    """Collect the input for a survival forecast. `broker` is the host:port that the controller is connected to."""
+def gather(engine: Engine, now: float, broker: str, evaluated: Mapping[Pair, Paths]) -> prediction.Evidence:
+    """Collect the input for a survival forecast. `broker` is the host:port that the controller is connected to.
+
+    Evaluating the pairs' paths takes most of the time. `evaluated` has those that the caller has just evaluated.
+    """
     fleet = engine.fleet
     context = engine.failover.context(fleet, engine.situation(now), now)
     relaying: dict[str, set[str]] = {name: {path for _, path in engine.links.relayed_by(name)} for name in fleet.nodes}
@@ -38,7 +42,12 @@ def gather(engine: Engine, now: float, broker: str) -> prediction.Evidence:
         broker_node = controllers[0]
     return prediction.Evidence(
         nodes={name: _node(engine, state, relaying[name], now) for name, state in fleet.nodes.items()},
-        pairs={pair: _connection(engine, pair, pods, held, now) for pair in pairs},
+        pairs={
+            pair: _connection(
+                engine, pair, pods, held, evaluated.get(pair) or engine.failover.candidates(fleet, pair, now)
+            )
+            for pair in pairs
+        },
         members=tuple(_members(engine, now)),
         broker=broker_node,
         controllers=tuple(controllers),
@@ -95,10 +104,9 @@ def closed_ends(fleet: Fleet, pair: Pair, path: str) -> list[str]:
 
 
 def _connection(
-    engine: Engine, pair: Pair, pods: dict[str, dict[str, list[PodLink]] | None], held: set[str], now: float
+    engine: Engine, pair: Pair, pods: dict[str, dict[str, list[PodLink]] | None], held: set[str], paths: Paths
 ) -> prediction.PairEvidence:
-    fleet = engine.fleet
-    candidates = engine.failover.candidates(fleet, pair, now).values()
+    fleet, candidates = engine.fleet, paths.values()
     relays = {
         candidate.link.path: frozenset(candidate.link.connection.relays) & fleet.nodes.keys()
         for candidate in candidates

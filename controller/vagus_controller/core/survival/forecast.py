@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from typing import Final
 
 from msgspec.structs import replace
 
 from vagus_controller.core.engine import Engine
 from vagus_controller.core.failover import guards_text
+from vagus_controller.core.failover.policy import Paths
 from vagus_controller.core.failover.policy_text import unproven
 from vagus_controller.core.fleet import access, access_text, monitoring, unprotected_text
 from vagus_controller.core.fleet.access import locking_ends
@@ -33,12 +34,14 @@ class Forecast:
     """Predicts which single failures the fleet would survive.
 
     The constructor copies all the data that the forecast needs from the controller's core. `view` can therefore run in
-    another thread.
+    another thread. `broker` and `evaluated` are as for `evidence.gather`.
     """
 
-    def __init__(self, engine: Engine, now: float, broker: str = "") -> None:
-        fleet, failover = engine.fleet, engine.failover
-        self._evidence = evidence.gather(engine, now, broker)
+    def __init__(
+        self, engine: Engine, now: float, broker: str = "", evaluated: Mapping[Pair, Paths] | None = None
+    ) -> None:
+        fleet, failover, evaluated = engine.fleet, engine.failover, evaluated or {}
+        self._evidence = evidence.gather(engine, now, broker, evaluated)
         self._blind = not fleet.connected or engine.observer.state != "connected"
         self._has_heartbeat = engine.config.heartbeat is not None
         self._monitored = {name for name in fleet.nodes if monitoring.covers_node(fleet, name)}
@@ -58,7 +61,7 @@ class Forecast:
                 self._details[pair, Loss(LossCause.HELD)] = guards_text.brief(guard) if guard else text.RECOMMEND
                 self._blockers[pair] = guard.name if guard else ""
             if not all(link.proven for link in connection.links):
-                for path, candidate in failover.candidates(fleet, pair, now).items():
+                for path, candidate in (evaluated.get(pair) or failover.candidates(fleet, pair, now)).items():
                     closed = evidence.closed_ends(fleet, pair, path)
                     detail = access_text.closed(closed) if closed else unproven(candidate)
                     if closed and locking_ends(fleet, pair):

@@ -6,13 +6,14 @@ once the nodes on which it rests have reported again after the question.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from typing import Final
 
 from msgspec.structs import replace
 
 from vagus_controller.core.detect.liveness.facts import LivenessState
 from vagus_controller.core.engine import Engine
+from vagus_controller.core.failover.policy import Pair, Paths
 from vagus_controller.core.fleet.node import NodeState
 from vagus_controller.core.survival import evidence, prediction, reboot_text
 from vagus_controller.core.survival.prediction import Evidence, Failure, MemberEvidence, Prediction
@@ -33,14 +34,14 @@ class RebootGate:
         # Whether the last answer lacks only new reports to become "yes".
         self.is_waiting = False
 
-    def answer(self, now: float) -> RebootView:
+    def answer(self, now: float, evaluated: Mapping[Pair, Paths] | None = None) -> RebootView:
         """Return the answer so far. Raises KeyError if the fleet is known not to have the node."""
         engine, node = self._engine, self._node
         self.is_waiting = False
         if not engine.fleet.connected or engine.observer.state != "connected":
             return self._view([reboot_text.blind()], reboot_text.BLIND)
         state = engine.fleet.nodes[node]
-        fleet = evidence.gather(engine, now, self._broker)
+        fleet = evidence.gather(engine, now, self._broker, evaluated or {})
         fleet = replace(fleet, members=tuple(map(self._without_doubt, fleet.members)))
         outcome = prediction.predict(fleet, Failure("host", node, frozenset({node})))
         reasons = list(self._reasons(fleet, outcome))

@@ -8,6 +8,7 @@ import random
 import tracemalloc
 from collections.abc import Awaitable, Callable
 from itertools import pairwise
+from types import SimpleNamespace
 from typing import Any, TypeVar
 
 import msgspec
@@ -16,6 +17,8 @@ from msgspec.structs import replace
 
 from browser import samples
 from static_snapshot import StaticSnapshot
+from unit.controller.core.survival.survival_harness import SITES, SurvivalHarness
+from vagus_controller.api import operator
 from vagus_controller.api.compression import PIECE_BYTES, with_compression
 from vagus_controller.api.slices import read_fleet
 from vagus_controller.api.stream import ChangeFeed, StreamSubscriber
@@ -90,6 +93,51 @@ def test_stream_sends_a_large_fleet_and_a_change_of_all_its_pairs_in_slices() ->
     _, most = asyncio.run(with_work_per_turn(follow(), lambda: source.count))
     assert held == {pair.name for pair in LARGE.pairs}
     assert most == PAIRS_PER_SLICE
+
+
+class LargeHomes(SurvivalHarness):
+    """A fleet with two slices of pairs, and its `LiveOperator`. `evaluated` counts the pairs that were evaluated."""
+
+    def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
+        super().__init__(SITES | {f"d{number}": "d" for number in range(7)})
+        self.run()
+        self.evaluated, candidates = 0, self.engine.failover.candidates
+
+        def count(*arguments: Any) -> Any:
+            self.evaluated += 1
+            return candidates(*arguments)
+
+        monkeypatch.setattr(self.engine.failover, "candidates", count)
+        monkeypatch.setattr(operator, "monotonic", lambda: self.now)
+        services: Any = SimpleNamespace(broker="127.0.0.1:8883")
+        self.operator = operator.LiveOperator(self.engine, services, services, float)
+
+
+def test_survival_of_a_large_fleet_is_evaluated_in_slices(monkeypatch: pytest.MonkeyPatch) -> None:
+    homes = LargeHomes(monkeypatch)
+    view, most = asyncio.run(with_work_per_turn(homes.operator.survival(), lambda: homes.evaluated))
+    assert most == PAIRS_PER_SLICE < homes.evaluated == len(homes.engine.fleet.pairs())
+    assert view == homes.survival()
+    assert view.scenarios
+
+
+@pytest.mark.parametrize(("dead_paths", "expected"), [((), "yes"), (("overlay", "backup"), "no")])
+def test_may_reboot_heeds_reports_that_arrive_between_slices(
+    dead_paths: tuple[str, ...], expected: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    homes = LargeHomes(monkeypatch)
+
+    async def ask() -> str:
+        question = asyncio.ensure_future(homes.operator.may_reboot("c1"))
+        while not (homes.evaluated or question.done()):  # noqa: ASYNC110 (one turn at a time)
+            await asyncio.sleep(0)
+        assert homes.evaluated == PAIRS_PER_SLICE
+        for path in dead_paths:
+            homes.cut(path, "a1--b1")
+        homes.run(2)
+        return (await asyncio.wait_for(question, 60)).answer
+
+    assert asyncio.run(ask()) == expected
 
 
 @pytest.mark.parametrize("size", [PIECE_BYTES, 3 * PIECE_BYTES, 3 * PIECE_BYTES + 1])
