@@ -8,6 +8,7 @@ The hosts have no internet access, so the VPS gets its packages, git and Python 
 
 from __future__ import annotations
 
+import json
 import re
 import shlex
 import sys
@@ -251,5 +252,5 @@ def test_owner_adds_a_check_on_the_page_and_gets_one_alert_when_the_server_stops
     expect(page.locator("#headline")).to_contain_text("Blog")
     assert page.evaluate("document.documentElement.scrollWidth") <= 390
     [alert] = alerts()
-    assert "fails on" in alert
+    assert json.loads(alert)["title"] == "[home] warning: Blog is down"
     assert reason in alert
