@@ -20,6 +20,8 @@ from typing import Final, NamedTuple
 # 10 s until a calm agent reports, and 5 s to confirm the change and deliver the notification.
 LAG_S: Final = 25.0
 OUTAGE_S: Final = 150.0
+# Seconds that a router gets to reconnect after a power cut. No notification can leave the home before then.
+_ROUTER_S: Final = 900.0
 # A minute, less the seconds that a node needs to reconnect and to prove its paths once its line is back.
 LONGEST_BLIP_S: Final = 50.0
 PATHS: Final = ("overlay", "backup")
@@ -552,6 +554,13 @@ def _is_usual_repeat(record: RunRecord, outage: tuple[str, ...], start: float, s
     return len(earlier) > 1 and state.at - current[0] < 2 * max(span[-1] - span[0] for span in earlier) + 2 * LAG_S
 
 
+def _awaits_router(record: RunRecord, start: float, state: TrueState) -> bool:
+    """Return whether the line has been down since the controller's machine booted, as while its router starts too."""
+    before = record.between(start - LAG_S, start)
+    has_booted = any(past.controller_down and record.broker_host in past.unreachable for past in before)
+    return has_booted and not state.broker_down and state.at - start < _ROUTER_S
+
+
 def _missed_outages(record: RunRecord) -> Iterator[FailedCheck]:
     """Find the outages without an open critical alert. That includes those whose alert was closed or downgraded."""
     since: dict[tuple[str, ...], float] = {}
@@ -563,6 +572,8 @@ def _missed_outages(record: RunRecord) -> Iterator[FailedCheck]:
             if not any(_mentions(record, sent, outage, state) for sent in alerts)
         }
         overdue = {outage: start for outage, start in since.items() if state.at - start >= OUTAGE_S}
+        if ("broker",) in overdue and _awaits_router(record, overdue["broker",], state):
+            del overdue["broker",]
         if missed := sorted(
             each for each, start in overdue.items() if not _is_usual_repeat(record, each, start, state)
         ):

@@ -31,11 +31,11 @@ class StartClock(NamedTuple):
 def explain(gap: Gap, fleet: Fleet, clock: StartClock) -> Absence:
     host_booted = booted_at(fleet.nodes.get(gap.host))
     back = clock.started if host_booted is None else min(host_booted, clock.started)
-    stayed = kept_running(gap, fleet)
+    stayed = [name for name, state in fleet.nodes.items() if has_kept_running(gap, state)]
     later_s: dict[str, float] = {}
     missing = []
     for name in gap.boots.keys() & fleet.nodes.keys() - {gap.host, *stayed}:
-        if not _may_share_power(fleet, gap.host, name):
+        if not may_share_power(fleet, gap.host, name):
             continue
         if (state := fleet.nodes[name]).report is not None:
             later_s[name] = 0.0 if (booted := booted_at(state)) is None else booted - back
@@ -64,9 +64,8 @@ def retimed(absence: Absence, gap: Gap, before: StartClock, clock: StartClock) -
     return replace(absence, began_at=began_at, ended_at=ended_at, is_timed=is_timed)
 
 
-def kept_running(gap: Gap, fleet: Fleet) -> list[str]:
-    reports = ((name, state.report) for name, state in fleet.nodes.items())
-    return [name for name, report in reports if report is not None and report.boot_id == gap.boots.get(name)]
+def has_kept_running(gap: Gap, state: NodeState) -> bool:
+    return state.report is not None and state.report.boot_id == gap.boots.get(state.name)
 
 
 def booted_at(state: NodeState | None) -> float | None:
@@ -76,10 +75,12 @@ def booted_at(state: NodeState | None) -> float | None:
     return state.report_at - state.report.system.uptime_s if state.report.system.uptime_s else None
 
 
-def _may_share_power(fleet: Fleet, host: str, node: str) -> bool:
+def may_share_power(fleet: Fleet, host: str, node: str) -> bool:
     if home := fleet.homes.of(host):
         return fleet.homes.of(node) == home
-    return host not in fleet.nodes or not fleet.homes.are_apart(host, node)
+    if host not in fleet.nodes or fleet.nodes[host].on_lan.get(node):
+        return True
+    return not (fleet.homes.of(node) or fleet.homes.are_apart(host, node))
 
 
 def _times(gap: Gap, back: float, clock: StartClock, stayed: list[NodeState]) -> tuple[float, float, bool]:

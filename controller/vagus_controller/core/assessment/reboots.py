@@ -34,7 +34,7 @@ _OWN_FAULTS: Final = (
     *("failed-service", "failed-workload", "unresponsive-runtime", "stopped-tailscale"),
     *("busy-cpu", "io-stall", "slow-etcd-disk"),
 )
-_SHARED_FAULTS: Final = ("failing-check", "unready-service", "kubernetes-api-failure", "dns-failure")
+SHARED_FAULTS: Final = ("failing-check", "unready-service", "kubernetes-api-failure", "dns-failure")
 
 
 class CleanReboots:
@@ -67,7 +67,7 @@ class CleanReboots:
             return [node, *fleet.watchers(node)]
         if verdict.kind in ("load", "kubelet") or (verdict.kind == "machine" and verdict.state in _OWN_FAULTS):
             return [node]
-        if not (isinstance(facts, MachineFault) and verdict.state in _SHARED_FAULTS and node in fleet.nodes):
+        if not (isinstance(facts, MachineFault) and verdict.state in SHARED_FAULTS and node in fleet.nodes):
             return []
         cluster = self._cluster.nodes
         if isinstance(check := facts.facts, FailingCheck) and check.host and check.host not in cluster:
