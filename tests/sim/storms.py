@@ -7,6 +7,7 @@ PYTHONPATH=tests .venv/bin/python -m sim.storms --seed 7       prints one run's 
 from __future__ import annotations
 
 import argparse
+import dataclasses
 import random
 import sys
 from collections import Counter
@@ -96,6 +97,7 @@ class StormFleet(Faults):
             SimHost(self.agents[node], self.network, rng)
         defaults = replace(
             settings.controller_config(layout.host or "north"),
+            mqtt=config.MqttConfig(brokers=(config.BrokerConfig(host="127.0.0.1" if layout.host else "broker"),)),
             failover=config.FailoverConfig(keep_awake=keep_awake),
             notify=config.NotifyConfig(channel=(config.Channel(name="owner"),)),
         )
@@ -238,9 +240,13 @@ class StormFleet(Faults):
         return self.network.carries(node, peer, self._route(node, peer))
 
     def _record_state(self) -> None:
+        self._states.append(self._true_state())
+        self.scheduler.after(1.0, self._record_state)
+
+    def _true_state(self) -> TrueState:
         active, pairs = self._active, list(combinations(self.layout.nodes, 2))
         links = ((pair, path) for pair in pairs for path in settings.PATHS)
-        state = TrueState(
+        return TrueState(
             at=self._now,
             faults=tuple(map(str, active)),
             culprits=schedule.culprits(active),
@@ -253,8 +259,6 @@ class StormFleet(Faults):
             controller_offline=self.layout.host in self._offline_since,
             broker_down=not self.broker.up,
         )
-        self._states.append(state)
-        self.scheduler.after(1.0, self._record_state)
 
     def _record_incident(self, _: SimController, view: IncidentView) -> None:
         self._began[view.id] = self._from_wall(view.began_at or view.at)
@@ -264,6 +268,9 @@ class StormFleet(Faults):
         self.rewrites += [FailedCheck("rewritten-incident", reason, self._states[-1], None) for reason in reasons]
 
     def _compare_with_page(self, sent: Notification) -> None:
+        if self._states and (state := self._true_state()).faults != self._states[-1].faults:
+            # A fault has begun or ended since the last sample, and the notification may already be about it.
+            self._states.append(dataclasses.replace(state, at=max(state.at - 0.001, self._states[-1].at)))
         engine, cause = self.controller.engine, sent.cause
         if engine is None or cause is None or cause.kind not in ("link", "liveness") or sent.what == "over":
             return

@@ -197,6 +197,49 @@ CASES |= {
         "agent-kill:pi1:103:60 line-down:pi3:167:45",
         "reference:unnamed:pi1,pi3,pi4",
     ),
+    "pair is cut off just after the controller's machine has booted": (
+        782179,
+        "power-cut:pi1:90:45 agent-stop:pi3:103:230 overlay-cut:pi2:167:160",
+        "two-homes:unnamed:",
+    ),
+    "other home stays dark after the controller's machine has booted": (
+        0,
+        "power-cut:pi1,pi2:90:45 power-cut:pi3,pi4:100:200",
+        "two-homes:unnamed:",
+    ),
+    "line fails after a boot, when the other home has reported": (
+        0,
+        "power-cut:pi1,pi2:90:20 line-down:pi1,pi2:150:160",
+        "two-homes:named:",
+    ),
+    "broker fails after a power cut": (0, "power-cut:pi1,pi2:90:20 broker-kill::140:160", "two-homes:unnamed:"),
+    "broker fails to start after a cut": (0, "power-cut:pi1,pi2:90:20 broker-kill::100:170", "two-homes:unnamed:"),
+    "agent dies just after an old fault of its link has got its own incident": (
+        782006,
+        "backup-one-way:pi3,vps:90:140 backup-cut:vps:110:45 agent-kill:pi3:150:2 backup-cut:pi2:153:45 "
+        "agent-kill:vps:214:20",
+        "home-vps:named:pi1,pi2,vps",
+    ),
+    "home goes dark while the backup of the VPS recovers": (
+        782197,
+        "overlay-cut:pi1:140:150 backup-cut:vps:226:45 backup-cut:pi1:242:45 power-cut:pi1,pi2,pi3:276:60",
+        "home-vps:unnamed:pi1,pi2,vps",
+    ),
+    "home returns, and has not yet pinged a node whose agent is stopped": (
+        782206,
+        "line-down:pi1,pi2,pi3:110:150 agent-stop:vps:162:130",
+        "home-vps:named:",
+    ),
+    "home goes dark just after one of its nodes has rebooted": (
+        782288,
+        "power-cut:pi2:130:45 overlay-cut:pi1,pi2,pi3,vps:150:90 line-down:pi1,pi2,pi3:203:90",
+        "home-vps:named:pi1,pi2,vps",
+    ),
+    "controller without a line test loses its cable beside one other node": (
+        782055,
+        "power-shutdown:pi3:0:100 uplink-down:pi1:11:90",
+        "home:unnamed:",
+    ),
 }
 # In these storms, an agent is stopped during other faults. Each has found a false statement.
 REGRESSIONS = (73, 92, 136, 161, 20270114, 910518, 910921, 911319, 911322)

@@ -252,6 +252,8 @@ class Fleet:
             return tuple(notices)
         if report.seq <= state.seq and not self._has_sent_nothing(state, now):
             return tuple(notices)
+        if self.sight(state, now) is Sight.SILENT:
+            state.returned_at = now
         lost = report.seq - state.seq - 1
         if state.seq >= 0 and lost > 0 and not self._was_disconnected_since(state.report_at):
             state.lost_reports += lost

@@ -98,6 +98,7 @@ class NodeState:
         "rebooted_at",
         "report",
         "report_at",
+        "returned_at",
         "revision",
         "seq",
         "session",
@@ -123,6 +124,8 @@ class NodeState:
         # When the agent started again after a clean shutdown.
         self.started_at: float | None = None
         self.report_at: float | None = None
+        # When the node's reports last resumed after a gap.
+        self.returned_at = -math.inf
         self.observed: Observed | None = None
         # When the node's first message arrived. None if the node is configured but has never sent a message.
         self.first_seen: float | None = None

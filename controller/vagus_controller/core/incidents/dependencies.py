@@ -116,7 +116,7 @@ def _silent_nodes(situation: FaultSituation, link: Trouble) -> Parents:
             is_cause = node.started_at <= link.began <= node.detected_at
         else:
             is_cause = is_consequence or link.began >= node.started_at
-        if is_cause or (is_unanswering and link.rated.is_evidence and _has_outlived_blame(situation, link, node)):
+        if is_cause or (is_unanswering and _has_outlived_blame(situation, link, node)):
             yield node, "silent node"
 
 
@@ -126,7 +126,7 @@ def _has_outlived_blame(situation: FaultSituation, link: Trouble, node: Trouble)
     is_place = blame is not None and blame.cause.kind == "link" and blame.cause.scope != "pair"
     if blame is None or not is_place or situation.scopes.contains(blame.cause, node.subject):
         return False
-    return any(each.ending is None for each in blame.recovered)
+    return blame.cause in situation.relapsed or any(each.ending is None for each in blame.recovered)
 
 
 def failing_end(situation: FaultSituation, link: Trouble, place: IncidentCause) -> Parents:

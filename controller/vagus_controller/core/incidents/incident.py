@@ -152,7 +152,8 @@ class Incident:
 
     def __init__(self, cause: IncidentCause, now: float, at: float) -> None:
         self.record = IncidentRecord(cause=cause, at=at)
-        self.opened = now
+        # `found_at` is when this cause was found. Unlike `opened`, it is never dated back.
+        self.opened = self.found_at = now
         # When the cause last came back, or else the same as `opened`.
         self.since = now
         self.closed: IncidentView | None = None

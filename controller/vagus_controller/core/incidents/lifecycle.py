@@ -377,7 +377,8 @@ class Incidents:
         elif health == "good":
             has_new_limits = trouble is not None and endings.is_relaxed(key[0], trouble.limits, self._limits(trouble))
             ending = (trouble and endings.reason(trouble.state, verdict)) or verdict
-            self._end_trouble(key, Ending.THRESHOLD_CHANGED if has_new_limits else ending, now, at)
+            since = verdict.since if key[0] == "machine" and ending in (verdict, Ending.QUIET) else now
+            self._end_trouble(key, Ending.THRESHOLD_CHANGED if has_new_limits else ending, now, at, since)
         elif incident is None or trouble is None:
             new_troubles.append(self._new_trouble(problem, now))
         elif trouble.ended_at is not None and (
@@ -426,11 +427,11 @@ class Incidents:
             if incident.cause.kind == "link" and node in incident.cause.target.split("--"):
                 incident.changed = True
 
-    def _end_trouble(self, key: Key, ending: Verdict | Ending, now: float, at: float) -> None:
+    def _end_trouble(self, key: Key, ending: Verdict | Ending, now: float, at: float, since: float = math.inf) -> None:
         trouble, incident = self._correlation.active_trouble(key), self._correlation.incident_for(key)
         if trouble is not None and incident is not None:
             trouble.ended_at, trouble.ending = now, ending if isinstance(ending, Ending) else None
-            trouble.gone_at = ending.since if key[0] == "machine" and isinstance(ending, Verdict) else now
+            trouble.gone_at = min(since, now)
             if incident.is_cause(trouble):
                 incident.record.end_is_unseen = endings.was_missed(trouble, trouble.gone_at, *self._unwatched)
             self._recurrences.on_eased(incident, trouble, trouble.rated_at, now)
@@ -536,7 +537,8 @@ class Incidents:
         """Return whether a problem may be back unseen, or continues in an incident that is not announced yet."""
         if now - max(self._restored_at, self._blind_at) < _RECONNECT_S:
             return True
-        if not self.held_back.isdisjoint(incident.troubles):
+        is_gone = incident.cause[:2] == ("liveness", "node") and self.cause_of(("liveness", incident.cause.target))
+        if is_gone or not self.held_back.isdisjoint(incident.troubles):
             return True
         active = filter(self._correlation.active_trouble, incident.moved_out)
         return any(other is not None and not other.record.id for other in map(self._correlation.incident_for, active))
@@ -586,15 +588,14 @@ class Incidents:
         for node in nodes:
             if self._correlation.active_trouble(("liveness", node)) is None and self._fleet.nodes.get(node) is not None:
                 reported_at = self._fleet.nodes[node].report_at
-                if node in self._late or reported_at is None or reported_at < incident.opened:
+                if node in self._late or reported_at is None or reported_at < incident.found_at:
                     return True
         return False
 
     def _is_undecided(self, incident: Incident, now: float) -> bool:
-        """Return whether etcd has just lost its quorum and the reports of an etcd member are late.
-
-        That member may soon be judged dead, which would explain the lost quorum.
-        """
+        """Return whether a node may soon be judged silent, which would explain a new blame or a lost quorum."""
+        if incident.cause.kind == "link" and now - incident.found_at < _VERDICT_WAIT_S:
+            return self._awaits_reports(incident)
         quorum = incident.lost_quorum()
         return (
             quorum is not None
@@ -894,7 +895,7 @@ class Incidents:
         return len(self._fleet.nodes) > SMALL_FLEET_NODES
 
     def undecided(self, now: float) -> set[int]:
-        """Return the incidents whose latest change is held back until the cause of a lost quorum is known."""
+        """Return the incidents whose latest change is held back until their cause is known."""
         live = self._correlation.live.values()
         return {each.record.id for each in live if each.changed and self._is_undecided(each, now)}
 

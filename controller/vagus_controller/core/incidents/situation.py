@@ -78,6 +78,12 @@ class FaultSituation:
                     yield link
 
     @cached_property
+    def relapsed(self) -> set[IncidentCause]:
+        """The places of the troubles that have recovered, and come back as a consequence of something else."""
+        back = (each for each in self.troubles.values() if each.began > each.detected_at and not self.is_root(each))
+        return {place for each in back for place in each.counted}
+
+    @cached_property
     def _roots(self) -> set[Key]:
         return {each.key for blame in self.blames.values() for each in blame.roots}
 

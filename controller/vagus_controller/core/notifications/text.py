@@ -166,16 +166,17 @@ def _recovery(
     is_obvious = view.cause.kind in ("link", "load") and view.recovered and view.worst is not Severity.CRITICAL
     problem = view.title if changes.missed else changes.alert_title
     is_repetition = problem in what or view.recurring or (is_obvious and not changes.missed)
+    has_length = not (view.recurring or (view.went_quiet and not view.recovered))
     parts = {
         "Problem" if changes.missed else "Reported as": "" if is_repetition else _sentences(view, problem),
-        "Last occurrence": seconds(view.lasted_s or 0.0) * (view.has_returned and not view.recurring),
+        "Last occurrence": seconds(view.lasted_s or 0.0) * (view.has_returned and has_length),
         "Recovered": join_limited(map(_subject, changes.recovered_earlier)),
         "Repair": " ".join(each.text for each in changes.restarts),
         "Note": " ".join(view.resolution.split()),
         "During the incident": _response(view) if changes.missed or view.rescued else "",
         "Still open": list_open(still_open),
     }
-    after = f" after {length(view)}" * (not view.recurring)
+    after = f" after {length(view)}" * has_length
     return f"{outcome}{after}: {what}", lines + _labelled(parts)
 
 

@@ -217,8 +217,8 @@ class LivenessDetector:
             facts = Facts(brief=certificates.brief(expired), remedy=certificates.remedy(expired))
         if status is LivenessState.DOWN and state.stopped_cleanly:
             facts = Facts(brief=text.shut_down(name))
-        if status is LivenessState.DOWN and _may_be_own_line(fleet, state, now):
-            facts = Facts(brief=text.OWN_LINE)
+        if status is LivenessState.DOWN and (doubt := _own_doubt(fleet, state, now)):
+            facts = Facts(brief=doubt)
         if status is LivenessState.OFFLINE and not facts.brief and (peers := unable_to_ping(fleet, name, now)):
             facts = Facts(brief=text.unpinged(name, peers))
         if name in fleet.successors and status in (LivenessState.DOWN, LivenessState.UNKNOWN, LivenessState.OFFLINE):
@@ -252,18 +252,20 @@ class LivenessDetector:
         return now - max(since, contact.since) >= limit_s
 
 
-def _may_be_own_line(fleet: Fleet, state: NodeState, now: float) -> bool:
-    """Return whether only one other home reports, and nothing shows that the controller's line works."""
+def _own_doubt(fleet: Fleet, state: NodeState, now: float) -> str:
+    """Return why the node's silence may be a fault of the controller's own line or network, or "" if it cannot be."""
     if state.stopped_cleanly or fleet.online_at > (since := missing_since(fleet, state)):
-        return False
+        return ""
     heard = (name for name, other in fleet.nodes.items() if (other.report_at or 0.0) > since)
-    first = next(heard, None)
-    homes = fleet.homes
-    if first is None or not (homes.are_apart(first, state.name) or homes.of(state.name) not in ("", homes.of(first))):
-        return False
-    return all(homes.of(name) == homes.of(first) != "" for name in heard) and not fleet.line.has_worked_since(
-        since, now
-    )
+    if (first := next(heard, None)) is None:
+        return ""
+    homes, report = fleet.homes, fleet.nodes[first].report
+    if homes.are_apart(first, state.name) or homes.of(state.name) not in ("", homes.of(first)):
+        is_possible, doubt = all(homes.of(name) == homes.of(first) != "" for name in heard), text.OWN_LINE
+    else:
+        is_local = report is not None and report.broker.startswith("127.")
+        is_possible, doubt = is_local and next(heard, None) is None, text.OWN_CABLE
+    return doubt if is_possible and not fleet.line.has_worked_since(since, now) else ""
 
 
 def _classify_reporting(fleet: Fleet, state: NodeState, *, has_rebooted: bool) -> tuple[LivenessState, LivenessDetail]:

@@ -22,6 +22,8 @@ _MAX_WITNESSES: Final = 3
 OFFLINE_S: Final = 120.0
 # An agent needs this many seconds after its probes have failed to get a first reply to its pings.
 _FIRST_PING_S: Final = 4.0
+# Later pings are up to 10 s apart.
+_NEXT_PING_S: Final = 10.0 + _FIRST_PING_S
 # Link states in which probes get no replies. Only replies matter for liveness. A reply proves that a machine is alive,
 # even if the path cannot carry real traffic.
 UNANSWERED: Final = (LinkState.DOWN, LinkState.SUSPECT)
@@ -75,7 +77,12 @@ def unable_to_ping(fleet: Fleet, node: str, now: float) -> list[str]:
 def has_tried_pings(fleet: Fleet, witness: str, node: str, links: list[Link]) -> bool:
     """Return whether the node's machine would have answered the witness' pings on `links` by now."""
     is_too_early = any(link.state in ALIVE or link.since_s < _FIRST_PING_S for link in links)
-    return not is_too_early and expects_ping_replies(fleet, witness, node)
+    return not (is_too_early or _has_just_returned(fleet.nodes[witness])) and expects_ping_replies(fleet, witness, node)
+
+
+def _has_just_returned(witness: NodeState) -> bool:
+    """Return whether the witness may have sent its latest pings while it was itself without a network."""
+    return (witness.report_at or 0.0) - witness.returned_at < _NEXT_PING_S
 
 
 def is_new_witness(state: NodeState, witness: str) -> bool:
@@ -103,7 +110,8 @@ def is_gone_after_shutdown(fleet: Fleet, state: NodeState, now: float) -> bool:
     if is_restarting(state, now) and any(link.since_s < OFFLINE_S for link in links):
         return False
     reached, observations = check_peers(fleet, state.name, now)
-    return reached is False and any(expects_ping_replies(fleet, peer.name, state.name) for peer in observations)
+    witnesses = (peer.name for peer in observations if not _has_just_returned(fleet.nodes[peer.name]))
+    return reached is False and any(expects_ping_replies(fleet, name, state.name) for name in witnesses)
 
 
 def _path_observation(peer: NodeState, seen: LinkSeen, missed_at: float | None, now: float) -> PathObservation:

@@ -24,6 +24,7 @@ from vagus_controller.models.phrases import join_and, join_limited, limit_lines,
 from vagus_protocol.durations import seconds
 
 OWN_LINE: Final = "no other home reports, so vagus cannot rule out a fault of the controller's own internet connection"
+OWN_CABLE: Final = "only the controller's machine reports, so vagus cannot rule out a fault of that machine's network"
 _LOST_LINE: Final = "the controller lost its internet connection"
 _LOST_CONTACT: Final = "the controller lost contact with the fleet"
 _LINE_INDICATORS: Final = {

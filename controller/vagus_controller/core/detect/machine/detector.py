@@ -32,10 +32,11 @@ from vagus_protocol.machine.check_names import CHECK_PREFIX
 from vagus_protocol.machine.check_results import EXPIRING_CERTIFICATE, FAILING_CHECK, FailingCheck
 from vagus_protocol.machine.fleet_findings import FleetFindings
 from vagus_protocol.machine.observation import ClaimRefusal, Observation, RepairNote, Surroundings
-from vagus_protocol.machine.oom import SERVICE
+from vagus_protocol.machine.oom import EPISODE_S, ETCD, SERVICE
 from vagus_protocol.machine.rules import NodeRules
 from vagus_protocol.machine.spec import FaultSpec
 from vagus_protocol.machine.specs import BY_CODE, SPECS, hardware, network
+from vagus_protocol.machine.specs.memory import OutOfMemory
 from vagus_protocol.machine.specs.tailscale import BROKEN_TAILSCALE
 from vagus_protocol.machine.trends import SavedTrends, Trends
 from vagus_protocol.messages import ActiveServices, Report, System, Workload
@@ -322,4 +323,7 @@ def _ending(node: str, record: FaultRecord, state: str, now: float) -> Verdict:
     describe = text.recovery if state in (WELL, RECOVERED) else text.title_of
     reason = describe(record.spec.code, node, record.subject)
     name = fault_id(record.spec, record.subject)
-    return Verdict("machine", node, state, Severity.OK, reason, (), now - record.absent_s, fault=name)
+    # An OOM kill is a moment that stays on show for a while. If it has killed etcd, it lasts until etcd is back.
+    is_moment = isinstance(record.facts, OutOfMemory) and ETCD not in record.facts.victims
+    gone_at = max(now - record.absent_s - EPISODE_S * is_moment, record.began_at)
+    return Verdict("machine", node, state, Severity.OK, reason, (), gone_at, fault=name)

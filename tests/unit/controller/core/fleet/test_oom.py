@@ -78,7 +78,7 @@ def test_incident_about_an_oom_kill_ends_by_itself(cluster: EtcdHarness) -> None
     [ended] = cluster.collect_notifications(330)
     assert cluster.notifications[-1].what == "over"
     # Nothing was seen to recover.
-    assert ended.startswith("[test] closed after")
+    assert ended.startswith("[test] closed: no more processes")
     assert "vagus cannot tell whether its cause is fixed" in ended
 
 
