@@ -52,6 +52,20 @@ def importing() -> Iterator[None]:
         gc.enable()
 
 
+@contextmanager
+def short_lived_objects() -> Iterator[None]:
+    """Turn off garbage collection during a short job that creates many objects, and frees them again before it ends.
+
+    The collector would take these objects for long-lived ones, and start a full collection. That stops every thread,
+    for about 70 ms in a controller of 50 nodes. If jobs overlap, the first to end turns the collector on again.
+    """
+    gc.disable()
+    try:
+        yield
+    finally:
+        gc.enable()
+
+
 def freeze_objects() -> None:
     """Exclude all existing objects from garbage collection, and collect new objects often. Call this after startup.
 

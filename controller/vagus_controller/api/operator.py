@@ -7,7 +7,9 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
+from functools import partial
 from time import monotonic
+from typing import TypeVar
 
 from vagus_controller.api.slices import in_slices
 from vagus_controller.core.commands import Commands
@@ -35,6 +37,9 @@ from vagus_controller.views.explain import explain_pair
 from vagus_controller.views.guide import Guide
 from vagus_controller.views.kubernetes import kubernetes_view
 from vagus_controller.views.snapshot import EngineSnapshot, agent_view
+from vagus_runtime import memory
+
+_T = TypeVar("_T")
 
 
 class LiveOperator:
@@ -87,18 +92,19 @@ class LiveOperator:
 
     async def survival(self) -> SurvivalView:
         self._guide.on_survival_read()
-        evaluated = await self._evaluate_paths()
-        # Use a thread: the forecast simulates every possible failure for every pair, which would block the event loop
-        # in a large fleet.
-        return await asyncio.to_thread(Forecast(self._engine, monotonic(), self._broker.broker, evaluated).view)
+        with memory.short_lived_objects():
+            forecast = await self._with_paths(partial(Forecast, self._engine, broker=self._broker.broker))
+            # Use a thread: the forecast simulates every possible failure for every pair, which would block the event
+            # loop in a large fleet.
+            return await asyncio.to_thread(forecast.view)
 
     async def may_reboot(self, node: str) -> RebootView:
         asked_at = monotonic()
         gate = RebootGate(self._engine, node, asked_at, self._broker.broker)
         is_confirmed = False
         while True:
-            evaluated = await self._evaluate_paths()
-            answer = gate.answer(monotonic(), evaluated)
+            with memory.short_lived_objects():
+                answer = await self._with_paths(gate.answer)
             if answer.answer == "yes" and not is_confirmed:
                 # The confirming reports may have arrived after their pairs were evaluated, so ask once more.
                 is_confirmed = True
@@ -107,13 +113,14 @@ class LiveOperator:
             else:
                 return answer
 
-    async def _evaluate_paths(self) -> dict[Pair, Paths]:
+    async def _with_paths(self, read: Callable[..., _T]) -> _T:
+        """Evaluate the paths of all pairs in slices, and pass them to `read` with the current time."""
         fleet, failover = self._engine.fleet, self._engine.failover
         evaluated: dict[Pair, Paths] = {}
         async for pairs in in_slices(fleet.pairs()):
             now = monotonic()
             evaluated |= {pair: failover.candidates(fleet, pair, now) for pair in pairs if fleet.has(pair)}
-        return evaluated
+        return read(monotonic(), evaluated=evaluated)
 
     def kubernetes(self) -> KubernetesView:
         return kubernetes_view(self._engine)

@@ -83,6 +83,7 @@ from vagus_controller.models.views import (
 from vagus_controller.views.timeline_rows import decision_view, event_view, with_summaries
 from vagus_protocol.machine.check_names import CHECK_PREFIX
 from vagus_protocol.messages import Name
+from vagus_runtime import memory
 
 ProblemSource = Callable[[], list[str]]
 
@@ -476,10 +477,11 @@ def monitoring_routes(
     @get("/metrics", include_in_schema=False, media_type=metrics.CONTENT_TYPE)
     async def prometheus() -> bytes:
         current_problems = problems()
-        fleet, channels = await read_fleet(operator.snapshot), operator.channels()
-        return await asyncio.to_thread(
-            metrics.render_metrics, fleet, changes.subscribers, len(current_problems), channels, checks()
-        )
+        with memory.short_lived_objects():
+            fleet, channels = await read_fleet(operator.snapshot), operator.channels()
+            return await asyncio.to_thread(
+                metrics.render_metrics, fleet, changes.subscribers, len(current_problems), channels, checks()
+            )
 
     return (healthz, prometheus)
 

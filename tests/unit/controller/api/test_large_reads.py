@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import gc
 import gzip
 import random
 import tracemalloc
@@ -119,6 +120,7 @@ def test_survival_of_a_large_fleet_is_evaluated_in_slices(monkeypatch: pytest.Mo
     assert most == PAIRS_PER_SLICE < homes.evaluated == len(homes.engine.fleet.pairs())
     assert view == homes.survival()
     assert view.scenarios
+    assert gc.isenabled()
 
 
 @pytest.mark.parametrize(("dead_paths", "expected"), [((), "yes"), (("overlay", "backup"), "no")])
