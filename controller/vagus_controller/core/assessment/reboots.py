@@ -58,7 +58,9 @@ class CleanReboots:
         if verdict.kind == "link":
             boots = (self._booted_at(node, now) for node in parse_link(verdict.subject)[0])
             return any(at is not None and verdict.since < at + _FIRST_PROBES_S for at in boots)
-        return any(self._is_rebooting(node, now) for node in self._suspects(verdict))
+        # The incident of a crash covers its links and its Kubernetes Node, but not the services that start after it.
+        crashes = verdict.kind == "machine"
+        return any(self._is_rebooting(node, now, crashes=crashes) for node in self._suspects(verdict))
 
     def _suspects(self, verdict: Verdict) -> list[str]:
         """Return the nodes whose reboot can cause the problem."""
@@ -89,15 +91,17 @@ class CleanReboots:
             return False
         return all(self._is_rebooting(voter.node or "", now) for voter in away)
 
-    def _is_rebooting(self, node: str, now: float) -> bool:
+    def _is_rebooting(self, node: str, now: float, *, crashes: bool = False) -> bool:
         state = self._fleet.nodes.get(node)
-        return state is not None and (is_restarting(state, now) or self._booted_at(node, now) is not None)
+        return state is not None and (is_restarting(state, now) or self._booted_at(node, now, crashes) is not None)
 
-    def _booted_at(self, node: str, now: float) -> float | None:
-        """Return when the node booted after a clean shutdown, or None if it has not done so within `STARTUP_S`."""
+    def _booted_at(self, node: str, now: float, crashes: bool = False) -> float | None:
+        """Return when the node booted, if within `STARTUP_S`. A boot without a shutdown counts only with `crashes`."""
         state = self._fleet.nodes.get(node)
-        if state is None or (at := _boot_time(state, now)) is None or now - at >= STARTUP_S or state.crashed_at >= at:
+        if state is None or (at := _boot_time(state, now)) is None or now - at >= STARTUP_S:
             return None
+        if state.crashed_at >= at:
+            return at if crashes else None
         if (state.first_seen or 0.0) >= at:
             # The node is new, or else the controller was stopped, as it is while its own machine reboots.
             return at if state.known is not None else None
