@@ -36,3 +36,9 @@ def named(subject: str) -> str:
     if not subject.startswith(CHECK_PREFIX):
         return subject
     return CHECK_PREFIX + check_name(subject.removeprefix(CHECK_PREFIX))
+
+
+def is_checked_by(workload: str, check: str) -> bool:
+    """Return whether a check is named after a workload: "Home Assistant" matches the container home-assistant-1."""
+    name = "[^a-z0-9]*".join(re.findall("[a-z0-9]+", check.removeprefix(CHECK_PREFIX).lower()))
+    return bool(name) and re.search(rf"(?<![a-z0-9]){name}(?![a-z0-9])", workload.partition(":")[2].lower()) is not None

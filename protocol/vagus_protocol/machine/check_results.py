@@ -189,6 +189,11 @@ class CheckResults:
     def certificates(self, node: str, now: float) -> Iterator[FoundCertificate]:
         return (each for source in self._sources_of(node, now) for owner, each in source.certificates if owner == node)
 
+    def failing_names(self, now: float) -> Iterator[str]:
+        """Yield the ID of each check that fails anywhere in the fleet."""
+        sources = (source for node, source in self._sources.items() if self._is_reporting(node, now))
+        return (check.name for source in sources for _, check in source.failing)
+
     def claims(self, node: str, code: str, subject: str, now: float) -> bool:
         """Return whether `node` is to hold a fault that any node could hold. The first node that asks gets it."""
         if not self._is_reporting(self._claims.get(subject, ""), now):

@@ -21,6 +21,7 @@ class FleetFindings:
         self.clock = FleetClock()
         self.cluster_faults = ClusterFaults(is_reporting)
         self.checks = CheckResults(is_reporting, holders)
+        self.holders = holders
         self._is_reporting = is_reporting
         self.key_expiries = KeyExpiries(is_reporting)
         # For each server that the fleet shares, the nodes that cannot reach it, in the order in which they lost it.

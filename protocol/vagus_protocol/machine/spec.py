@@ -20,6 +20,8 @@ ETCD_MEMBER: Final = "etcd-member"
 THRASHING_LOAD: Final = "thrashing-load"
 # Some measurements need up to this many seconds after a restart of the agent or the controller.
 WARM_UP_S: Final = 300.0
+# A fault that a boot has erased ends within this many seconds of it, even on a node that reports rarely.
+_JUST_BOOTED_S: Final = 900.0
 
 
 class Timing(NamedTuple):
@@ -58,6 +60,10 @@ def lacks_metrics(seen: Observation, _subject: str) -> bool:
     return seen.system is None
 
 
+def has_just_booted(seen: Observation) -> bool:
+    return seen.system is not None and 0 < seen.system.uptime_s < _JUST_BOOTED_S
+
+
 def never(_seen: Observation, _subject: str) -> bool:
     return False
 
@@ -84,14 +90,16 @@ class FaultSpec(Generic[F]):
     is_removed: Callable[[Observation, str], bool] = never
     # Whether the subject is absent or stopped. That is often brief, so the fault ends as usual, but not as a recovery.
     is_gone: Callable[[Observation, str], bool] = never
-    # Whether the condition now counts as usual, which ends an open fault in the same way.
+    # Whether a boot may have erased the evidence. The fault then ends as usual, but not as a recovery.
+    is_forgotten: Callable[[Observation, str], bool] = never
+    # Whether the condition now counts as usual, which ends an open fault at once.
     is_accepted: Callable[[Observation, str], bool] = never
     # The key of the owner's threshold that the condition uses.
     threshold: str = ""
 
     timing: Timing = LASTING
-    # Returns the hold time for a case that needs less evidence or must wait for more, or None.
-    shorter_hold: Callable[[Observation], float | None] | None = None
+    # Returns the hold time for a subject that needs less evidence or must wait for more, or None.
+    shorter_hold: Callable[[Observation, str], float | None] | None = None
     # Returns for how many seconds there was evidence before `find` yielded a subject. The fault is dated back by that.
     earlier_s: Callable[[Observation, str, F], float] | None = None
     severity: Severity = Severity.WARNING
@@ -124,6 +132,8 @@ class FaultSpec(Generic[F]):
 
     # The codes of the faults that this one can cause. They join its incident, and send no notification of their own.
     explains: Mapping[str, Relation] = field(default_factory=dict)
+    # Whether those consequences can begin at any time while the fault lasts, and not only soon after it began.
+    has_late_effects: bool = False
     # Whether the fault also explains any check of its node that began to fail at the same time.
     stops_a_server: bool = False
     # Whether the fault also explains any service, container or check of its node that failed at the same time.

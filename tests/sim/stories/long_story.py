@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 from tempfile import TemporaryDirectory
@@ -13,6 +13,7 @@ from msgspec.structs import replace
 from sim.layouts import Layout
 from sim.stories.story import DAY, HOUR, START, Story
 from vagus_agent.config import Config
+from vagus_agent.uplink.batching import ReportTiming
 from vagus_controller.core.engine import Engine
 from vagus_controller.core.notifications.notification import Notification
 from vagus_controller.history import saved_state
@@ -23,7 +24,7 @@ from vagus_lab.offline.days.fleet import _ScheduledFleet
 from vagus_lab.offline.days.node import ScheduledNode
 from vagus_lab.offline.modelled_agent import ModelledAgent
 from vagus_lab.soak.schedule import TimedFault
-from vagus_protocol.messages import Link, Transport
+from vagus_protocol.messages import Link, Report, System, Transport
 
 # The controller has this long to learn the usual load of the nodes.
 _WARM_UP_S = 2 * HOUR
@@ -55,6 +56,12 @@ class LongStory(Story):
 
     def wait(self, seconds: float) -> None:
         self.fleet.run(seconds)
+
+    def change(self, text: str) -> None:
+        """Call this before a change that is no kind of fault, so that time passes in short steps again."""
+        if text:
+            self.tell(text)
+        self.fleet._wake(TimedFault("", self.layout.nodes, 0, 0))
 
     def acknowledge(self) -> None:
         self.tell("The owner acknowledges the open incidents.")
@@ -121,6 +128,10 @@ class _StoryNode(ScheduledNode):
     """A node that reaches its neighbours over their LAN."""
 
     _world: _StoryFleet
+    complete_report: Callable[[Report], Report] = staticmethod(lambda report: report)
+
+    def _next_report(self, system: System, timing: ReportTiming) -> Report:
+        return self.complete_report(super()._next_report(system, timing))
 
     def _describe(self, peer: str, path: str) -> Link:
         link, sites = super()._describe(peer, path), self._world.layout.sites

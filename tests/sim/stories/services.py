@@ -8,6 +8,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from sim.stories.long_story import LongStory
 from sim.stories.network_story import NetworkStory
 from sim.stories.story import DAY, MINUTE
 from vagus_controller.core.checks.reach import Reach, reach_of
@@ -23,13 +24,15 @@ _CERTIFICATE_LIFETIME_S: Final = 90.0 * DAY
 class Services:
     """`targets` has the checks by name, and `node` is their usual node. A name in home.example leads to the NAS.
 
-    The addresses in `off` do not answer, and the checks in `stopped` are refused. All HTTPS servers have one
-    certificate, which expires at `certificate_ends_s` of the story's time.
+    The addresses in `off` do not answer, and the checks in `stopped` are refused. A proxy answers those in
+    `unavailable` with an error. All HTTPS servers have one certificate, which expires at `certificate_ends_s`
+    of the story's time.
     """
 
-    def __init__(self, story: NetworkStory, node: str, targets: dict[str, str]) -> None:
+    def __init__(self, story: NetworkStory | LongStory, node: str, targets: dict[str, str]) -> None:
         self.off: set[str] = set()
         self.stopped: set[str] = set()
+        self.unavailable: set[str] = set()
         self.certificate_ends_s = 60.0 * DAY
         self._story = story
         self._names = list(targets)
@@ -70,6 +73,8 @@ class Services:
             return replace(result, failure=CheckFailure.TIMEOUT, reason=f"no answer from {target} in 10 s")
         if order.name in self.stopped:
             return replace(result, failure=CheckFailure.REFUSED, reason=f"{target} refused the connection")
+        if order.name in self.unavailable:
+            return replace(result, failure=CheckFailure.STATUS, status=503, reason=f"{target} answered with HTTP 503")
         if target.scheme == "https":
             left_s = self.certificate_ends_s - self._story.elapsed_s
             result = replace(result, certificate_expires_s=left_s, certificate_lifetime_s=_CERTIFICATE_LIFETIME_S)

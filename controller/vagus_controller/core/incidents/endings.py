@@ -6,7 +6,7 @@ import math
 from typing import Final
 
 from vagus_controller.core.detect.link.status import Condition
-from vagus_controller.core.detect.machine.fault import ACCEPTED, EASED, IGNORED, REMOVED, REPLACED
+from vagus_controller.core.detect.machine.fault import ACCEPTED, EASED, FORGOTTEN, IGNORED, REMOVED, REPLACED
 from vagus_controller.core.detect.thresholds import Limits
 from vagus_controller.core.detect.verdict import AcceptedLoad, LinkFacts, Verdict
 from vagus_controller.core.incidents.report import Ending
@@ -19,6 +19,7 @@ _FAULT_ENDINGS: Final = {
     IGNORED: Ending.IGNORED,
     REMOVED: Ending.UNCONFIGURED,
     EASED: Ending.EASED,
+    FORGOTTEN: Ending.FORGOTTEN,
     REPLACED: Ending.REPLACED,
     ACCEPTED: Ending.ACCEPTED,
 }

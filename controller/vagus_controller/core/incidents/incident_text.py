@@ -316,6 +316,8 @@ def ending(cause: IncidentCause, causes: list[Trouble]) -> str:
         return f"now ignored: {join_limited(ignored)}"
     if eased := [trouble for trouble in causes if trouble.ending is Ending.EASED]:
         return fault_text.eased(machine_fault(eased[0]))
+    if forgotten := [trouble for trouble in causes if trouble.ending is Ending.FORGOTTEN]:
+        return fault_text.forgotten(*parse_fault(forgotten[0].key[1]))
     if any(trouble.ending is Ending.HIDDEN for trouble in causes):
         return f"vagus can no longer see {location(cause)}, because the access rules hide the nodes from each other"
     if link := next((each for each in causes if (each.key[0], each.ending) == ("link", Ending.ACCEPTED)), None):

@@ -201,7 +201,8 @@ def is_planned(cause: IncidentCause, troubles: list[Trouble], in_maintenance: Ca
 def _may_return(trouble: Trouble, incident: Incident) -> bool:
     """Return whether an ended problem is still watched. A relay that counts as usual may be the first of many flips."""
     is_first_flip = (trouble.state, trouble.ending) == (Condition.RELAYED, Ending.ACCEPTED)
-    return trouble.ending in (None, Ending.EASED, Ending.QUIET) or (is_first_flip and not incident.record.recurring)
+    is_watched = trouble.ending in (None, Ending.EASED, Ending.FORGOTTEN, Ending.QUIET)
+    return is_watched or (is_first_flip and not incident.record.recurring)
 
 
 def _is_back_soon(incident: Incident) -> bool:

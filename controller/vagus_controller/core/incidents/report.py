@@ -224,6 +224,7 @@ class Ending(Enum):
     REPLACED = auto()
     ACCEPTED = auto()
     HIDDEN = auto()
+    FORGOTTEN = auto()
     QUIET = auto()
 
 

@@ -2,6 +2,7 @@
 
 - The target does not answer, because its node is silent or cut off from the node that runs the check.
 - The target is on a node of the cluster, and began to fail when etcd lost its quorum.
+- The check is named after a Kubernetes Service that lost its last ready pod at the same time.
 - Checks that began to fail together at one device, one port or one name server follow the first of them.
 - Checks that find the same certificate follow the first of them.
 - Nobody runs a check, because its node is silent.
@@ -19,7 +20,9 @@ from vagus_controller.core.assessment.rating import NOT_REPORTING
 from vagus_controller.core.detect.link.status import UNUSABLE
 from vagus_controller.core.incidents.scopes import Because, Trouble
 from vagus_controller.core.incidents.situation import FaultSituation
+from vagus_protocol.machine.check_names import check_name, is_checked_by
 from vagus_protocol.machine.check_results import NO_ANSWER, TOGETHER_S, FailingCheck
+from vagus_protocol.machine.specs.kubernetes_services import UNREADY_SERVICE
 from vagus_protocol.machine.specs.network import DnsFailure
 from vagus_protocol.machine.specs.service_checks import ExpiringHttpsCertificate, UnwatchedChecks
 from vagus_protocol.messages import CheckFailure
@@ -46,6 +49,8 @@ def explanations(situation: FaultSituation, trouble: Trouble) -> Iterator[tuple[
             pair = min(facts.source, facts.host), max(facts.source, facts.host)
             links = situation.links_of([pair] if facts.note.is_cut_off else [])
             yield from ((link, "bad path") for link in links if link.state in UNUSABLE)
+        services = (each for each in situation.troubles.values() if _is_service_of(each, facts))
+        yield from ((each, "machine fault") for each in services if _began_together(each, trouble))
         for quorum in situation.of_nodes("quorum", [situation.fleet.config.fleet] * facts.note.is_in_cluster):
             later_s = trouble.started_at - quorum.rated.verdict.since
             if quorum.state == "lost" and -_BEFORE_QUORUM_S <= later_s <= _AFTER_QUORUM_S:
@@ -69,6 +74,11 @@ def companions(situation: FaultSituation, trouble: Trouble) -> Iterator[tuple[Tr
         if each is trouble:
             return
         yield each, ""
+
+
+def _is_service_of(trouble: Trouble, check: FailingCheck) -> bool:
+    fault = trouble.fault if trouble.state == UNREADY_SERVICE else None
+    return fault is not None and is_checked_by(fault.subject, check_name(check.name))
 
 
 def _is_alike(a: FailingCheck, b: FailingCheck) -> bool:

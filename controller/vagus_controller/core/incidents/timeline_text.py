@@ -26,6 +26,7 @@ _ENDINGS: Final = {
     Ending.ACCEPTED: "has not changed back, and now counts as usual",
     Ending.HIDDEN: "no longer visible, because the access rules hide the nodes from each other",
     Ending.REPLACED: "now reported in a separate incident",
+    Ending.FORGOTTEN: "no longer marked as failed after a reboot",
     Ending.QUIET: "has not happened again",
 }
 _HEADINGS: Final = {

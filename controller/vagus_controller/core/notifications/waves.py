@@ -33,6 +33,7 @@ from vagus_controller.core.detect.verdict import LoadFacts
 from vagus_controller.core.incidents.report import IncidentFault, IncidentReport, NotificationKind
 from vagus_controller.core.incidents.scopes import Trouble
 from vagus_controller.models.records import Severity
+from vagus_protocol.machine.specs.cluster import CERTIFICATE_FAULTS
 from vagus_protocol.machine.specs.hardware import HEAT
 
 # This many nodes with one fault suggest that more will follow. A critical fault of fewer nodes never waits.
@@ -53,8 +54,10 @@ _SAME_WAVE_S: Final = 900.0
 _PARTLY_RECOVERED_S: Final = 900.0
 # The subject of a load spike whose tasks wait for a network file system.
 BLOCKED: Final = "blocked"
-# A room warms up and cools down slowly, so heat gets this multiple of all times but the first wait.
-_HEAT_FACTOR: Final = 12.0
+# A room warms up slowly, and nodes get their certificates one by one. These faults get a multiple of all times but the
+# first wait.
+_SLOW_FAULTS: Final = (*HEAT, *CERTIFICATE_FAULTS)
+_SLOW_FACTOR: Final = 12.0
 
 Phase = Literal["alert", "reminder", "recovered", "closed", "resolved"]
 
@@ -74,12 +77,12 @@ class SharedFault(Struct, frozen=True, gc=False):
 
     @property
     def is_of_surroundings(self) -> bool:
-        """Whether the cause may be the air, a power supply or a NAS that several machines share."""
-        return self.state in (*HEAT, "undervoltage") or (self.kind, self.subject) == ("load", BLOCKED)
+        """Whether the cause may be shared: the air, a power supply, a NAS, or the day of installation."""
+        return self.state in (*_SLOW_FAULTS, "undervoltage") or (self.kind, self.subject) == ("load", BLOCKED)
 
     @property
     def slowness(self) -> float:
-        return _HEAT_FACTOR if self.state in HEAT else 1.0
+        return _SLOW_FACTOR if self.state in _SLOW_FAULTS else 1.0
 
 
 class WaveMember(Struct, frozen=True, gc=False):

@@ -11,10 +11,11 @@ from vagus_protocol import health
 from vagus_protocol.durations import duration
 from vagus_protocol.machine.etcd_disk import SlowEtcdDisk
 from vagus_protocol.machine.observation import Observation
-from vagus_protocol.machine.spec import AT_ONCE, FaultSpec, Timing
+from vagus_protocol.machine.spec import AT_ONCE, NOT_READY, FaultSpec, Timing, always
 from vagus_protocol.phrases import count
 from vagus_protocol.severity import Severity
 
+CERTIFICATE_FAULTS: Final = ("expiring-certificate", "expired-certificate")
 _DAY_S: Final = 86_400.0
 _BOOT_S: Final = 600.0
 
@@ -89,6 +90,8 @@ SPECS: Final[tuple[FaultSpec[Any], ...]] = (
         detail=lambda certificate: f"it is {_name(certificate)}",
         impact="new connections that use it fail",
         remedy=_renewal,
+        explains=dict.fromkeys(("kubernetes-api-failure", NOT_READY), always),
+        has_late_effects=True,
     ),
     FaultSpec(
         code="expiring-certificate",

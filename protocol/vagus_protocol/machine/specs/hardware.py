@@ -121,7 +121,7 @@ SPECS: Final[tuple[FaultSpec[Any], ...]] = (
         is_hidden=lambda seen, _: seen.system is None or seen.system.temperature_c is None,
         threshold="temperature_c",
         timing=_HOT._replace(notice_s=_WARM_S),
-        shorter_hold=lambda seen: _WARM_S if "temperature_c" in seen.limits else None,
+        shorter_hold=lambda seen, _: _WARM_S if "temperature_c" in seen.limits else None,
         title="high temperature on {node}",
         recovery="{node} has cooled down",
         detail=lambda high: f"it is {high.value:.0f} °C (threshold {high.threshold:.0f} °C)",

@@ -8,8 +8,9 @@ from typing import Any, Final, NamedTuple
 
 from vagus_protocol.health import service_digest
 from vagus_protocol.labels import node_labels
+from vagus_protocol.machine.check_names import check_name, is_checked_by, named
 from vagus_protocol.machine.observation import Observation
-from vagus_protocol.machine.spec import F, FaultSpec, Timing
+from vagus_protocol.machine.spec import LASTING, F, FaultSpec, Timing
 from vagus_protocol.messages import UnreadyService
 from vagus_protocol.phrases import count, join_limited
 
@@ -62,6 +63,20 @@ def _has_no_pods(seen: Observation, subject: str) -> bool:
     return all(service.name != name for service in seen.around.unready_services or ())
 
 
+def _hold_if_checked(seen: Observation, subject: str) -> float | None:
+    """The owner would hear of the failing check by then anyway, and the Service is its cause."""
+    checks = map(check_name, seen.fleet.checks.failing_names(seen.now))
+    return LASTING.hold_s if any(is_checked_by(subject, check) for check in checks) else None
+
+
+def hold_for_service(seen: Observation, check: str) -> float | None:
+    """Return a longer hold time for a check whose Service is about to be reported, so that both share one alert."""
+    subjects = (SERVICE_PREFIX + service.name for service in seen.around.unready_services or ())
+    own = (subject for subject in subjects if is_checked_by(subject, named(check)))
+    is_coming = any(not any(seen.fleet.holders(UNREADY_SERVICE, subject)) for subject in own)
+    return 2 * LASTING.hold_s if is_coming else None
+
+
 def _detail(service: UnreadyService) -> str:
     if not service.pods:
         return "its pods are Pending or were scaled to zero. The agent cannot list the pods to tell which"
@@ -81,8 +96,10 @@ SPECS: Final[tuple[FaultSpec[Any], ...]] = (
         is_hidden=_is_undecided,
         is_removed=_has_no_pods,
         timing=_TIMING,
+        shorter_hold=_hold_if_checked,
         title="{subject} has no ready pod",
-        recovery="{subject} has a ready pod again, or has no pods left",
+        # An agent of release 0.9 does not say whether the Service has a ready pod again, or was deleted.
+        recovery="{subject} is no longer failing",
         detail=_detail,
         impact="connections to it fail",
         remedy=lambda service: (

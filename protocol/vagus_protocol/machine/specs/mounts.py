@@ -187,7 +187,7 @@ SPECS: Final[tuple[FaultSpec[Any], ...]] = (
         is_gone=is_unmounted,
         is_hidden=_has_unknown_health,
         # If the agent cannot write either, that is reported at once, and so is its cause.
-        shorter_hold=lambda seen: None if seen.report.unwritten is None else 0.0,
+        shorter_hold=lambda seen, _: None if seen.report.unwritten is None else 0.0,
         title="disk {subject} turned read-only on {node}",
         recovery="disk {subject} on {node} is writable again",
         impact="programs cannot save data there",

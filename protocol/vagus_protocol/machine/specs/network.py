@@ -78,12 +78,12 @@ def nodes_without(seen: Observation, code: str, server: str, *, is_lost: bool) -
     )
 
 
-def remaining_hold(server: str, hold_s: float) -> Callable[[Observation], float]:
+def remaining_hold(server: str, hold_s: float) -> Callable[[Observation, str], float]:
     """Return the hold time for a node that takes over a shared fault, less the time that it has already waited.
 
     Some time always remains, because the nodes do not notice at the same moment that the server is back.
     """
-    return lambda seen: max(hold_s - seen.fleet.waited_s(server, seen.node), LASTING.hold_s)
+    return lambda seen, _: max(hold_s - seen.fleet.waited_s(server, seen.node), LASTING.hold_s)
 
 
 def follows_line(seen: Observation, code: str, subject: str) -> bool:
@@ -212,7 +212,7 @@ SPECS: Final[tuple[FaultSpec[Any], ...]] = (
         facts=DnsFailure,
         fixed_subject="dns",
         is_hidden=lambda seen, _: not seen.report.dns,
-        shorter_hold=lambda seen: math.inf if seen.around.is_line_in_doubt else None,
+        shorter_hold=lambda seen, _: math.inf if seen.around.is_line_in_doubt else None,
         title="DNS lookups fail on {node}",
         recovery="DNS lookups work again on {node}",
         detail=lambda dns: other_nodes(dns.nodes),

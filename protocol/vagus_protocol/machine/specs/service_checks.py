@@ -13,6 +13,7 @@ from vagus_protocol.machine.check_names import CHECK_PREFIX, check_name
 from vagus_protocol.machine.check_results import EXPIRING_CERTIFICATE, FAILING_CHECK, NO_ANSWER, CheckNote, FailingCheck
 from vagus_protocol.machine.observation import Observation
 from vagus_protocol.machine.spec import AT_ONCE, FaultSpec, Timing
+from vagus_protocol.machine.specs.kubernetes_services import hold_for_service
 from vagus_protocol.messages import CheckFailure
 from vagus_protocol.phrases import count, join_and, join_limited, join_names
 
@@ -187,6 +188,7 @@ SPECS: Final[tuple[FaultSpec[Any], ...]] = (
         facts=FailingCheck,
         is_hidden=_may_still_fail,
         is_removed=_is_failing_check_gone,
+        shorter_hold=hold_for_service,
         comes_in_groups=True,
         is_critical=lambda check: check.note.is_critical,
         title="{subject} is down",

@@ -16,6 +16,7 @@ from vagus_protocol.machine.spec import (
     WARM_UP_S,
     FaultSpec,
     Timing,
+    has_just_booted,
     never,
 )
 from vagus_protocol.machine.specs import workloads
@@ -100,6 +101,11 @@ def _may_be_stopped(seen: Observation, name: str) -> bool:
     return active is None or active.aliases.get(name, name) not in (*active.running, *active.exited)
 
 
+def _has_not_run(seen: Observation, name: str) -> bool:
+    """systemd forgets a failure at shutdown, and a timer's job may not run again for days."""
+    return has_just_booted(seen) and _may_be_stopped(seen, name)
+
+
 def _unknown(seen: Observation) -> Iterator[tuple[str, UnknownUnit]]:
     for name in seen.rules.required:
         is_unit_unknown = seen.trends.units.active is None or not is_watched(name)
@@ -163,6 +169,7 @@ SPECS: Final[tuple[FaultSpec[Any], ...]] = (
         find=lambda seen: ((name, FailedUnit(name)) for name in _failed(seen)),
         facts=FailedUnit,
         is_hidden=may_be_omitted,
+        is_forgotten=_has_not_run,
         is_unwatched=_is_ignored_by_alias,
         title="{subject} failed on {node}",
         remedy=_read_log,

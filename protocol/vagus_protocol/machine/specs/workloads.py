@@ -2,17 +2,16 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Callable, Iterator
 from typing import Any, Final, NamedTuple, TypeVar
 
 from msgspec.structs import replace
 
 from vagus_protocol import workloads
-from vagus_protocol.machine.check_names import CHECK_PREFIX
+from vagus_protocol.machine.check_names import is_checked_by
 from vagus_protocol.machine.check_results import FAILING_CHECK
 from vagus_protocol.machine.observation import Observation
-from vagus_protocol.machine.spec import AT_ONCE, WARM_UP_S, FaultSpec, same_subject
+from vagus_protocol.machine.spec import AT_ONCE, WARM_UP_S, FaultSpec, has_just_booted, same_subject
 from vagus_protocol.machine.specs.blind_spots import BLIND_SPOT_COLUMNS
 from vagus_protocol.messages import RuntimeProblem, Workload
 from vagus_protocol.workloads import RuntimeCause, WorkloadState
@@ -107,6 +106,11 @@ def _may_be_broken(seen: Observation, name: str) -> bool:
     return workload.state in _UNDECIDED
 
 
+def _has_not_run(seen: Observation, name: str) -> bool:
+    workload = _listed(seen, name)
+    return has_just_booted(seen) and (workload is None or workload.state != WorkloadState.RUNNING)
+
+
 def _may_still_loop(seen: Observation, name: str) -> bool:
     workload = _listed(seen, name)
     if workload is not None and workload.state == WorkloadState.STOPPED:
@@ -136,17 +140,11 @@ def _has_not_answered(seen: Observation, runtime: str) -> bool:
     return _has_not_looked(seen) or runtime in map(workloads.runtime_name, _problems(seen))
 
 
-def _is_checked_by(workload: str, check: str) -> bool:
-    """Return whether a check is named after a workload: "Home Assistant" matches the container home-assistant-1."""
-    name = "[^a-z0-9]*".join(re.findall("[a-z0-9]+", check.removeprefix(CHECK_PREFIX).lower()))
-    return bool(name) and re.search(rf"(?<![a-z0-9]){name}(?![a-z0-9])", workload.partition(":")[2].lower()) is not None
-
-
 _FAILED_WORKLOAD: Final[dict[str, Any]] = {
     "code": "failed-workload",
     "recovery": _RECOVERY,
     "comes_in_groups": True,
-    "explains": {FAILING_CHECK: _is_checked_by},
+    "explains": {FAILING_CHECK: is_checked_by},
     "stops_a_server": True,
 }
 _UNKNOWN_STATES: Final = {"unknown-service-state": lambda _, name: workloads.is_workload(name)}
@@ -178,6 +176,7 @@ SPECS: Final[tuple[FaultSpec[Any], ...]] = (
         **_FAILED_WORKLOAD,
         find=_failed_services,
         facts=FailedUserService,
+        is_forgotten=_has_not_run,
         is_hidden=_may_be_broken,
         title="{subject} failed on {node}",
         remedy=lambda facts: workloads.log_remedy(facts.workload),

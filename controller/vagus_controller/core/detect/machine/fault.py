@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from typing import Any, Final
 
 from vagus_controller.core.detect.machine.variants import variant_of
@@ -22,6 +23,8 @@ WELL, RECOVERED, IGNORED, EASED, REPLACED = "well", "recovered", "ignored", "eas
 ACCEPTED: Final = "accepted"
 # The owner has removed or changed the fault's subject.
 REMOVED: Final = "removed"
+# A boot has erased the evidence of the fault.
+FORGOTTEN: Final = "forgotten"
 # A stopped server and its failing check are noticed within this many seconds of each other.
 _SAME_TIME_S: Final = 90.0
 # A fault counts as the result of another if it began at most this many seconds after it. A disk that stays full must
@@ -102,5 +105,5 @@ def explains(cause: FaultSpec[Any], cause_subject: str, code: str, subject: str,
     if cause.code == "dns-failure" and isinstance(facts, FailingCheck) and facts.note.address:
         return False
     is_related = cause.explains.get(code)
-    is_in_time = -LASTING.hold_s <= later_s <= _EFFECT_WITHIN_S
+    is_in_time = -LASTING.hold_s <= later_s <= (math.inf if cause.has_late_effects else _EFFECT_WITHIN_S)
     return is_related is not None and is_related(cause_subject, named(subject)) and is_in_time

@@ -78,6 +78,10 @@ def removed(node: str, code: str, subject: str) -> str:
     return fill(template, node, subject) if subject.startswith(CHECK_PREFIX) else ""
 
 
+def forgotten(node: str, _code: str, subject: str) -> str:
+    return fill("{subject} is no longer marked as failed after a reboot of {node}, but may fail again", node, subject)
+
+
 def eased(fault_title: str) -> str:
     return f'"{fault_title}" has eased to the level that is ignored'
 

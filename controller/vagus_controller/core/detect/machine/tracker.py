@@ -7,7 +7,16 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from typing import Any, Final
 
-from vagus_controller.core.detect.machine.fault import ACCEPTED, EASED, IGNORED, REMOVED, REPLACED, explains, fault_id
+from vagus_controller.core.detect.machine.fault import (
+    ACCEPTED,
+    EASED,
+    FORGOTTEN,
+    IGNORED,
+    REMOVED,
+    REPLACED,
+    explains,
+    fault_id,
+)
 from vagus_controller.core.detect.machine.variants import covering, error_count, variant_of
 from vagus_controller.models.records import Severity
 from vagus_protocol.machine.observation import Observation
@@ -139,7 +148,7 @@ class FaultTracker:
             record.more_remedy = spec.more_remedy(seen, record.subject) if spec.more_remedy is not None else ""
             if spec.earlier_s is not None and not record.is_fault:
                 record.began_at = min(record.began_at, seen.now - spec.earlier_s(seen, record.subject, facts))
-            shorter_s = spec.shorter_hold(seen) if spec.shorter_hold is not None else None
+            shorter_s = spec.shorter_hold(seen, record.subject) if spec.shorter_hold is not None else None
             record.due_in_s = (spec.timing.hold_s if shorter_s is None else shorter_s) - record.present_s
         dropped, ended = {}, []
         for key, record in list(records.items()):
@@ -156,6 +165,8 @@ class FaultTracker:
         for record in (records.pop(key) for key in ended if key not in waiting):
             if record.spec.is_gone(seen, record.subject):
                 dropped[fault_id(record.spec, record.subject)] = REMOVED
+            elif record.spec.is_forgotten(seen, record.subject):
+                dropped[fault_id(record.spec, record.subject)] = FORGOTTEN
         pending = (record for key, record in records.items() if key in found or record.due_in_s <= 0)
         self._confirm([record for record in pending if not record.is_fault], seen)
         return dropped
