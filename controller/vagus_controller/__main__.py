@@ -21,7 +21,7 @@ try:
     from vagus_controller.accounts import console
     from vagus_controller.config import Config
     from vagus_controller.joining import issued_keys
-    from vagus_controller.joining.provision import keys_file, provision
+    from vagus_controller.joining.provision import exclusive, keys_file, provision
     from vagus_controller.maintenance import commands as maintenance
     from vagus_controller.models.records import Refused
     from vagus_controller.settings.loader import ConfigError, check_contents, load, load_fleet_key, read_fleet_key
@@ -52,7 +52,8 @@ def main(arguments: Sequence[str] | None = None) -> int:
         if options.command == "setup":
             return _set_up(options)
         if options.command == "provision":
-            provision(load(options.config), options.out, options.addresses, echo)
+            with exclusive(options.out):
+                provision(load(options.config), options.out, options.addresses, echo)
             return 0
         if options.command == "uninstall":
             from vagus_install import commands, remove

@@ -15,12 +15,14 @@ new fleet key changes all of them. The CA is random instead, so later runs reuse
 
 from __future__ import annotations
 
+import fcntl
 import io
 import os
 import pwd
 import secrets
 import tarfile
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Final
 
@@ -39,6 +41,17 @@ Owners = Mapping[str, tuple[int, int]]
 
 # The broker's certificate includes these addresses, because the controller runs on the same machine.
 _LOCAL_HOSTS: Final = ("127.0.0.1", "::1", "localhost")
+
+
+@contextmanager
+def exclusive(directory: Path) -> Iterator[None]:
+    """Keep other runs of `provision` out. systemd starts one whenever the list of nodes changes, even during setup."""
+    if not directory.is_dir():
+        yield
+        return
+    with durable.open_directory(directory / "broker") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        yield
 
 
 def provision(config: Config, directory: Path, addresses: Sequence[str], echo: Printer) -> None:

@@ -25,7 +25,7 @@ import msgspec
 
 from vagus_controller.config import Config
 from vagus_controller.joining import issued_keys, registry_file
-from vagus_controller.joining.provision import Printer, is_managed_by_ansible, provision
+from vagus_controller.joining.provision import Printer, exclusive, is_managed_by_ansible, provision
 from vagus_controller.maintenance import live, machine
 from vagus_controller.maintenance.remote import RootShell
 from vagus_controller.models.records import Refused
@@ -311,7 +311,8 @@ def _install(settings: Path, config: Config, keys: FleetKeys) -> None:
     (broker / "key.pem").unlink(missing_ok=True)
     if config.join is not None:
         Path(config.join.certificate_file).unlink(missing_ok=True)
-    provision(config, settings.parent, names, lambda _: None)
+    with exclusive(settings.parent):
+        provision(config, settings.parent, names, lambda _: None)
     machine.stop(BROKER)
     # Drop the broker's retained messages, which are signed with the old key.
     machine.BROKER_DATABASE.unlink(missing_ok=True)

@@ -10,7 +10,7 @@ from pathlib import Path
 
 from vagus_controller.config import Config
 from vagus_controller.joining import tailnet_only
-from vagus_controller.joining.provision import Printer, is_managed_by_ansible, provision
+from vagus_controller.joining.provision import Printer, exclusive, is_managed_by_ansible, provision
 from vagus_controller.maintenance import page_access
 from vagus_controller.settings.loader import load
 from vagus_install import apparmor, blocked_ports, consent, mosquitto, outside, plans, survey
@@ -65,7 +65,8 @@ def set_up(
         BrokerSpec(settings=mosquitto.settings(port=port, hosts=hosts), unit=shipped[f"{BROKER}.service"])
     )
     run.apply(broker._replace(units=()), wait=BROKER)
-    provision(config, settings.parent, brokers, echo if join is None or config.nodes else lambda _: None)
+    with exclusive(settings.parent):
+        provision(config, settings.parent, brokers, echo if join is None or config.nodes else lambda _: None)
     for note in apparmor.allow_broker(run):
         echo(f"To do: {note}")
     run.apply(broker, reload=[BROKER])

@@ -10,6 +10,7 @@ import subprocess
 import tarfile
 import time
 from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
@@ -23,7 +24,7 @@ from vagus_controller.joining import provision, registry_file
 from vagus_controller.joining.registry import Registry, RegistryEntry
 from vagus_controller.settings.loader import load
 from vagus_install import authority, mosquitto
-from vagus_lab.polling import DEFAULT_TIMEOUT_S
+from vagus_lab.polling import DEFAULT_TIMEOUT_S, until
 from vagus_lab.ports import free_port
 from vagus_protocol.signing import node_key
 
@@ -285,3 +286,14 @@ certificate_file = "{tmp_path}/join.pem"
     provision.provision(replace(config, http=replace(config.http, accounts_dir=str(tmp_path))), tmp_path, (), print)
     hosts = authority.certificate_hosts(file.read_text())
     assert ("old.example.org" in hosts, "new.example.org" in hosts) == (True, issuer == "vagus")
+
+
+def test_run_waits_for_another_one_to_finish(run_provision: ProvisionRunner, tmp_path: Path) -> None:
+    is_waiting = re.compile(rf"-> FLOCK .*:{tmp_path.stat().st_ino} ")
+    with ThreadPoolExecutor() as pool:
+        with provision.exclusive(tmp_path):
+            status = pool.submit(run_provision, "broker.example.org")
+            until(lambda: status.done() or is_waiting.search(Path("/proc/locks").read_text()), "the run waits")
+            assert not (tmp_path / "nodes").exists()
+        assert status.result() == 0
+    assert (tmp_path / "nodes/tokyo.tar").exists()
