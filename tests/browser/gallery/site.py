@@ -123,7 +123,7 @@ class GallerySite:
             feed,
             access,
             list,
-            FakeCharts(cache(self.operator.fleet)),
+            FakeCharts(cache(lambda: self.operator.snapshot().full_view())),
             http,
             clock=lambda: fleet.at,
             settings=self.settings,
