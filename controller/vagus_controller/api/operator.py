@@ -28,7 +28,7 @@ from vagus_controller.models.records import (
     RestartView,
 )
 from vagus_controller.models.survival import CONFIRM_REBOOT_S, KubernetesView, RebootView, SurvivalView
-from vagus_controller.models.views import AgentView, ChannelView, CheckView, FaultView, NotificationTest
+from vagus_controller.models.views import AgentView, ChannelView, CheckView, FaultView, FleetView, NotificationTest
 from vagus_controller.mqtt.client import BrokerSession
 from vagus_controller.notify.heartbeat import HeartbeatSender
 from vagus_controller.notify.service import NotificationService
@@ -65,6 +65,10 @@ class LiveOperator:
         self._has_lost_channels = has_lost_channels
 
     # --- Views -------------------------------------------------------------------------------------------------------
+
+    def fleet(self) -> FleetView:
+        """Build the whole view in one step. That would hold up the event loop, so routes use `slices.read_fleet`."""
+        return self.snapshot().full_view()
 
     def snapshot(self) -> EngineSnapshot:
         now = monotonic()

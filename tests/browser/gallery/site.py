@@ -123,7 +123,7 @@ class GallerySite:
             feed,
             access,
             list,
-            FakeCharts(cache(lambda: self.operator.snapshot().full_view())),
+            FakeCharts(cache(self.operator.fleet)),
             http,
             clock=lambda: fleet.at,
             settings=self.settings,
