@@ -279,6 +279,8 @@ class StormFleet(Faults):
                 continue
             # A node may stand for its site, as when the site's other nodes are back or silent in another way.
             sites = {engine.fleet.homes.of(node) for node in line.nodes} if cause.scope == "site" else set()
+            if cause.scope == "apart" and line.scope == "node" and set(cause.target.split(",")) & set(line.targets):
+                continue
             if not (cause.target in sites or (line.scope == cause.scope and cause.target in (line.targets or ("",)))):
                 written = SentNotification(self._now, sent.incident, False, sent.title, sent.text)
                 reason = f"the page says '{line.title}'"

@@ -212,7 +212,7 @@ class CauseView(View, frozen=True, kw_only=True):
 
     `target` names the pair, node or site, and is "" for the fleet. The scope "sites" means the links between two sites,
     with a target such as "x--y". The scope "apart" means groups of nodes that cannot reach each other, with a target
-    such as "a--b,c".
+    such as "a--b,c". With the kind "liveness", it means nodes of one home that failed together, such as "a,b".
 
     `path` is the affected path, or "" for all paths. `state` is the state that gives the incident its title.
     """

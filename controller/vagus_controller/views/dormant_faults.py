@@ -7,7 +7,7 @@ from collections.abc import Iterable, Iterator
 
 from vagus_controller.core.detect.liveness.facts import LivenessState
 from vagus_controller.core.engine import Engine
-from vagus_controller.models.records import CauseView, IncidentBrief
+from vagus_controller.models.records import CauseView, FaultScope, IncidentBrief
 from vagus_controller.models.views import DormantFaultView, FaultView
 from vagus_controller.views import faults_text as text
 from vagus_controller.views.fault_draft import FaultDraft, members
@@ -20,14 +20,21 @@ def is_dormant(incident: IncidentBrief) -> bool:
 def dormant_faults(engine: Engine, incidents: Iterable[IncidentBrief], now: float) -> Iterator[FaultDraft]:
     for brief in filter(is_dormant, incidents):
         cause = brief.cause
+        scope, targets = place_of(cause)
         # A node that is not reporting may have the fault right now.
-        states = map(engine.liveness.verdicts.get, _nodes(engine, cause.scope, (cause.target,)))
+        states = map(engine.liveness.verdicts.get, _nodes(engine, scope, targets))
         is_absent = all(each is not None and each.state == LivenessState.FRESH for each in states)
         is_absent = is_absent and not _has_returned(engine, cause)
         draft = FaultDraft("incident", (), text.dormant(brief, engine.fleet.nodes, is_absent=is_absent), incident=brief)
-        if cause.scope != "apart" and cause.target:
-            draft = draft._replace(scope=cause.scope, targets=(cause.target,))
+        if targets:
+            draft = draft._replace(scope=scope, targets=targets)
         yield draft._replace(started_at=now - brief.age_s)
+
+
+def place_of(cause: CauseView) -> tuple[FaultScope, tuple[str, ...]]:
+    if cause.scope != "apart":
+        return cause.scope, (cause.target,) if cause.target else ()
+    return ("node", tuple(cause.target.split(","))) if cause.kind == "liveness" else ("fleet", ())
 
 
 def dormant_by_node(engine: Engine, faults: Iterable[FaultView]) -> dict[str, list[DormantFaultView]]:

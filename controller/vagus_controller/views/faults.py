@@ -24,7 +24,7 @@ from vagus_controller.core.fleet.sight import Sight
 from vagus_controller.models.records import SEVERITY_ORDER, FaultScope, IncidentBrief, Severity
 from vagus_controller.models.views import FaultKind, FaultView
 from vagus_controller.views import faults_text as text
-from vagus_controller.views.dormant_faults import dormant_faults, is_dormant
+from vagus_controller.views.dormant_faults import dormant_faults, is_dormant, place_of
 from vagus_controller.views.etcd_faults import with_etcd
 from vagus_controller.views.fault_draft import FaultDraft, gone_nodes, members
 from vagus_controller.views.link_faults import LinkFaults
@@ -273,8 +273,7 @@ def _with_incidents(
     missing = (each for each in incidents if each.troubles and each.id not in shown)
     for brief in [each for each in missing if each.cause.state != "needs-approval"][:_MAX_INCIDENTS]:
         cause = brief.cause
-        scope: FaultScope = "fleet" if cause.scope == "apart" else cause.scope
-        targets = (cause.target,) if scope != "fleet" else ()
+        scope, targets = place_of(cause) if cause.scope != "fleet" else (cause.scope, ())
         nodes = members(engine, scope, targets)
         pairs = [pair for pair in engine.fleet.pairs() if "--".join(pair) in targets or {*pair} & {*nodes}]
         if cause.kind == "link" and brief.did:

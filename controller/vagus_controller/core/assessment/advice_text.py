@@ -6,6 +6,7 @@ from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Final
 
+from vagus_controller.core.assessment.places_text import node_list
 from vagus_controller.core.detect.liveness.facts import LivenessState
 from vagus_controller.core.failover.decision import Decision
 from vagus_controller.core.failover.guards import GuardName
@@ -18,6 +19,8 @@ NOT_URGENT: Final = "This is not urgent."
 CONTROLLER: Final = (
     "Check that the MQTT broker is running (`systemctl status vagus-broker`), and that the controller can reach it."
 )
+IF_AGAIN: Final = "To do: If this happens again, check the router, the switch, and the cables or Wi-Fi."
+IF_LINE_AGAIN: Final = "To do: If this happens again, read the router's log, and ask your provider."
 KEEP_MEMBERS: Final = "Do not restart the etcd members that are still running."
 QUORUM: Final = "On the controller, `sudo vagusctl why quorum` shows the state of each member."
 _AGENT_LOG: Final = "On {node}, `sudo journalctl -u vagus-agent -n 20` shows why the agent is not reporting."
@@ -41,6 +44,12 @@ def liveness(state: str, place: str, node: str) -> str:
     any_node = node if place == node else "one of the nodes"
     network = "network" if place == node else "internet connection"
     return _LIVENESS.get(state, "").format(place=place, node=node, any_node=any_node, network=network)
+
+
+def shared(nodes: Iterable[str], *, power: bool = True, network: bool = True) -> str:
+    """Return advice about neighbours that failed together."""
+    *parts, last = ["charger", "power strip"] * power + ["switch", "Wi-Fi access point"] * network
+    return f"Check what {node_list(nodes)} share, such as a {', '.join(parts)} or {last}."
 
 
 def after_long_reboot(place: str, node: str) -> str:

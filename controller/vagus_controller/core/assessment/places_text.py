@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from typing import Final
 
 from vagus_controller.core.detect.liveness.facts import LivenessState
-from vagus_controller.models.labels import site_label
-from vagus_controller.models.phrases import count
+from vagus_controller.models.labels import node_labels, site_label
+from vagus_controller.models.phrases import count, join_and, join_limited
 
 _NOT_REPORTING: Final = ("is not reporting", "are not reporting")
 # Maps a liveness state to (phrase for one node, phrase for several nodes).
@@ -22,6 +23,11 @@ _PHRASES: Final[dict[str, tuple[str, str]]] = {
 def absence(state: str, number: int) -> str:
     """Return the phrase that follows the names of `number` nodes or sites, such as "is unreachable"."""
     return _PHRASES.get(state, _NOT_REPORTING)[number != 1]
+
+
+def node_list(nodes: Iterable[str]) -> str:
+    labels = node_labels(sorted(nodes))
+    return join_and(labels) if len(labels) < 4 else join_limited(labels)
 
 
 def absent_site(site: str, state: str, absent: int, size: int) -> str:

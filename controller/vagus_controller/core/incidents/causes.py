@@ -2,7 +2,8 @@
 
 One failure often causes many troubles. When a node dies, its links fail and etcd may lose a member. A trouble is either
 a *consequence* of another trouble (`dependencies.py`), or a *root*. Roots that began together and cover a place, such
-as a node or a site, share that place as their cause (`blame.py`). Any other root is a cause of its own.
+as a node or a site, share that place as their cause (`blame.py`), and so do some nodes of one home
+(`neighbours.py`). Any other root is a cause of its own.
 
 The causes are derived afresh from the present troubles, so the order in which the troubles arrived does not matter. The
 past enters only as the standing blames, which can keep a cause but never start one:
@@ -24,10 +25,11 @@ from vagus_controller.core.assessment.problem import Key, nodes_of
 from vagus_controller.core.assessment.reboots import STARTUP_S
 from vagus_controller.core.detect.verdict import QuorumFacts
 from vagus_controller.core.incidents import blame as places
-from vagus_controller.core.incidents import dependencies, lost_contact, machine_causes, service_causes
+from vagus_controller.core.incidents import dependencies, lost_contact, machine_causes, neighbours, service_causes
 from vagus_controller.core.incidents.scopes import Because, IncidentCause, Trouble, own_cause
 from vagus_controller.core.incidents.situation import Blame, FaultSituation
 from vagus_protocol.machine.check_results import FAILING_CHECK
+from vagus_protocol.machine.oom import EPISODE_S
 from vagus_protocol.machine.specs.kubernetes_services import UNREADY_SERVICE
 
 # Seconds before a new incident is announced. A higher value groups more consequences; a lower one alerts sooner.
@@ -108,7 +110,9 @@ class _Derivation:
             else:
                 self._found[trouble.key] = Explanation(self._own_cause(trouble))
                 roots.append(trouble)
-        self._found |= {key: Explanation(place) for key, place in places.find(situation, roots, lingering).items()}
+        shared = places.find(situation, roots, lingering)
+        shared |= neighbours.find(situation, roots, shared)
+        self._found |= {key: Explanation(place) for key, place in shared.items()}
 
     def _own_cause(self, root: Trouble) -> IncidentCause:
         blame = self._situation.blame_of.get(root.key)
@@ -174,7 +178,10 @@ class _Derivation:
         if blame.cause.kind == "machine" and blame.is_announced and trouble.fault and trouble.fault.is_hidden:
             # Nothing shows that the fault has outlasted its cause, as with a restart loop just after a reboot.
             return blame
-        deadline = max(blame.recovered_at + _grace_s(trouble), trouble.began + _FLAP_S, members_due)
+        # A check ends a while after it passes, so its companions have already had a part of their time.
+        is_companion = trouble.state == FAILING_CHECK == blame.recovered[0].state
+        grace_s = service_causes.COMPANION_S if is_companion else _grace_s(trouble)
+        deadline = max(blame.recovered_at + grace_s, trouble.began + _FLAP_S, members_due)
         return blame if situation.is_before(deadline if blame.is_announced else blame.since + SETTLE_S) else None
 
     def _members_due(self, blame: Blame, quorum: Trouble) -> float:
@@ -223,6 +230,8 @@ def _grace_s(trouble: Trouble) -> float:
         return _PODS_START_S
     if trouble.state == FAILING_CHECK:
         return service_causes.RECOVERY_S
+    if machine_causes.is_out_of_memory(trouble):
+        return EPISODE_S + _OUTLASTS_S
     if trouble.state == "churning":
         return CHURN_S + _OUTLASTS_S
     if isinstance(trouble.facts, QuorumFacts):

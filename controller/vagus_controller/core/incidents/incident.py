@@ -121,6 +121,8 @@ class IncidentRecord(msgspec.Struct, kw_only=True):
     lacks_power: bool = False
     # The nodes that came back from the latest occurrence with an unexpected reboot, for which no verdict follows.
     crashed: tuple[str, ...] = ()
+    # The nodes that were unreachable in the latest occurrence, and came back without a reboot.
+    kept_running: tuple[str, ...] = ()
     # The packets that the incident's links lost, and that arrived as copies over another path.
     rescued: int = 0
     not_notified: tuple[str, ...] = ()
@@ -241,7 +243,8 @@ class Incident:
 
     def is_cause(self, trouble: Trouble) -> bool:
         if self.cause.scope == "apart":
-            return self.cause.separates(trouble.key)
+            is_neighbour = trouble.key[0] == "liveness" and trouble.subject in self.cause.neighbours
+            return is_neighbour or self.cause.separates(trouble.key)
         if self.cause.is_expired_keys:
             return trouble.key[0] == "link" and parse_link(trouble.key[1])[1] == self.cause.path
         if self.cause.kind == "machine" and self.cause[1:] == ("node", trouble.subject, ""):
@@ -714,6 +717,7 @@ class Incident:
             drops_out=self.record.drops_out,
             keeps_rebooting=self.record.recurring and self.series.keeps_rebooting,
             crashed=self.record.crashed,
+            kept_running=self.record.kept_running,
             worsenings=self.series.worsenings,
             absent_s=min((now - each.ended + each.clearing_s for each in self.series.latest), default=0.0),
             relapses=relapses,
@@ -726,7 +730,8 @@ class Incident:
             # The alert names each check that has failed with the first one, so each one's recovery is news.
             return trouble.rated.is_masked
         if self.cause[:2] == ("machine", "node") and trouble.key[0] in ("machine", "kubelet"):
-            return trouble.rated.is_masked or not (self.is_cause(trouble) or machine_causes.lost_nodes(trouble))
+            is_news = machine_causes.lost_nodes(trouble) or machine_causes.is_out_of_memory(trouble)
+            return trouble.rated.is_masked or not (self.is_cause(trouble) or is_news)
         is_thrashing = (trouble.key[0], trouble.because) == ("load", "machine fault")
         if is_thrashing or machine_causes.awaits_repair(trouble, self.troubles.values()):
             return True
@@ -819,14 +824,16 @@ class Incident:
     def _ending(self, now: float) -> str:
         if self._ended_quietly:
             return recurrence_text.quiet(self._shown_title(), self.idle_s(now))
-        return self._cause_ending() + recurrence_text.after_crash(self.cause, self.record.crashed)
+        is_brief = all(each.is_brief for each in self.series.latest[-1:])
+        return self._cause_ending() + recurrence_text.after_crash(self.cause, self.record.crashed, is_brief=is_brief)
 
     def _cause_ending(self) -> str:
         causes = list(filter(self.is_cause, self.troubles.values()))
         ending = service_text.recovered(causes, self.troubles.values()) or text.ending(self.cause, causes)
         quorums = (each for key, each in self.troubles.items() if key[0] == "quorum" and not self.is_cause(each))
-        if any(each.worst.state == "lost" and each.ended_at is not None and not each.ending for each in quorums):
-            return text.with_quorum_back(ending)
+        states = {each.worst.state for each in quorums if each.ended_at is not None and not each.ending}
+        if "lost" in states or (states and self.cause.kind == "machine"):
+            return text.with_etcd_back(ending, was_lost="lost" in states)
         return ending
 
     def _title(self, active: list[Trouble], *, whole: bool = False) -> str:

@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterable, Sized
 from typing import Final
 
 from vagus_controller.core.assessment.places import MIN_SCOPE_SHARE, has_failed
-from vagus_controller.core.assessment.places_text import absence, absent_site
+from vagus_controller.core.assessment.places_text import absence, absent_site, node_list
 from vagus_controller.core.assessment.problem import NODE_CONDITIONS, Key, parse_link
 from vagus_controller.core.detect.link.status import Condition, condition_rank
 from vagus_controller.core.detect.link.tailnet_text import keys_expired, what_happened
@@ -54,6 +54,7 @@ from vagus_controller.models.phrases import (
     sentence,
 )
 from vagus_controller.models.records import SEVERITY_ORDER, Severity
+from vagus_protocol.machine.specs.memory import OUT_OF_MEMORY
 from vagus_protocol.messages import Relay
 
 # An explanation names etcd right after the links.
@@ -138,6 +139,8 @@ def title(
         text = ", and ".join(_describe_paths(cause, state, shown, causes, size))
     elif shown and (cause.kind, cause.scope) == ("liveness", "site"):
         text = _describe_site(cause, state, shown, size)
+    elif shown and cause.neighbours:
+        text = _consequence([each for each in shown if each.state == state or whole] or shown, state * whole)
     elif whole:
         text = describe_cause(cause, state, peak_count, next(iter(active_causes or causes), None))
     elif active_causes:
@@ -148,8 +151,15 @@ def title(
     if cause.kind == "controller" and (whole or active_causes):
         # The other problems are only what the controller saw as it lost or regained contact.
         return text
-    clauses = [text]
-    if quorum is not None and cause.kind != "quorum":
+    kills = (machine_fault(each) for each in active if (state, each.state) == ("low-memory", OUT_OF_MEMORY))
+    clauses = [text := next(kills, text)]
+    is_ending = bool(cause.neighbours) and not whole and len(active_causes) < len(causes)
+    if quorum is not None and cause.kind != "quorum" and (not shown or (is_ending and quorum.state == "lost")):
+        nodes = node_list(each.subject for each in causes)
+        after = f" after an outage of {nodes}" if cause.kind == "liveness" else f", although {text}"
+        is_down = any(each.severity is Severity.CRITICAL for each in shown)
+        clauses = [quorum_name(quorum.state, quorum.facts) + after, *[text] * is_down]
+    elif quorum is not None and cause.kind != "quorum":
         clauses = _with_quorum(text, cause, quorum)
     elif quorum is not None:
         clauses[0] += _refused_writes(quorum.facts)
@@ -287,7 +297,7 @@ def recovered(cause: IncidentCause, first: Trouble | None = None) -> str:
         case "link":
             return f"{location(cause)} has recovered"
         case "liveness":
-            return f"{place} is back"
+            return are_back(cause.neighbours) if cause.neighbours else f"{place} is back"
         case "load":
             return f"the load spike on {place} has ended"
         case "machine" if cause.path == "kubelet":
@@ -346,11 +356,11 @@ def ending(cause: IncidentCause, causes: list[Trouble]) -> str:
 
 
 def are_back(nodes: list[str]) -> str:
-    return f"{join_limited(node_labels(nodes))} {_be(nodes)} back"
+    return f"{node_list(nodes)} {_be(nodes)} back"
 
 
-def with_quorum_back(recovery: str) -> str:
-    return f"etcd has quorum again, and {recovery}"
+def with_etcd_back(recovery: str, *, was_lost: bool) -> str:
+    return f"etcd has {'quorum again' if was_lost else 'recovered'}, and {recovery}"
 
 
 def with_exceptions(recovery: str) -> str:
@@ -546,7 +556,7 @@ def _link_detail(worst: Trouble, roots: list[Trouble]) -> str:
     return worst.brief if worst.state in (Condition.BLOCKED, Condition.DIVERTED) or not parts else ", and ".join(parts)
 
 
-def _consequence(group: list[Trouble]) -> str:
+def _consequence(group: list[Trouble], state: str = "") -> str:
     """Describe problems of the same kind and state in one clause."""
     first, names = group[0], [item.key[1] for item in group]
     match first.key[0]:
@@ -555,7 +565,7 @@ def _consequence(group: list[Trouble]) -> str:
         case "load":
             return _load(group)
         case "liveness":
-            return f"{join_limited(node_labels(sorted(names)))} {absence(first.state, len(names))}"
+            return f"{node_list(names)} {absence(state or first.state, len(names))}"
         case "machine":
             return join_limited(map(machine_fault, group))
         case "stuck" if first.state in ("stuck", "unfit"):
@@ -678,7 +688,7 @@ def doubts(
             "traffic there"
         )
     elif cause.kind == "liveness" and first.state == "node down":
-        subject = "the nodes have" if cause.scope == "site" else f"{node_label(first.key[1])} has"
+        subject = "the nodes have" if cause.scope != "node" else f"{node_label(first.key[1])} has"
         questions.append(
             f"whether {subject} no power, no network, or a frozen system. To find out, check the hardware, or "
             "the provider's console for a VPS. Once a machine is back, `uptime` shows whether it restarted"

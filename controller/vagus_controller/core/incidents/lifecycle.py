@@ -186,7 +186,9 @@ class Incidents:
         A second call corrects the times.
         """
         if self._absence_id is None:
-            occurrence = absences.as_occurrence(absence, lambda each: self._refresh(each, now, at), now, at)
+            began_at = min(absence.began_at, at)
+            began = now - (at - began_at)
+            occurrence = absences.as_occurrence(absence, lambda each: self._refresh(each, began, at), began, began_at)
             if absences.is_usual(absence, occurrence):
                 self._announce(occurrence, now, at)
                 self._make_dormant(occurrence, now, at)
@@ -554,7 +556,7 @@ class Incidents:
         if incident.severity not in ALERTING:
             wait = INSTALL_S if self._awaits_installation(incident, now) else MAX_SETTLE_S
             return incident.severity is Severity.UNKNOWN and age_s >= wait
-        if incident.cause.kind == "controller":
+        if incident.cause.kind == "controller" and self._no_contact:
             # The controller loses contact with the fleet for a moment whenever the controller or the broker starts.
             # Several short losses must not add up to an alert, so count only the time since the latest loss.
             return now - max(trouble.detected_at for trouble in incident.active_troubles()) >= MAX_SETTLE_S

@@ -14,6 +14,7 @@ from vagus_controller.core.detect.verdict import LinkFacts
 from vagus_controller.core.fleet.contact_loss import ContactLoss
 from vagus_controller.core.incidents.scopes import IncidentCause, Trouble, own_cause
 from vagus_controller.core.incidents.situation import FaultSituation
+from vagus_protocol.machine.check_results import NO_ANSWER, TOGETHER_S, FailingCheck
 from vagus_protocol.machine.specs.kubernetes_services import UNREADY_SERVICE
 
 CONTROLLER: Final[IncidentCause] = own_cause(("controller", ""))
@@ -33,6 +34,8 @@ def explains(situation: FaultSituation, trouble: Trouble, recovery_s: float) -> 
     is_known = own is not None and own is not blame and own.is_announced
     if _needs_line(situation, trouble, max(recovery_s, _TUNNELS_S)):
         return blame.is_announced or is_known
+    if _has_failed_with_line(situation, trouble, recovery_s):
+        return blame.is_announced and not is_known
     if (loss := situation.fleet.contact_loss) is None or trouble.started_at < loss.since:
         return False
     if loss.ended_at is not None and not situation.is_before(loss.ended_at + max(recovery_s, _TUNNELS_S)):
@@ -49,6 +52,15 @@ def _needs_line(situation: FaultSituation, trouble: Trouble, recovery_s: float) 
     if not (isinstance(facts, LinkFacts) and facts.failed_relays) or trouble.started_at < fleet.line.down_since:
         return False
     return situation.is_before(fleet.offline_at + recovery_s)
+
+
+def _has_failed_with_line(situation: FaultSituation, trouble: Trouble, recovery_s: float) -> bool:
+    """Return whether this is a check of a device, such as the router, that stopped answering when the line did."""
+    fleet, facts = situation.fleet, trouble.fault.facts if trouble.fault is not None else None
+    if not isinstance(facts, FailingCheck) or facts.host or facts.failure not in NO_ANSWER:
+        return False
+    is_together = abs(trouble.started_at - fleet.line.noticed_at) <= TOGETHER_S
+    return is_together and situation.is_before(fleet.offline_at + recovery_s)
 
 
 def _needs_network(trouble: Trouble, loss: ContactLoss) -> bool:

@@ -20,6 +20,9 @@ def can_cause(cause: Trouble, effect: Trouble) -> bool:
     """Return whether `cause` explains `effect`, which is a fault or the NotReady Node of the same machine."""
     if cause.fault is None or cause is effect:
         return False
+    if is_out_of_memory(effect) and cause.state == "low-memory":
+        # A leak can keep the memory low for hours before the kernel kills something.
+        return cause.started_at < effect.started_at - LASTING.hold_s
     code, subject = (effect.state, effect.fault.subject) if effect.fault is not None else (NOT_READY, "")
     facts = effect.fault.facts if effect.fault is not None else None
     return explains(cause.fault.spec, cause.fault.subject, code, subject, facts, effect.started_at - cause.started_at)

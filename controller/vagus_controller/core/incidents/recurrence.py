@@ -10,6 +10,7 @@ import math
 from collections.abc import Callable
 from typing import Final
 
+from vagus_controller.core.absence.findings import booted_at
 from vagus_controller.core.assessment.problem import ALERTING, NODE_CONDITIONS, Key, nodes_of
 from vagus_controller.core.detect.link.status import Condition
 from vagus_controller.core.detect.liveness.facts import LivenessState
@@ -59,7 +60,7 @@ class Recurrences:
             began = min(map(self._began, active))
             if incident.occurrence is None and active[0].verdict is not None:
                 incident.is_planned = is_planned(incident.cause, without_witnesses(active), self._in_maintenance)
-                incident.record.crashed = ()
+                incident.record.crashed = incident.record.kept_running = ()
             incident.extend_occurrence(began, now)
             self._identify(incident, active)
             self._recall(incident, self._occurrence(incident, active, now), now)
@@ -69,10 +70,9 @@ class Recurrences:
             elif occurrence := self._occurrence(incident, causes, now):
                 self.memory.add(incident.record.series, occurrence)
                 self._recall(incident, occurrence, now)
-                crashed = filter(None, (self._crashed_node(incident.cause, each) for each in causes))
-                incident.record.crashed = tuple(sorted({node.name for node in crashed if node.rebooted_at is None}))
             else:
                 self._recall(incident, None, now)
+            self._note_boots(incident, causes)
             incident.occurrence, incident.record.accepts_length = None, False
             for key in incident.troubles:
                 self.memory.forget(_relapse_key(key))
@@ -123,7 +123,7 @@ class Recurrences:
         if current is None or not (causes and incident.record.series):
             return None
         lasted_s = now - current.began
-        if any(each.state == LivenessState.REBOOTED or self._crashed_node(incident.cause, each) for each in causes):
+        if any(each.state == LivenessState.REBOOTED or self._crashed(incident.cause, each) for each in causes):
             severity = worst((current.severity, Severity.WARNING))
             return Occurrence(current.began, now, severity, is_brief=lasted_s < _BRIEF_S, rebooted=True)
         may_be_blip = all(each.can_be_blip for each in causes)
@@ -145,12 +145,30 @@ class Recurrences:
         node = self._fleet.nodes.get(trouble.subject) if trouble.state == LivenessState.REBOOTED else None
         return trouble.active_since if node is None or node.rebooted_at is None else node.rebooted_at - node.away_s
 
-    def _crashed_node(self, cause: IncidentCause, trouble: Trouble) -> NodeState | None:
-        name = trouble.subject if trouble.key[0] == "liveness" else ""
+    def _away(self, cause: IncidentCause, trouble: Trouble) -> list[NodeState]:
+        """Return the nodes that the problem has put out of reach."""
+        names, loss = {trouble.subject} if trouble.key[0] == "liveness" else set(), self._fleet.contact_loss
         if cause[:2] == ("link", "node") and trouble.grade == "down":
-            name = cause.target
-        node = self._fleet.nodes.get(name)
-        return node if node is not None and node.crashed_at >= trouble.active_since else None
+            names = {cause.target}
+        elif trouble.key[0] == "controller" and loss and (loss.ended_at or math.inf) >= trouble.active_since:
+            names = loss.nodes
+        return list(filter(None, map(self._fleet.nodes.get, names)))
+
+    def _crashed(self, cause: IncidentCause, trouble: Trouble) -> list[NodeState]:
+        return [node for node in self._away(cause, trouble) if node.crashed_at >= trouble.active_since]
+
+    def _note_boots(self, incident: Incident, causes: list[Trouble]) -> None:
+        """Record which nodes came back with a reboot, and which with the same agent as before."""
+        record, cause = incident.record, incident.cause
+        crashed = {node.name for each in causes for node in self._crashed(cause, each) if node.rebooted_at is None}
+        kept = {
+            node.name
+            for each in causes
+            if each.worst.state in (LivenessState.DOWN, "blind") and not each.ending
+            for node in self._away(cause, each)
+            if max(booted_at(node) or math.inf, node.started_at or 0.0) < each.started_at < (node.report_at or 0.0)
+        }
+        record.crashed, record.kept_running = tuple(sorted(crashed)) * bool(record.series), tuple(sorted(kept))
 
     def _is_restart(self, trouble: Trouble) -> bool:
         """Return whether the problem only comes from a restart of the controller, or of the agent at a link's end."""

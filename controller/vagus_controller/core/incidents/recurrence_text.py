@@ -6,6 +6,7 @@ from shlex import quote
 from typing import Final
 
 from vagus_controller.core.assessment import advice_text
+from vagus_controller.core.assessment.places_text import node_list
 from vagus_controller.core.assessment.problem import nodes_of
 from vagus_controller.core.detect.link.status import Condition
 from vagus_controller.core.detect.liveness.facts import LivenessState
@@ -14,8 +15,8 @@ from vagus_controller.core.detect.machine.fault import MachineFault
 from vagus_controller.core.incidents.incident_text import location, time_of_day
 from vagus_controller.core.incidents.occurrences import LINE_ONLY, OccurrenceSeries
 from vagus_controller.core.incidents.scopes import IncidentCause, Trouble
-from vagus_controller.models.labels import node_label, node_labels, place_label, site_label
-from vagus_controller.models.phrases import count, join_limited, sentence
+from vagus_controller.models.labels import node_label, place_label, site_label
+from vagus_controller.models.phrases import count, sentence
 from vagus_protocol.durations import seconds
 from vagus_protocol.workloads import log_remedy
 
@@ -36,24 +37,31 @@ def with_count(title: str, series: OccurrenceSeries, first_at: float, span_s: fl
 def dropouts(cause: IncidentCause, series: OccurrenceSeries, key: str, state: str) -> str:
     verb = "keeps" if state == "open" else "kept"
     place = site_label(cause.target) if cause.scope == "site" else node_label(cause.target) or "the fleet"
-    if cause.kind == "link" and (cause.path or cause.scope not in ("node", "site")):
+    if cause.neighbours:
+        place, verb = node_list(cause.neighbours), verb.removesuffix("s")
+    elif cause.kind == "link" and (cause.path or cause.scope not in ("node", "site")):
         place = location(cause)
     elif cause.kind == "controller":
         place = "the internet connection" if key.endswith(LINE_ONLY) else "the controller's contact with the fleet"
     elif cause.kind == "machine":
         place = "the pod network"
-    if not series.keeps_rebooting:
+    if not (series.keeps_rebooting and _has_reset(series)):
         return f"{place} {verb} dropping out"
     return f"{place} {verb} {'dropping out or ' * (series.reboots < series.times)}rebooting unexpectedly"
+
+
+def _has_reset(series: OccurrenceSeries) -> bool:
+    """A reboot at the end of a long outage may be the owner's remedy, and not the fault."""
+    return any(each.rebooted and each.is_brief for each in series.latest)
 
 
 def quiet(title: str, quiet_s: float) -> str:
     return f"quiet for {seconds(quiet_s)} ({title})"
 
 
-def after_crash(cause: IncidentCause, nodes: tuple[str, ...]) -> str:
-    which = f" of {join_limited(node_labels(nodes))}" * (cause.scope != "node")
-    return f" after an unexpected reboot{which}" * bool(nodes)
+def after_crash(cause: IncidentCause, nodes: tuple[str, ...], *, is_brief: bool) -> str:
+    which = f" of {node_list(nodes)}" * (cause.scope != "node" and list(nodes) != cause.neighbours)
+    return f" after {'an unexpected' if is_brief else 'a'} reboot{which}" * bool(nodes)
 
 
 def known_remedy(trouble: Trouble) -> str:
@@ -86,9 +94,11 @@ def advice(cause: IncidentCause, series: OccurrenceSeries, remedy: str, *, lacks
                 f"Replace the power supply of {node_label(cause.target)} or its cable, because it has also had "
                 "under-voltage."
             )
-        if not any(each.rebooted and each.is_brief for each in series.latest):
+        if not _has_reset(series):
             return advice_text.after_long_reboot(node_label(cause.target), cause.target)
         return advice_text.liveness(LivenessState.REBOOTED, node_label(cause.target), cause.target)
+    if cause.neighbours:
+        return advice_text.shared(cause.neighbours, power=bool(series.reboots), network=series.reboots < series.times)
     if remedy:
         return sentence(remedy, cause.target.split("--"))
     if cause.kind == "load":

@@ -111,6 +111,7 @@ class IncidentReport(IncidentView, frozen=True, kw_only=True):
     keeps_rebooting: bool = False
     # The nodes that came back with an unexpected reboot, unless that is a fault of its own.
     crashed: tuple[str, ...] = ()
+    kept_running: tuple[str, ...] = ()
     # How often the fault has become much more frequent, and the seconds since its last occurrence ended.
     worsenings: int = 0
     absent_s: float = 0.0

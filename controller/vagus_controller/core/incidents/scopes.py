@@ -83,6 +83,11 @@ class IncidentCause(NamedTuple):
     def is_expired_keys(self) -> bool:
         return self[:3] == ("link", "fleet", EXPIRED_KEYS)
 
+    @property
+    def neighbours(self) -> list[str]:
+        """The nodes of one home that failed together, or [] for any other cause."""
+        return self.target.split(",") if self[:2] == ("liveness", "apart") else []
+
     def separates(self, key: Key) -> bool:
         """Return whether this cause is a network partition, and the link `key` connects two sides of the partition."""
         if self.scope != "apart" or key[0] != "link":
@@ -311,8 +316,8 @@ class Scopes:
         return not any(monitoring.is_peripheral(self._fleet, node) for node in nodes_of(trouble.key))
 
     def contains(self, scope: IncidentCause, node: str) -> bool:
-        """Return whether the scope is the node itself, or its site."""
-        return scope[1:3] in (("node", node), ("site", self._fleet.homes.of(node)))
+        """Return whether the scope is the node itself, its site, or the neighbours that failed with it."""
+        return node in scope.neighbours or scope[1:3] in (("node", node), ("site", self._fleet.homes.of(node)))
 
     def cluster_share(self, scope: IncidentCause) -> int:
         """Return how many members of the scope belong to the cluster, or 0 if it has no others."""

@@ -30,6 +30,8 @@ from vagus_protocol.messages import CheckFailure
 # Seconds that a check gets to pass after its cause has ended: two minutes for the service to start, and the time until
 # its fault ends.
 RECOVERY_S: Final = 270.0
+# Seconds that a check gets to pass after the first check of its group has ended.
+COMPANION_S: Final = 90.0
 # A check may fail this many seconds before a lost quorum is confirmed, or after it, and still be its consequence.
 _BEFORE_QUORUM_S, _AFTER_QUORUM_S = 60.0, 600.0
 

@@ -9,6 +9,7 @@ from vagus_controller.core.assessment.problem import PairTraffic
 from vagus_controller.core.detect.verdict import QuorumFacts
 from vagus_controller.core.incidents.report import IncidentFault, IncidentReport
 from vagus_controller.models.records import Severity
+from vagus_protocol.machine.specs.memory import OUT_OF_MEMORY
 
 QUORUM: Final = ""
 
@@ -24,6 +25,7 @@ def losses_of(view: IncidentReport, counts: Callable[[IncidentFault], bool] = la
     - A monitored node that is cut off from the other nodes.
     - A controller that has lost contact with the fleet.
     - The etcd problems that `etcd_losses` returns.
+    - A process that was killed because memory was low.
     - A load that has risen much further during its spike.
     """
     if view.state != "open":
@@ -41,6 +43,7 @@ def losses_of(view: IncidentReport, counts: Callable[[IncidentFault], bool] = la
     ]
     loads = (fault for fault in view.faults.values() if fault.kind == "load")
     lost += [f"load:{each.subject}:{code}" for each in loads for code in each.grade.split("+") if code != each.state]
+    lost += [each.subject for each in view.faults.values() if each.state == OUT_OF_MEMORY and not each.is_cause]
     return [*([QUORUM] if view.quorum_lost else []), *lost, *etcd_losses(view)]
 
 

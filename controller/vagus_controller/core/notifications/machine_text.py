@@ -16,6 +16,7 @@ from vagus_controller.models.phrases import count, join_limited, printable
 from vagus_controller.models.records import TroubleView
 from vagus_protocol.durations import seconds
 from vagus_protocol.machine.check_results import FAILING_CHECK
+from vagus_protocol.machine.specs.memory import OUT_OF_MEMORY
 
 # A summary gives details and advice for this many faults, and only names the others.
 _MAX_DETAILED: Final = 4
@@ -30,10 +31,9 @@ def describe(view: IncidentReport, changes: IncidentChanges, url: str, note: str
     lines = [
         _labelled("Repair", " ".join(f"{each.text} {each.advice}".rstrip() for each in changes.restarts)),
         _labelled("To do", first.advice) * is_repairing,
-        "etcd has recovered." * any(key.startswith("quorum:") for key in changes.recovered),
         first.detail,
         _labelled("Recovered", join_limited(ended_titles)),
-        *(_line(other) for other in others if other.is_cause),
+        *(_line(other) for other in others if _is_detailed(other)),
         _labelled("Probably as a result", _effects(others, first.title)),
         _labelled("To do", first.advice) * (not is_repairing),
         _labelled("If this is expected", _how_to_ignore(view, first)),
@@ -89,13 +89,17 @@ def _ongoing(view: IncidentReport) -> list[TroubleView]:
     return [trouble for trouble in view.troubles if not trouble.over]
 
 
+def _is_detailed(fault: TroubleView) -> bool:
+    return fault.is_cause or fault.state == OUT_OF_MEMORY
+
+
 def _line(fault: TroubleView) -> str:
     return " ".join(filter(None, (f"- {fault.title}.", fault.detail, fault.advice)))
 
 
 def _effects(troubles: Iterable[TroubleView], cause: str) -> str:
     """Checks that fail together share the title of their `cause`."""
-    titles = [trouble.title or trouble.reason for trouble in troubles if not trouble.is_cause]
+    titles = [trouble.title or trouble.reason for trouble in troubles if not _is_detailed(trouble)]
     titles = [title for title in dict.fromkeys(titles) if title != cause]
     return f"{join_limited(titles, 8)}." if titles else ""
 

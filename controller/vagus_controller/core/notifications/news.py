@@ -56,6 +56,7 @@ _NEW_FAULT_DELAY_S: Final = 30.0
 _RECOVERY_DELAY_S: Final = 120.0
 _MAX_RELAPSE_DELAY_S: Final = 4 * 3600.0
 _HARMLESS_DELAY_S: Final = 900.0
+_CONFIRM_S: Final = 300.0
 # `_differs_since` records when each fault changed. This extra key records when the incident as a whole became less
 # severe than in its last notification.
 _MILDER: Final = ""
@@ -169,6 +170,9 @@ class ChannelNews:
         waits = {key: relapsing.get(key, _RECOVERY_DELAY_S) for key in ended}
         if SEVERITY_ORDER.index(view.severity) < SEVERITY_ORDER.index(sent.severity):
             waits[_MILDER] = max(relapsing.values(), default=_RECOVERY_DELAY_S)
+        if view.is_about_machine and any(key.startswith("quorum:") for key in waits):
+            # The repair that has brought etcd back has probably ended its cause too, which takes minutes to confirm.
+            waits = dict.fromkeys(waits, _CONFIRM_S if sent.severity is Severity.CRITICAL else _HARMLESS_DELAY_S)
         for key, fault in view.faults.items():
             sent_grade = reported.get(key)
             if sent_grade == fault.grade or fault.is_obvious or (sent_grade is None and not wanted):

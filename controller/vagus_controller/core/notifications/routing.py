@@ -59,7 +59,7 @@ def affected_nodes(incident: IncidentReport) -> list[str]:
     if scope == "fleet" and target == EXPIRED_KEYS:
         ends = {node for key in causes for node in nodes_of(key)}
         return expired_keys(fault.facts for fault in incident.faults.values()) or sorted(ends)
-    if scope in ("sites", "apart"):
+    if scope in ("sites", "apart") and incident.cause.kind == "link":
         # Unlike `troubles`, `faults` leaves out the links of mere witnesses.
         causes = [(fault.kind, fault.subject) for fault in incident.faults.values() if fault.is_cause] or causes
     if scope in ("sites", "apart") or any(kind in NODE_CONDITIONS for kind, _ in causes):

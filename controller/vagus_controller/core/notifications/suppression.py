@@ -86,6 +86,8 @@ def _in_maintenance(due: DueNotification) -> bool:
     silent = [each.subject for each in incident.troubles if site and each.is_cause and each.kind == "liveness"]
     if silent and all(due.maintenance.covering(node, due.site_of(node), due.wall) for node in silent):
         return True
+    if (incident.cause.kind, incident.cause.scope) == ("liveness", "apart"):
+        return all(due.maintenance.covering(*end, due.wall) for end in ends)
     return any(due.maintenance.covering(*end, due.wall) for end in ends or [("", site)])
 
 

@@ -12,6 +12,7 @@ from typing import Final
 
 from vagus_controller.config import SshTunnel
 from vagus_controller.core.assessment import advice_text as advice
+from vagus_controller.core.assessment.places_text import node_list
 from vagus_controller.core.assessment.problem import NODE_CONDITIONS, parse_link
 from vagus_controller.core.detect.link.status import DEAD, UNUSABLE, Condition
 from vagus_controller.core.detect.link.tailnet_text import renew_keys
@@ -40,7 +41,7 @@ from vagus_controller.core.incidents.incident_text import (
 )
 from vagus_controller.core.incidents.report import IncidentChanges, IncidentFault, IncidentReport, NotificationKind
 from vagus_controller.core.incidents.scopes import EXPIRED_KEYS, own_cause
-from vagus_controller.core.notifications import machine_text, repeats_text
+from vagus_controller.core.notifications import machine_text, repeats_text, service_text
 from vagus_controller.core.notifications.impact_text import effects, etcd_facts, link_facts, subjects, unproven_ends
 from vagus_controller.core.notifications.sent import UNSTABLE
 from vagus_controller.models.labels import node_label, node_labels, site_label, split_sentences
@@ -55,7 +56,9 @@ from vagus_controller.models.phrases import (
 )
 from vagus_controller.models.records import Severity, rank
 from vagus_protocol.durations import seconds
+from vagus_protocol.machine.check_results import FAILING_CHECK
 from vagus_protocol.machine.oom import EPISODE_S
+from vagus_protocol.machine.specs.memory import OUT_OF_MEMORY
 from vagus_protocol.messages import RestartState
 from vagus_protocol.path_names import is_tailscale_overlay
 
@@ -117,6 +120,7 @@ def describe(
     if view.is_about_machine and view.faults:
         if kind == "update" and changes.advice - {UNSTABLE}:
             prefix += f"{_new_advice(view, changes)}; "
+        prefix += "etcd has recovered; " * any(key.startswith("quorum:") for key in changes.recovered)
         return printable(prefix + view.title + suffix), machine_text.describe(view, changes, url, note)
     subject, lines = _alert(view, kind, changes, fixes)
     lines += _labelled({"Note": note})
@@ -159,6 +163,15 @@ def _recovery(
         outcome, lines = "closed", [not_recovered(view)]
     elif view.went_quiet:
         lines = [repeats_text.stayed_away(EPISODE_S)]
+    elif view.crashed[1:] and view.cause.scope != "site":
+        lines = [
+            f"To do: vagus saw no shutdown, so the power probably failed. {advice.shared(view.crashed, network=False)}"
+        ]
+    elif view.kept_running and not view.crashed:
+        lines = [f"{node_list(view.kept_running)} kept running, so the network probably failed."]
+        lines += [advice.IF_AGAIN] * changes.missed
+    elif (view.cause.kind, view.cause.state) == ("controller", "connected"):
+        lines.append(advice.IF_LINE_AGAIN)
     elif view.crashed:
         lines = [f"To do: {advice.after_long_reboot(join_limited(node_labels(view.crashed)), view.crashed[0])}"]
     lines += [f"vagus cannot tell {UNSEEN_END}."] * (view.end_is_unseen and not view.recurring)
@@ -167,8 +180,10 @@ def _recovery(
     problem = view.title if changes.missed else changes.alert_title
     is_repetition = problem in what or view.recurring or (is_obvious and not changes.missed)
     has_length = not (view.recurring or (view.went_quiet and not view.recovered))
+    checks = (each for each in view.troubles if (view.cause.kind, each.state) == ("controller", FAILING_CHECK))
     parts = {
         "Problem" if changes.missed else "Reported as": "" if is_repetition else _sentences(view, problem),
+        "Also down": join_limited(service_text.name_of(each.name) for each in checks),
         "Last occurrence": seconds(view.lasted_s or 0.0) * (view.has_returned and has_length),
         "Recovered": join_limited(map(_subject, changes.recovered_earlier)),
         "Repair": " ".join(each.text for each in changes.restarts),
@@ -292,6 +307,8 @@ def _details(view: IncidentReport, faults: Sequence[IncidentFault]) -> Iterator[
         elif fault.state not in (Condition.DOWN, Condition.DIRECT_BUT_DEAD):
             yield fault.facts.brief
     for fault in faults:
+        if isinstance(fault.facts, MachineFault) and fault.state == OUT_OF_MEMORY:
+            yield fault_text.detail(fault.facts)
         # A missing member needs no explanation if its node or its links are down. A killed or locked-out one does.
         if isinstance(fault.facts, QuorumFacts) and (fault.facts.oom_killed or fault.facts.remedy):
             yield fault.facts.brief
@@ -400,6 +417,9 @@ def remedy(view: IncidentReport, fixes: Sequence[str] = ()) -> str:
     etcd = etcd_facts(view)
     explained = any(item.facts.remedy for item in own if item.kind not in ("link", "stuck"))
     stopped = advice.start_etcd(join_limited(node_labels(etcd.stopped))) if etcd.stopped and not explained else ""
+    if stopped and {each.subject for each in view.troubles if each.kind == "liveness" and each.over} >= {*etcd.stopped}:
+        stopped = f"after a boot, etcd may need a few minutes. If it stays down, {stopped}"
+        is_diagnosed = is_diagnosed or not subjects(faults, "liveness", "node down")
     at_risk = bool(subjects(faults, "quorum", "at-risk"))
     calm = view.traffic_flows and all(
         item.kind == "link" and item.measured and not (item.in_use or item.is_obvious) for item in faults
@@ -439,6 +459,8 @@ def _check(view: IncidentReport, faults: list[IncidentFault]) -> str:
     match first.kind:
         case "liveness" if view.keeps_rebooting and first.state == "rebooted":
             return view.advice
+        case "liveness" if view.cause.scope == "apart" and same[1:] and first.state in ("node down", "rebooted"):
+            return advice.shared(same, network=first.state == "node down")
         case "liveness":
             is_site = view.cause.scope == "site" and not any(each.is_cause and each.over for each in view.troubles)
             place = site_label(view.cause.target) if is_site else join_limited(node_labels(same))

@@ -198,8 +198,8 @@ def observer_remedy(observer: ControllerContact) -> str:
         return "check the router, and whether your provider reports an outage"
     if observer.contact is not Contact.MASS_SILENCE:
         return ""
-    place = site_label(observer.home) if observer.home else join_limited(node_labels(observer.silent))
-    nodes = f"the power and internet connection of {place}"
+    network = "network" if observer.home else "internet connection"
+    nodes = f"the power and {network} of {join_limited(node_labels(observer.silent))}"
     if observer.are_reached:
         return "check that the nodes can connect to the MQTT broker's port. The broker's log may show why they cannot"
     if observer.is_online:

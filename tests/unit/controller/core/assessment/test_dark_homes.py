@@ -66,7 +66,10 @@ def test_controller_says_that_it_cannot_tell_when_several_homes_go_silent():
 
 
 def test_silent_neighbours_of_the_controller_are_dead_only_if_its_own_network_works():
-    for checks_internet, title in ((False, "the controller lost contact with pi2, pi3"), (True, "4 of 5 nodes")):
+    for checks_internet, title in (
+        (False, "the controller lost contact with pi2, pi3"),
+        (True, "pi2, pi3, pi4 and pi5 are unreachable"),
+    ):
         fleet = HomesHarness({"tokyo": "pi1 pi2 pi3 pi4 pi5"}, checks_internet=checks_internet)
         fleet.off |= {"pi2", "pi3", "pi4", "pi5"}
         [alert] = fleet.run(200)

@@ -198,15 +198,16 @@ class TwoSites:
 
 @pytest.mark.slow
 @pytest.mark.parametrize(
-    ("down", "cause"), [(4, "4 of 5 nodes at site home are unreachable"), (5, "site home is unreachable (5 nodes)")]
+    ("down", "cause", "scope"),
+    [(4, "pi1, pi2, pi3 and pi4 are unreachable", "node"), (5, "site home is unreachable (5 nodes)", "site")],
 )
-def test_page_and_alert_count_the_same_nodes_of_a_site(down, cause):
+def test_page_and_alert_count_the_same_nodes_of_a_site(down, cause, scope):
     fleet = TwoSites()
     fleet.off = {f"pi{number + 1}" for number in range(down)}
     fleet.run(90)
     [notification], [fault] = fleet.outbox.notifications, find_faults(fleet.engine, fleet.now)
     assert notification.title.endswith(cause)
-    assert (fault.title.lower(), fault.scope, set(fault.nodes)) == (cause, "site", fleet.off)
+    assert (fault.title.lower(), fault.scope, set(fault.nodes)) == (cause, scope, fleet.off)
     fleet.off.clear()
     fleet.run(120)
     assert [(each.state, each.title) for each in fleet.outbox.incident_views.values()] == [("over", cause)]
