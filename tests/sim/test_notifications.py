@@ -240,6 +240,16 @@ CASES |= {
         "power-shutdown:pi3:0:100 uplink-down:pi1:11:90",
         "home:unnamed:",
     ),
+    "lone node of another home stays dark after the VPS has rebooted": (
+        0,
+        "power-shutdown:vps:90:45 line-down:pi4:100:200",
+        "reference:unnamed:",
+    ),
+    "one link is left of a node's blame, and fails again": (
+        783167,
+        "overlay-cut:pi2:90:150 power-cut:pi1,pi2:100:90 line-down:pi3,pi4:123:240 overlay-cut:pi1,pi2,pi3,pi4:247:90",
+        "two-homes:unnamed:pi1,pi2,pi3",
+    ),
 }
 # In these storms, an agent is stopped during other faults. Each has found a false statement.
 REGRESSIONS = (73, 92, 136, 161, 20270114, 910518, 910921, 911319, 911322)

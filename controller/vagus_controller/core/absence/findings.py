@@ -80,7 +80,9 @@ def may_share_power(fleet: Fleet, host: str, node: str) -> bool:
         return fleet.homes.of(node) == home
     if host not in fleet.nodes or fleet.nodes[host].on_lan.get(node):
         return True
-    return not (fleet.homes.of(node) or fleet.homes.are_apart(host, node))
+    # The previous run has saved each node's neighbours.
+    was_far_peer = fleet.nodes[node].known is not None and host in fleet.watchers(node)
+    return not (was_far_peer or fleet.homes.of(node) or fleet.homes.are_apart(host, node))
 
 
 def _times(gap: Gap, back: float, clock: StartClock, stayed: list[NodeState]) -> tuple[float, float, bool]:

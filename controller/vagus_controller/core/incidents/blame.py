@@ -248,8 +248,9 @@ class _Places:
             return False
         if place.scope == "pair" or any(each.is_diagnosed_on(place.target) for each in troubles):
             return True
-        if has_failed(len(links), self._scopes.size(place)):
-            return True
+        if len(links) == 1 or has_failed(len(links), self._scopes.size(place)):
+            # A single link does not show which of its ends is to blame.
+            return len(links) > 1
         verdicts = filter(None, map(situation.failover.links.verdicts.get, self._scopes.links(place)))
         good = (each for each in verdicts if each.key not in links and classify_verdict(each) == "good")
         working = sum(not situation.is_before(each.since + _WORKING_S) for each in good)
