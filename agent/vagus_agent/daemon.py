@@ -439,6 +439,7 @@ class Agent:
             find_dropping=self._find_dropping,
             on_dropping=lambda peers: self._core.on_dropping(peers, monotonic()),
             moved=lambda: self._core.selector.moved,
+            on_masquerading=lambda is_masquerading: self._core.on_masquerading(is_masquerading),
         )
         self._ports.on_traffic_message = self._unprotected.on_message
 
@@ -450,6 +451,7 @@ class Agent:
             may_copy=lambda: self._core.selector.may_copy,
             etcd=self._etcd_state,
             on_doubt=self._sockets.on_doubt,
+            on_first_packet=self._sockets.on_first_packet,
             ping_ipv6=self._sockets.ping_ipv6,
             warn=partial(self._events.warn_rate_limited, "copies", EventKind.STEERING),
         )

@@ -247,6 +247,8 @@ class Link(Message, frozen=True, kw_only=True):
     # True if the pair is idle and this link is checked only every `every_s`. The other fields describe the last check,
     # whose age is `proven_s`. A link that is waking up counts as asleep until it has answered.
     asleep: bool = False
+    # For a link that went down after sleeping: how long traffic waited until then, or until it left the link.
+    waited_s: Seconds | None = None
 
     @property
     def hidden(self) -> bool:
@@ -1191,7 +1193,8 @@ class Assignment(Message, frozen=True, kw_only=True):
     during a trial.
 
     If `may_sleep` is True, the agent may check the primary path only rarely while the pair is idle. If `witness` is
-    True, the pair is one of the few that stay awake to find faults of the node or its site.
+    True, the pair is one of the few that stay awake to find faults of the node or its site. In both cases, `home` has
+    the same value for all peers that share a site.
 
     `origin` records what caused the assignment. A standby controller needs this information when it takes over.
     """
@@ -1205,6 +1208,7 @@ class Assignment(Message, frozen=True, kw_only=True):
     copy: bool = False
     may_sleep: bool = False
     witness: bool = False
+    home: Text = ""
 
 
 class ReportSettings(Message, frozen=True, kw_only=True):

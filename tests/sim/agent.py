@@ -110,6 +110,7 @@ class SimAgent:
         self.relays: dict[tuple[str, str], TailscaleConnection] = {}
         # Adds the fields that only some simulations model.
         self.complete_report: Callable[[messages.Report], messages.Report] = lambda report: report
+        self.describe_link = report.describe_link
         self._etcd = etcd
         self._scheduler, self._broker, self._rng, self._observer, self._trace = scheduler, broker, rng, observer, trace
         self._link_model = links
@@ -376,6 +377,12 @@ class SimAgent:
     def stop_pings(self) -> None:
         """Do nothing, because simulated pings need no sockets."""
 
+    def search_direct_way(self, link: LinkMonitor) -> None:
+        self._link_model.search_direct_way(self.name, link.peer)
+        if self._link_model.network.both_ways(self.name, link.peer, link.path):
+            took_s = 2 * self._link_model.network.delay(self.name, link.peer, link.path)
+            self.process.after(took_s, lambda: self.core.on_searched(link, self.process.now))
+
     def wake_jobs(self, wakeups: object) -> None:
         """Do nothing, because only the core's own jobs are simulated."""
 
@@ -453,7 +460,7 @@ class SimAgent:
 
     def _describe(self, link: LinkMonitor) -> messages.Link:
         assert self.selector is not None
-        return report.describe_link(link, self.process.now, self.selector.paths.get(link.peer, ""), self.relays)
+        return self.describe_link(link, self.process.now, self.selector.paths.get(link.peer, ""), self.relays)
 
     def _emit_event(self, kind: EventKind, text: str, peer: str = "") -> None:
         self._event_seq += 1

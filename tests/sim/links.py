@@ -80,6 +80,9 @@ class LinkModel:
     def touch(self, node: str) -> None:
         """Let the node's peers notice that its agent froze, thawed, started or stopped."""
 
+    def search_direct_way(self, node: str, peer: str) -> None:
+        """Let the node's Tailscale look for a direct way to the peer."""
+
     def refresh(self, node: str) -> None:
         """Update the time of the last probe reply on the node's links. Call this before the agent reads them."""
 

@@ -1,7 +1,8 @@
 """Runs the real probers over an overlay that behaves like Tailscale: an idle pair needs a handshake first.
 
 A handshake is repeated every 5 s. It fails if a packet is lost, or if both ends start one at the same time. The first
-packets after it take the relay, which is slower.
+packets after it take the relay, which is slower. While the relay is down, a handshake passes only if both ends have
+just searched for a direct way. Tailscale does that by itself when it repeats a handshake.
 """
 
 from __future__ import annotations
@@ -41,6 +42,10 @@ class Session:
     # When each end last began a handshake, and the packets that wait for it.
     begun_at: dict[str, float] = field(default_factory=dict)
     waiting: list[tuple[str, ProbeDatagram]] = field(default_factory=list)
+    # The end that has begun the pair's traffic. The other end sees that traffic only once a packet can arrive.
+    caller: str = ""
+    # When each end last searched for a direct way.
+    searched_at: dict[str, float] = field(default_factory=dict)
 
 
 class SessionLinks(ProbedLinks):
@@ -50,10 +55,13 @@ class SessionLinks(ProbedLinks):
         super().__init__(scheduler, network, rng)
         self.sessions: defaultdict[frozenset[str], Session] = defaultdict(Session)
         self.busy: set[frozenset[str]] = set()
+        self.has_relay = True
 
     def start_traffic(self, node: str, peer: str) -> None:
         self.busy.add(frozenset((node, peer)))
+        self.sessions[frozenset((node, peer))].caller = node
         self._begin_handshake(node, peer)
+        self._report_first_packet(node, peer)
         self._watch_silence(node, peer)
 
     def send_slight_traffic(self, node: str, peer: str) -> None:
@@ -62,6 +70,15 @@ class SessionLinks(ProbedLinks):
         session = self.sessions[frozenset((node, peer))]
         session.total += _PACKET_BYTES
         session.used_at = self._scheduler.now if self._is_open(node, peer) else session.used_at
+        self._report_first_packet(node, peer)
+
+    def _report_first_packet(self, node: str, peer: str) -> None:
+        if node in self._owners and self._is_protected(node, peer) and peer in self._probers[node].sleepers.allowed:
+            self._probers[node].on_first_packet(peer, self._owners[node].paths()[peer], self._owners[node].process.now)
+            self.wake(node)
+
+    def search_direct_way(self, node: str, peer: str) -> None:
+        self.sessions[frozenset((node, peer))].searched_at[node] = self._scheduler.now
 
     def start(self, owner: LinkOwner) -> Prober:
         owner.process.after(_STATUS_S, self._read_status, owner)
@@ -74,7 +91,11 @@ class SessionLinks(ProbedLinks):
         owner.process.after(_STATUS_S, self._read_status, owner)
 
     def _has_traffic(self, node: str, peer: str) -> bool:
-        return frozenset((node, peer)) in self.busy
+        pair = frozenset((node, peer))
+        if pair not in self.busy:
+            return False
+        is_called = self.sessions[pair].caller == peer and peer in self._owners
+        return not is_called or self._is_open(node, peer) or self._owners[peer].paths()[node] != OVERLAY
 
     def _can_copy(self, node: str) -> bool:
         return True
@@ -116,6 +137,9 @@ class SessionLinks(ProbedLinks):
             return
         session.begun_at[node] = now
         self._scheduler.after(_RETRY_S + self._rng.uniform(0.001, _RETRY_JITTER_S), self._retry, node, peer)
+        is_direct = all(now - session.searched_at.get(end, -math.inf) < _RETRY_S for end in (node, peer))
+        if not (self.has_relay or is_direct):
+            return
         if session.stalls:
             session.stalls -= 1
         elif self.network.passes(node, peer, OVERLAY) and self.network.passes(peer, node, OVERLAY):
@@ -126,6 +150,7 @@ class SessionLinks(ProbedLinks):
         session = self.sessions[frozenset((node, peer))]
         del session.waiting[:-32]
         if self._has_traffic(node, peer) or any(sender == node for sender, _ in session.waiting):
+            session.searched_at = dict.fromkeys((node, peer), self._scheduler.now)
             self._begin_handshake(node, peer)
 
     def _finish_handshake(self, node: str, peer: str, begun_at: float, delay: float) -> None:

@@ -7,7 +7,8 @@ interface only if one of these is true:
 - No TCP packet has followed this node's TCP data, although the link's round trip has passed.
 - The destination is silent, and the agent has lost a probe on the path.
 
-The rules also tell the agent about any traffic that gets no answer. That causes a probe, but no copies.
+The rules also tell the agent about any traffic that gets no answer. That causes a probe, but no copies. If the pair
+may sleep, they report the very first packet, because a new connection sends its third one only after seconds.
 """
 
 from __future__ import annotations
@@ -17,7 +18,7 @@ from collections.abc import Iterator, Sequence
 from typing import Final
 
 from vagus_agent.copies import packets
-from vagus_agent.copies.notifications import ANSWER_MISSING, DOUBT, Notification
+from vagus_agent.copies.notifications import ANSWER_MISSING, DOUBT, FIRST_PACKET, Notification
 from vagus_agent.copies.packets import PacketFields
 from vagus_agent.copies.plan import CopyRoute, TableLayout
 from vagus_agent.kernel import nft_matches as matches
@@ -47,6 +48,8 @@ _OVERDUE_MS: Final = 120
 # The kernel notifies the agent this long after the second unanswered packet, and then every `_NOTIFY_EVERY_MS`. Many
 # exchanges end with one packet that needs no answer, and that is not worth waking the agent.
 _NOTIFY_AFTER_MS, _NOTIFY_EVERY_MS = 100, 500
+# A packet to a silent destination counts as the first one after a pause of this length.
+_FIRST_AFTER_MS: Final = 10_000
 _HOUR_MS: Final = 3_600_000
 
 _TCP_PSH: Final = 0x08
@@ -89,10 +92,12 @@ class EvidenceRules:
         self._repeated = timed("repeated", _HOUR_MS)
         # Those about which the agent gets no notification for now.
         self._muted = timed("muted", _NOTIFY_EVERY_MS)
+        # Those to which this node has recently sent a packet while they were silent.
+        self._called = timed("called", _FIRST_AFTER_MS)
         self.sets = (
             *(self.doubted, self._sending, self._began_sending, self._began_hearing, self._streaming),
             *(self._sending_data, self._began_data, self._false_alarm, self._heard_tcp, self._waiting, self._not_due),
-            *(self._unanswered, self._repeated, self._muted),
+            *(self._unanswered, self._repeated, self._muted, self._called),
         )
 
     def answer_chains(self) -> Iterator[ChainRules]:
@@ -138,6 +143,10 @@ class EvidenceRules:
         unanswered, repeated, muted = self._unanswered, self._repeated, self._muted
         yield unanswered.has(key) + repeated.lacks(key) + repeated.add(key) + muted.renew(key, _NOTIFY_AFTER_MS)
         yield unanswered.add(key)
+        if route.may_sleep:
+            first = Notification(FIRST_PACKET, peer, route.path)
+            yield self._called.lacks(key) + self._called.add(key) + packets.notify(self._layout.log_group, first)
+            yield self._called.renew(key)
         # On a distant link, the first notification comes before any answer can have arrived.
         too_early = route.round_trip_ms >= _NOTIFY_AFTER_MS
         missing = self._waiting.has(key) + (self._not_due.lacks(key) if too_early else b"")

@@ -17,9 +17,9 @@ _BIND, _COPY_METADATA = 1, 1
 _PREFIX: Final = 10
 
 
-# The kinds of notification: the peer does not answer on the path, it fails to answer traffic that needs an answer, or
-# an IPv6 packet on the path was copied.
-DOUBT, ANSWER_MISSING, IPV6_COPY = "?", "!", "+"
+# The kinds of notification: the peer does not answer on the path, it fails to answer traffic that needs an answer,
+# traffic of a pair that may sleep begins, or an IPv6 packet on the path was copied.
+DOUBT, ANSWER_MISSING, FIRST_PACKET, IPV6_COPY = "?", "!", ">", "+"
 
 
 class Notification(NamedTuple):
@@ -64,7 +64,7 @@ class NotificationSocket:
         for message in netlink.parse(data):
             if message.kind == _PACKET:
                 text = dict(attributes(message.body[4:])).get(_PREFIX, b"").rstrip(b"\0").decode(errors="replace")
-                kind = next((kind for kind in (DOUBT, ANSWER_MISSING) if kind in text), IPV6_COPY)
+                kind = next((kind for kind in (DOUBT, ANSWER_MISSING, FIRST_PACKET) if kind in text), IPV6_COPY)
                 peer, _, path = text.partition(kind)
                 yield Notification(kind, peer, path)
 

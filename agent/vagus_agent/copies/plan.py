@@ -61,6 +61,8 @@ class CopyRoute(NamedTuple):
     lead_ms: int = 0
     # True while the path carries traffic and its probes get no answer, although the peer answers on another path.
     probe_lost: bool = False
+    # True if the controller lets this path's link sleep.
+    may_sleep: bool = False
 
 
 class PeerPlan(NamedTuple):
@@ -90,6 +92,7 @@ def plan_peer(
     *,
     allowed: bool,
     peer_accepts: bool,
+    may_sleep: bool = False,
     previous: Collection[CopyRoute] = (),
 ) -> PeerPlan:
     """Choose a standby for each of a peer's paths.
@@ -123,6 +126,7 @@ def plan_peer(
         if standby:
             mtu, narrower = min(mtus[standby], mtus[path]), mtus[standby] < mtus[path]
             route = CopyRoute(path, interface, standby, devices[standby].ifindex, mtu, narrower)
+            route = route._replace(may_sleep=may_sleep and link is links[0])
             routes.append(_with_measurements(route, link, by_path[standby], before.get((path, standby))))
     if any(route.path == current_path for route in routes):
         state = CopyState.READY

@@ -15,7 +15,7 @@ from urllib.parse import urlsplit
 from vagus_agent.config import Config
 from vagus_agent.copies import table
 from vagus_agent.copies.counts import CopyTotals
-from vagus_agent.copies.notifications import ANSWER_MISSING, IPV6_COPY, NotificationSocket
+from vagus_agent.copies.notifications import ANSWER_MISSING, FIRST_PACKET, IPV6_COPY, NotificationSocket
 from vagus_agent.copies.plan import PathDevice, PeerPlan, TableLayout, plan_peer, table_layout
 from vagus_agent.kernel import interfaces
 from vagus_agent.links.prober import Prober
@@ -40,7 +40,8 @@ class CopyService:
     """Installs the table, and enables copies for the peers that qualify.
 
     `may_copy()` returns the peers for which the controller allows copies. `etcd()` returns the state of the local etcd
-    member. `on_doubt(peer, path, needs_answer)` is called when traffic to a peer gets no answer.
+    member. `on_doubt(peer, path, needs_answer)` is called when traffic to a peer gets no answer, and
+    `on_first_packet(peer, path)` when traffic of a pair that may sleep begins.
     `ping_ipv6(peer, path)` sends the peer an IPv6 packet that is never copied.
     """
 
@@ -53,6 +54,7 @@ class CopyService:
         may_copy: Callable[[], Collection[str]],
         etcd: Callable[[], Etcd | None],
         on_doubt: Callable[[str, str, bool], None],
+        on_first_packet: Callable[[str, str], None],
         ping_ipv6: Callable[[str, str], None],
         warn: Callable[[str], object],
     ) -> None:
@@ -62,6 +64,7 @@ class CopyService:
         self._may_copy = may_copy
         self._etcd = etcd
         self._on_doubt = on_doubt
+        self._on_first_packet = on_first_packet
         self._ping_ipv6 = ping_ipv6
         self._warn = warn
         # These three describe what is in the kernel. The layout is None while there is no table.
@@ -214,6 +217,7 @@ class CopyService:
                 self._devices,
                 allowed=peer in allowed,
                 peer_accepts=self._prober.peer_accepts_copies(peer),
+                may_sleep=peer in self._prober.sleepers.allowed,
                 previous=self._plans.get(peer, _NO_PLAN).routes,
             )
             for peer, path in self._links.carriers().items()
@@ -248,7 +252,9 @@ class CopyService:
             if not any(link.path == path for link in self._links.by_peer.get(peer, ())):
                 # The notification is older than a reload that removed the link.
                 continue
-            if kind != IPV6_COPY:
+            if kind == FIRST_PACKET:
+                self._on_first_packet(peer, path)
+            elif kind != IPV6_COPY:
                 self._on_doubt(peer, path, kind == ANSWER_MISSING)
             else:
                 # The peer must see that the path works, or it would keep accepting the copies of a flow that the path

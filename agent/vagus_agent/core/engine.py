@@ -51,6 +51,7 @@ class AgentCore:
         self._key, self._session, self._protected = key, session, protected
         self.links = LinkTable(config, prober.links, lambda: self.selector.paths)
         self.selector = PathSelector(config, self.links.by_peer, session, now)
+        prober.offers_move = self.selector.offers_provisional_move
         self.controllers = ControllerTracker()
         self.pacer = ProbePacer(self.links, origin, now)
         self.batcher = ReportBatcher()
@@ -144,6 +145,7 @@ class AgentCore:
         sleepers = self.prober.sleepers
         allowed = frozenset(peer for peer, each in assignments.items() if each.may_sleep)
         witnesses = tuple(peer for peer, each in assignments.items() if each.witness)
+        sleepers.homes = {peer: each.home for peer, each in assignments.items() if each.may_sleep or each.witness}
         if (allowed, witnesses) != (sleepers.allowed, sleepers.witnesses):
             sleepers.allowed, sleepers.witnesses = allowed, witnesses
             self._set_pace(now)
@@ -165,6 +167,8 @@ class AgentCore:
         if prober.has_checked:
             prober.has_checked = False
             self.wake(wakeups.PAIR_CHECKED, now)
+        while prober.searches:
+            self.outbox.search_direct_way(prober.searches.pop(0))
         while prober.proofs:
             self.selector.on_proof(prober.proofs.pop(0))
             self._apply_decisions(now)
@@ -191,6 +195,10 @@ class AgentCore:
         link.pings.on_tunnel_result(answered)
         self._pings_due = now
         self.review_paths(now)
+
+    def on_searched(self, link: LinkMonitor, now: float) -> None:
+        self.prober.on_searched(link, now)
+        self.outbox.poll_prober()
 
     # --- traffic -----------------------------------------------------------------------------------------------------
 
@@ -259,6 +267,10 @@ class AgentCore:
         if peers != self.selector.dropping:
             self.selector.dropping = peers
             self.review_paths(now)
+
+    def on_masquerading(self, is_masquerading: bool) -> None:
+        """Record whether a move may reset some of this node's connections."""
+        self.selector.is_masquerading = is_masquerading
 
     def check_routes_soon(self, now: float) -> None:
         self._route_checks.due = now

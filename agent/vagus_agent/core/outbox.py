@@ -26,6 +26,9 @@ class AgentOutbox(Protocol):
 
     def stop_pings(self) -> None: ...
 
+    def search_direct_way(self, link: LinkMonitor) -> None:
+        """Make Tailscale look for a direct way to the peer, if it provides `link`. Then call `on_searched`."""
+
     def glance_at_traffic(self) -> None:
         """Read the kernel's traffic totals, and call `on_glance`."""
 

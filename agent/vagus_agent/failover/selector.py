@@ -1,14 +1,15 @@
 """Decides which path the agent uses for each peer.
 
-Three things can change a peer's path:
+Four things can change a peer's path:
 
 - An assignment: the controller has chosen and confirmed a path.
 - A trial: the controller has asked for a move, but has not confirmed it yet. The agent verifies the new path. If no
   confirmation arrives in time, the agent rolls the move back.
 - A reflex: the agent fails over on its own; see `reflex.py`.
+- A provisional move: traffic avoids a primary link that is slow to wake up; see `provisional.py`.
 
 A reflex takes precedence over a running trial, and a running trial takes precedence over the last assignment. Without
-any of the three, the peer uses its primary path. Restarting the agent moves no traffic.
+any of the three, the peer uses its primary path or its provisional one. Restarting the agent moves no traffic.
 
 The selector does no I/O. `core/engine.py` passes events to it, and handles its outputs after each one.
 """
@@ -22,7 +23,7 @@ from typing import Literal, NamedTuple
 from msgspec import Struct
 
 from vagus_agent.config import Config
-from vagus_agent.failover import fencing, reflex
+from vagus_agent.failover import fencing, provisional, reflex
 from vagus_agent.failover.trial import SavedTrial, Trial
 from vagus_agent.links.link import LinkMonitor
 from vagus_agent.links.move_checks import TrafficGap, VerificationResult
@@ -92,11 +93,14 @@ class PathSelector:
         self._trials: dict[str, Trial] = {}
         # The moves that this agent made on its own, as {peer: path}.
         self._reflex_paths: dict[str, str] = {}
+        self._provisional_paths: dict[str, str] = {}
         self._permits: set[str] = set()
         self._copy_permits: frozenset[str] = frozenset()
         self._pinned: tuple[str, ...] = ()
         # The peers for which a backup drops part of the traffic, at either end.
         self.dropping: frozenset[str] = frozenset()
+        # True if a move may reset connections that this node masquerades.
+        self.is_masquerading = False
         # The peers whose primary path has been unusable since they left it.
         self._failed_over: set[str] = set()
         self._reasons: dict[str, str] = {}
@@ -122,7 +126,7 @@ class PathSelector:
     @property
     def overrides(self) -> dict[str, str]:
         """Map every peer to the path that it should use now."""
-        return {peer: self._reflex_paths.get(peer) or self._assigned_path(peer) for peer in self._links}
+        return {peer: self._provisional_paths.get(peer) or self._decided_path(peer) for peer in self._links}
 
     @property
     def has_unwritten_routes(self) -> bool:
@@ -205,6 +209,12 @@ class PathSelector:
     def is_orphaned(self, now: float) -> bool:
         """Return whether the agent has been without a leading controller long enough to act on its own."""
         return now >= self._orphaned_at
+
+    def offers_provisional_move(self, peer: str) -> bool:
+        """Return whether the agent may fail over by itself, and a move and its return would harm no connection."""
+        if self._config.reflex == "off" or peer not in self.may_copy or peer in self.dropping or self.is_masquerading:
+            return False
+        return peer in self._permits or self._was_orphaned or self._config.reflex == "always"
 
     def reason(self, peer: str) -> str:
         """Return the text that explains why the peer is on its current path, or "" if there is none."""
@@ -355,6 +365,7 @@ class PathSelector:
                 self._fail_trial(peer, trial, f"{failure}, so traffic stays on {path_name(self._reflex_paths[peer])}")
             elif message.assignments[peer].drill:
                 self._measure_requests.append(MeasureRequest(peer, path))
+        self._update_provisional_paths()
         self._start_verifications()
 
     def on_rejected(self, reason: str, now: float) -> None:
@@ -513,7 +524,9 @@ class PathSelector:
         self._was_orphaned = self.is_orphaned(now)
         for peer, links in self._links.items():
             assigned = self._assigned_path(peer)
-            held, permitted = self._reflex_paths.get(peer), peer in self._permits and self._config.automatic
+            held = self._reflex_paths.get(peer)
+            # A provisional move keeps its permit, or its traffic would have to return to the dead path.
+            permitted = (peer in self._permits and self._config.automatic) or peer in self._provisional_paths
             if (held or assigned) == links[0].path:
                 self._failed_over.discard(peer)
             elif links[0].usability.unusable:
@@ -542,6 +555,20 @@ class PathSelector:
             text = f"traffic to {peer} moves to {path_name(move.path or assigned)}, because {move.reason}"
             self._events.append(SelectorEvent(EventKind.REFLEX, text, "warning", peer))
             self._dirty = True
+        self._update_provisional_paths()
+
+    def _update_provisional_paths(self) -> None:
+        before, self._provisional_paths = self._provisional_paths, {}
+        for peer, links in self._links.items():
+            if (links[0].wait is None and peer not in before) or self._decided_path(peer) != links[0].path:
+                continue
+            primary = path_name(links[0].path)
+            if path := provisional.choose_path(links, before.get(peer)):
+                self._provisional_paths[peer] = path
+                self._reasons[peer] = f"the pair was asleep, and {primary} has not answered yet"
+            elif peer in before:
+                has_answered = links[0].wait is None
+                self._reasons[peer] = f"{primary} has answered" if has_answered else f"{path_name(before[peer])} failed"
 
     def _may_return_early(self, peer: str) -> bool:
         if self._config.reflex == "off" or peer in self.on_trial:
@@ -558,6 +585,9 @@ class PathSelector:
             self._refusal = (epoch, generation, reason)
 
     # --- helpers -----------------------------------------------------------------------------------------------------
+
+    def _decided_path(self, peer: str) -> str:
+        return self._reflex_paths.get(peer) or self._assigned_path(peer)
 
     def _assigned_path(self, peer: str) -> str:
         """Return the path that the controller has assigned to `peer`, ignoring the agent's own moves."""

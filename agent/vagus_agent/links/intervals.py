@@ -65,7 +65,10 @@ class IntervalTuner:
                 interval = min(self._measuring_interval(link, plain, now), calm)
         # A user who has asked for more probes wants to know of every idle pair's faults.
         may_sleep = watched is not None and quiet >= pace.LISTENS_FROM_S
-        is_idle = may_sleep and not (busy or doubted or link.peer in (watched or ()))
+        if has_traffic := busy or link.peer in (watched or ()):
+            # The first packet has passed for slight traffic, which would keep the pair awake for longer.
+            link.sleep.awake_until = -inf
+        is_idle = may_sleep and not (has_traffic or doubted)
         self._sleepers.update(link, now, is_idle=is_idle)
         if link.sleep.asleep:
             interval = calm = sleep.CHECK_S

@@ -29,7 +29,8 @@ from vagus_agent.links.loss import WINDOW_S, LossRecord, LossSurvey
 from vagus_agent.links.pings import PingRecord
 from vagus_agent.links.probe_schedule import SETTLE_S, ProbeSchedule
 from vagus_agent.links.round_trip import FIRST_WAIT_S, RoundTrip
-from vagus_agent.links.sleep import Sleep
+from vagus_agent.links.sleep import Sleep, SleepState
+from vagus_agent.links.traffic_wait import TrafficWait
 from vagus_agent.links.wide import WideProbes
 from vagus_agent.overlay.peer_list import Listing
 from vagus_protocol.messages import LinkState
@@ -114,6 +115,8 @@ class LinkMonitor:
         self.wide = WideProbes(start, start, start)
         self.pings = PingRecord()
         self.sleep = Sleep()
+        # Set from when traffic begins to wait for the cold link until the link works.
+        self.wait: TrafficWait | None = None
         self.state, self.since, self.reason = UNKNOWN, start, "not probed yet"
         self._previous_state, self._previous_reason = UP, ""
         self.last_reply: float | None = None
@@ -608,6 +611,13 @@ class LinkMonitor:
         total, lost = self.losses.counts(self.state, now, window)
         return lost / total if total else None
 
+    @property
+    def waited_s(self) -> float | None:
+        """Return how long traffic waited until it left the link or the link went down, if it failed after sleeping."""
+        if self.state is not DOWN or self.sleep.state is not SleepState.FAILED:
+            return None
+        return 0.0 if self.wait is None else max(min(self.since, self.wait.moved_at) - self.wait.since, 0.0)
+
     def lost_by_size(self, now: float) -> int:
         """Return how many full-size probes to the current endpoint were lost in a row.
 
@@ -650,8 +660,10 @@ class LinkMonitor:
                 reason = self._previous_reason
         old, self.state, self.since, self.reason = self.state, new, now, reason
         if self.sleep.has_slept:
-            self.sleep.reset()
             self.schedule.end_checks(now)
+        self.sleep.on_link_change(works=new in ALIVE)
+        if new in ALIVE:
+            self.wait = None
         if old in (DOWN, UNKNOWN):
             self.losses.up_since = now
             self.wide.restart(now)

@@ -12,6 +12,7 @@ from vagus_agent.links.probed_peer import ProbedPeer
 from vagus_agent.overlay.peer_list import Listing
 from vagus_protocol.messages import LinkState
 from vagus_protocol.probe import (
+    MOVE_OFFER,
     TAILNET_VIEW,
     Kind,
     Packet,
@@ -74,6 +75,8 @@ class PacketWriter:
         for link in peer.links.values():
             if link.has_listing and link.state is LinkState.DOWN:
                 states += ((TAILNET_VIEW, _TAILNET_STATES.get(link.listing, LinkState.UNKNOWN)),)
+            if link.wait is not None and link.wait.offers_move and link.sleep.has_slept:
+                states += (MOVE_OFFER,)
         states = states[:views]
         lag_ms, interval_ms = int(self._lag.allowance_s * 1000), min(round(interval * 1000), 0xFFFF)
         return Packet(kind, self._own_hash, peer.hash, self.boot, seq, sent_us, hold_us, lag_ms, interval_ms, states)

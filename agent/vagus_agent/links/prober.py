@@ -21,6 +21,7 @@ answer; see `Prober.on_doubt` and `early_burst.py`. `budget.py` limits the numbe
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Mapping, Sequence
+from math import inf
 from typing import Final
 
 import msgspec
@@ -40,6 +41,7 @@ from vagus_agent.links.probed_peer import ProbedPeer, is_newer
 from vagus_agent.links.route_check import RouteChecks
 from vagus_agent.links.sleepers import Sleepers
 from vagus_agent.links.stalls import StallLog
+from vagus_agent.links.traffic_wait import AFTER_SEARCH_S, HEARD_S, SEARCH_S, TrafficWait, WaitStep
 from vagus_agent.overlay.peer_list import Listing
 from vagus_protocol.codec import Rejected
 from vagus_protocol.messages import LinkState, Stalls
@@ -47,6 +49,7 @@ from vagus_protocol.probe import (
     ANSWERS_WIDE,
     ASKS_FOR_BURST,
     MAX_WIDE,
+    MOVE_OFFER,
     TAILNET_VIEW,
     Kind,
     Packet,
@@ -94,10 +97,17 @@ class Prober:
         self.gaps: list[TrafficGap] = []
         self.links: list[LinkMonitor] = []
         self.routes = RouteChecks()
-        # Set to True when a peer reports a new state for a link, or its `listing` changes. The caller resets it.
+        # Set to True when a peer reports a new state for a link, or a link's `listing` or overdue `wait` changes. The
+        # caller resets it.
         self.peer_changed = False
         # Set to True when a cold link has answered, so that the pair's other tests may run. The caller resets it.
         self.has_checked = False
+        # The cold links whose tunnel should look for a direct way to the peer. The caller then calls `on_searched`.
+        self.searches: list[LinkMonitor] = []
+        # Returns whether this node would move a peer's traffic provisionally.
+        self.offers_move: Callable[[str], bool] = lambda _peer: False
+        # The waits that have steps left.
+        self._waits: dict[LinkMonitor, TrafficWait] = {}
         self.rejected = 0
         self._stalls = StallLog()
         # Set when an event has changed the schedule, so that `poll` must recompute `due`.
@@ -166,6 +176,7 @@ class Prober:
         self._apply_lag_allowance()
         self._in_flight.keep_only(self._has_link)
         self._moves.keep_only(self._has_link)
+        self._waits = {link: wait for link, wait in self._waits.items() if self._has_link(link)}
         self.changes[:] = [change for change in self.changes if self._has_link(change.link)]
         self.stale = True
 
@@ -231,6 +242,8 @@ class Prober:
                 link.carries = not link.carries
                 if link.carries:
                     link.probe_wide_soon(now)
+                elif link.wait is not None:
+                    link.wait.moved_at = min(link.wait.moved_at, now)
                 self.stale = True
             self.stale |= self._intervals.retune(link, now)
 
@@ -249,6 +262,18 @@ class Prober:
             if link.sleep.asleep:
                 self._intervals.retune(link, now)
             self._hurry_failover(link, now)
+            self.stale = True
+
+    def on_first_packet(self, peer: str, path: str, now: float) -> None:
+        """Wake a cold link, because the kernel reports that traffic over it begins."""
+        if self._has_path(peer, path) and (link := self._peers[peer].links[path]).sleep.is_cold(now):
+            link.sleep.on_slight_traffic(now)
+            self.on_doubt(peer, path, now, needs_answer=False)
+
+    def on_searched(self, link: LinkMonitor, now: float) -> None:
+        """Start the handshake that the peer has asked for, because the tunnel has found a direct way."""
+        if link.sleep.is_cold(now):
+            link.schedule.send_by(now + AFTER_SEARCH_S)
             self.stale = True
 
     def on_tunnel_bytes(self, path: str, totals: Mapping[str, int], now: float) -> None:
@@ -279,6 +304,10 @@ class Prober:
     # --- timers ------------------------------------------------------------------------------------------------------
 
     @property
+    def has_results(self) -> bool:
+        return bool(self.changes or self.peer_changed or self.has_checked or self.proofs or self.gaps or self.searches)
+
+    @property
     def awaits_echoes(self) -> bool:
         """Return whether any probe is waiting for its reply.
 
@@ -307,6 +336,8 @@ class Prober:
         for probe in self._in_flight.by_seq.values():
             if probe.deadline < earliest:
                 earliest = probe.deadline
+        for wait in self._waits.values():
+            earliest = min(earliest, wait.deadline)
         self._due = earliest
         return earliest
 
@@ -331,6 +362,8 @@ class Prober:
         for link in self.links:
             if link.deadline <= now + COALESCE_S:
                 sends += self._poll_link(link, now)
+        for link, wait in tuple(self._waits.items()):
+            sends += self._poll_wait(link, wait, now)
         sends += [self._unpinned_probe(link.peer, link.path, sent, now) for link, sent in self._moves.poll(now)]
         for change in self.changes:
             self._review_soon(now)
@@ -360,8 +393,9 @@ class Prober:
         self._review_due = min(self._review_due, now + _REVIEW_S)
 
     def _poll_link(self, link: LinkMonitor, now: float) -> list[ProbeDatagram]:
-        if (since := link.sleep.connecting_since) is not None and now + COALESCE_S >= self.sleepers.gives_up_at(link):
-            link.on_connect_timeout(now - since, now, is_peer_gone=self.sleepers.is_peer_gone(link))
+        if link.sleep.is_connecting and now + COALESCE_S >= self.sleepers.gives_up_at(link):
+            waited_s = now - link.sleep.connecting_since
+            link.on_connect_timeout(waited_s, now, is_peer_gone=self.sleepers.is_peer_gone(link))
         if link.is_due(now, COALESCE_S):
             rationing.pay_or_postpone(link, self.links, self.budget, now)
         hurried, early_left = link.schedule.hurried, link.burst.early.probes_left
@@ -374,17 +408,49 @@ class Prober:
             sends += self._notify_peer(link, now)
         elif starts_early:
             sends += self._announce_early_burst(link, now)
-        if link.sleep.connecting_since is not None:
-            sends += self._ask_witnesses(link, now) if link.in_use and not link.sleep.has_asked else []
+        if link.sleep.is_connecting:
+            if link.in_use and link.wait is None:
+                self._start_wait(link, now, is_asked=False)
         elif now >= link.wide.due and link.state in ALIVE:
             sends += self._wide_probe(link, now)
         return sends
 
-    def _ask_witnesses(self, link: LinkMonitor, now: float) -> list[ProbeDatagram]:
-        """Make both ends probe their witnesses, because traffic waits for a cold link that may be part of an outage."""
-        link.sleep.has_asked = True
-        self._probe_witnesses(now)
-        return self._announce_early_burst(link, now)
+    def _start_wait(self, link: LinkMonitor, now: float, *, is_asked: bool) -> None:
+        link.wait = self._waits[link] = TrafficWait(now, is_asked, self.offers_move(link.peer))
+        link.wait.plan(link.round_trip.smoothed or 0.0)
+        self.stale = True
+
+    def _poll_wait(self, link: LinkMonitor, wait: TrafficWait, now: float) -> list[ProbeDatagram]:
+        if link.wait is not wait or not link.sleep.has_slept or (link.last_reply or 0.0) >= wait.since:
+            wait.cancel_steps()
+        sends = []
+        for step in wait.pop_due(now + COALESCE_S):
+            if step is WaitStep.PROBE_WITNESSES:
+                self._probe_witnesses(now)
+            elif step is WaitStep.SEARCH:
+                self.searches.append(link)
+            elif step in (WaitStep.OVERDUE, WaitStep.OVERDUE_IF_UNHEARD):
+                if not wait.is_overdue and (step is WaitStep.OVERDUE or now - link.sleep.heard_at > HEARD_S):
+                    wait.is_overdue = self.peer_changed = True
+            elif step is WaitStep.TELL_PEER or not wait.offered_on:
+                sends += self._probe_other_paths(link, ANSWERS_WIDE if wait.is_asked else ASKS_FOR_BURST, now)
+        if wait.deadline == inf:
+            del self._waits[link]
+        return sends
+
+    def _help_peer(self, link: LinkMonitor, now: float) -> None:
+        """Wake a cold link, because the peer's traffic waits for it. The first probe follows the tunnel's search."""
+        if link.wait is None:
+            self._start_wait(link, now, is_asked=True)
+            link.doubted_at = now
+            self._intervals.retune(link, now)
+            link.schedule.send_at(now + SEARCH_S + AFTER_SEARCH_S)
+
+    def _note_move_offer(self, peer: ProbedPeer, path: str, packet: Packet) -> None:
+        wait = next(iter(peer.links.values())).wait
+        if wait is not None and MOVE_OFFER in packet.views and path not in wait.offered_on:
+            wait.offered_on.add(path)
+            self.peer_changed |= wait.is_overdue
 
     def _probe_witnesses(self, now: float) -> None:
         for witness in self.sleepers.witness_links():
@@ -532,14 +598,14 @@ class Prober:
             peer.last_seq = packet.seq
             self._apply_peer_views(peer, packet, now)
             self._on_fresh_probe(peer, peer.links[path], packet, now)
+            self._note_move_offer(peer, path, packet)
 
     def _on_fresh_probe(self, peer: ProbedPeer, link: LinkMonitor, packet: Packet, now: float) -> None:
         """Act on a probe from the peer that cannot be a replay."""
         if packet.hold_us == ASKS_FOR_BURST:
             for other in peer.links.values():
                 if other is not link and other.sleep.is_cold(now):
-                    other.probe_soon(now)
-                    self._probe_witnesses(now)
+                    self._help_peer(other, now)
                 elif other is not link:
                     self._start_early_burst(other, now, asked=True)
         elif link.sleep.has_slept:
@@ -609,6 +675,7 @@ class Prober:
         if probe.is_cold and not self._on_cold_echo(peer, probe.link, rtt, probe.sent, now):
             self._apply_peer_views(peer, packet, now)
             return
+        self._note_move_offer(peer, path, packet)
         self._stalls.on_echo(probe.link, peer.links.values(), rtt, packet.lag_ms / 1000, now)
         probe.link.schedule.peer_wants_s = packet.interval_ms / 1000
         probe.link.on_reply(rtt, probe.sent, now, idle=probe.idle or probe.is_cold)
@@ -629,10 +696,11 @@ class Prober:
             link.schedule.resume(now)
             if now >= link.wide.due:
                 link.probe_soon(now)
-            self.has_checked = True
+            self.peer_changed |= link.wait is not None and link.wait.is_overdue
+            self.has_checked, link.wait = True, None
             return True
         link.last_reply = now
-        if link.sleep.connecting_since is not None:
+        if link.sleep.is_connecting:
             link.schedule.send_by(link.schedule.after_gap(sleep.COLD_PROBE_S / 4, now))
         for other in peer.links.values():
             if other is not link:
@@ -692,11 +760,14 @@ class Prober:
     def _probe_same_path(self, link: LinkMonitor, now: float) -> None:
         """Probe all other links on the path of the failed `link` at once. The path may have failed for every peer.
 
-        Links that have slept are probed only if the witnesses confirm that.
+        Links that have slept are probed only if they lead to the same home, or if all witnesses have failed.
         """
         for other in self.links:
             if other.path == link.path and other.state in ALIVE and not other.sleep.has_slept:
                 other.probe_soon(now)
+        for other in self.sleepers.links_in_doubt(link, now):
+            other.schedule.send_by(now + (sleep.STAGGER_S if self.sleepers.lets_peer_begin(other, now) else 0.0))
+            other.schedule.hurried = self.stale = True
         self._wake_after_witnesses(link.path, now)
 
     def _notify_peer(self, link: LinkMonitor, now: float) -> list[ProbeDatagram]:
@@ -713,7 +784,9 @@ class Prober:
 
     def _announce_early_burst(self, link: LinkMonitor, now: float) -> list[ProbeDatagram]:
         """Return probes that test the other paths, and ask the peer for an early burst unless it has asked first."""
-        flags = ANSWERS_WIDE if link.burst.early.head_start else ASKS_FOR_BURST
+        return self._probe_other_paths(link, ANSWERS_WIDE if link.burst.early.head_start else ASKS_FOR_BURST, now)
+
+    def _probe_other_paths(self, link: LinkMonitor, flags: int, now: float) -> list[ProbeDatagram]:
         siblings = self._peers[link.peer].links.values()
         others = [other for other in siblings if other is not link and self._intervals.is_cheap(other)]
         self.budget.spend(now, len(others))

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Mapping
+from math import inf
 
 from vagus_agent.links import pace, sleep
 from vagus_agent.links.link import DOWN, SUSPECT, UNKNOWN, LinkMonitor
@@ -12,6 +13,10 @@ from vagus_protocol.usability import ALIVE
 # How often a handshake may be repeated before a cold link becomes suspect. On a line that loses 2 % of its packets,
 # a routine check must not fail every day. While traffic waits or the peer seems dead, one more attempt is enough.
 _RETRIES, _URGENT_RETRIES = 3, 1
+# A failed link casts doubt on the other links to its peer's home for this many seconds.
+_RECENT_S = 30.0
+# If a peer fails alone, its home is checked again only after this many seconds. The peer is probably flapping.
+_RECHECK_HOME_S = 1800.0
 
 
 class Sleepers:
@@ -19,6 +24,9 @@ class Sleepers:
         self._own_hash, self._peers = own_hash, peers
         self.allowed: Collection[str] = frozenset()
         self.witnesses: Collection[str] = ()
+        self.homes: Mapping[str, str] = {}
+        # When each peer's failure last caused a check of its home.
+        self._home_checked_at: dict[str, float] = {}
 
     def is_asleep(self, peer: str) -> bool:
         return self._primary(peer).sleep.asleep
@@ -54,7 +62,7 @@ class Sleepers:
 
     def lets_peer_begin(self, link: LinkMonitor, now: float) -> bool:
         """Return whether a probe that the peer may be sending too must wait, so that two handshakes do not cross."""
-        return link.sleep.is_cold(now) and link.sleep.connecting_since is None and not self._starts_checks(link)
+        return link.sleep.is_cold(now) and not link.sleep.is_connecting and not self._starts_checks(link)
 
     def _starts_checks(self, link: LinkMonitor) -> bool:
         return not pace.is_listener(self._own_hash, self._peers[link.peer].hash)
@@ -72,14 +80,40 @@ class Sleepers:
         states = {link.state for link in self.witness_links()}
         return DOWN in states and states <= {DOWN, SUSPECT}
 
+    def links_in_doubt(self, failed: LinkMonitor, now: float) -> list[LinkMonitor]:
+        """Return the sleeping links to the home of the peer whose link has just gone down. They need a check."""
+        if failed is not self._primary(failed.peer) or not self._answers_elsewhere(failed):
+            return []
+        neighbours = self._links_to_home_of(failed.peer)
+        if others := [link for link in neighbours if self._has_just_failed(link, now)]:
+            for link in (failed, *others):
+                self._home_checked_at.pop(link.peer, None)
+        elif now - self._home_checked_at.get(failed.peer, -inf) < _RECHECK_HOME_S:
+            return []
+        else:
+            self._home_checked_at[failed.peer] = now
+        return [link for link in neighbours if link.sleep.state is sleep.SleepState.ASLEEP]
+
+    def _links_to_home_of(self, peer: str) -> list[LinkMonitor]:
+        home = self.homes.get(peer)
+        neighbours = (other for other, its_home in self.homes.items() if its_home == home and other != peer)
+        return [self._primary(other) for other in neighbours if other in self._peers]
+
+    def _has_just_failed(self, link: LinkMonitor, now: float) -> bool:
+        return link.state is DOWN and now - link.since < _RECENT_S and self._answers_elsewhere(link)
+
     def gives_up_at(self, link: LinkMonitor) -> float:
         """Return when a cold link becomes suspect if no probe is answered."""
         is_silent = not self._answers_elsewhere(link)
         # Witnesses that are silent on every path may just have lost power, which says nothing about other peers.
         if self.have_witnesses_failed() and (is_silent or any(map(self._answers_elsewhere, self.witness_links()))):
             retries = 0
+        elif (link.in_use and link.carries) or (is_silent and not link.sleep.asleep):
+            retries = _URGENT_RETRIES
         else:
-            retries = _URGENT_RETRIES if link.in_use or (is_silent and not link.sleep.asleep) else _RETRIES
+            since = link.sleep.connecting_since
+            is_in_doubt = any(self._has_just_failed(other, since) for other in self._links_to_home_of(link.peer))
+            retries = _URGENT_RETRIES if is_in_doubt else _RETRIES
         return link.sleep.patience(link.round_trip.smoothed or 0.0, retries)
 
     def is_peer_gone(self, link: LinkMonitor) -> bool:

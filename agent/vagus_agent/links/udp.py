@@ -229,6 +229,13 @@ class ProbeSockets:
         self._drain_all()
         self._poll()
 
+    def on_first_packet(self, peer: str, path: str) -> None:
+        """Wake a sleeping link over which traffic begins; see `Prober.on_first_packet`."""
+        self._prober.on_first_packet(peer, path, self._now())
+        if self._prober.stale and self._sockets:
+            self._drain_all()
+            self._poll()
+
     def enclose(self, peer: str, path: str, message: bytes) -> None:
         for datagram in self._prober.enclose(peer, path, message):
             self._transmit(datagram)
@@ -276,7 +283,7 @@ class ProbeSockets:
             return
         self._backlog.clear()
         datagrams = prober.poll(now)
-        if datagrams or prober.changes or prober.peer_changed or prober.has_checked or prober.proofs or prober.gaps:
+        if datagrams or prober.has_results:
             self._send(datagrams)
             self._on_results(self._now())
             due = prober.deadline

@@ -121,6 +121,9 @@ class CoreDriver:
     def stop_pings(self) -> None:
         self._pings.close()
 
+    def search_direct_way(self, link: LinkMonitor) -> None:
+        self._pings.search_direct_way(link)
+
     def glance_at_traffic(self) -> None:
         self.traffic.due.set()
 

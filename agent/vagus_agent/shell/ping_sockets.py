@@ -12,6 +12,7 @@ from vagus_agent.config import Address, TailscaleConfig
 from vagus_agent.core.engine import AgentCore
 from vagus_agent.kernel.ping import Pinger
 from vagus_agent.links.link import LinkMonitor
+from vagus_agent.links.traffic_wait import SEARCH_S
 from vagus_agent.overlay import localapi
 from vagus_agent.overlay.ranges import is_covered
 
@@ -23,6 +24,7 @@ class PeerPinger:
         self._pingers: dict[tuple[str, Address], Pinger] = {}
         self._pinged: dict[tuple[str, Address], LinkMonitor] = {}
         self._tunnel_pings: set[asyncio.Task[None]] = set()
+        self._searches: set[asyncio.Task[None]] = set()
 
     def send(self, link: LinkMonitor, with_tailscale: bool) -> None:
         config = self._core.config
@@ -50,6 +52,21 @@ class PeerPinger:
         is_carried = status is not None and is_covered(ip_network(own), status.allowed)
         answered = is_carried and await localapi.answers_ping(tailscale, target)
         self._core.on_tailscale_ping(link, answered, monotonic())
+
+    def search_direct_way(self, link: LinkMonitor) -> None:
+        config = self._core.config
+        target = next((address for peer in config.peers if peer.name == link.peer for address in peer.addresses), None)
+        if (tailscale := config.tailscale) is None or link.path != tailscale.path or target is None:
+            return
+        task = asyncio.create_task(self._search(tailscale, link, target))
+        self._searches.add(task)
+        task.add_done_callback(self._searches.discard)
+
+    async def _search(self, tailscale: TailscaleConfig, link: LinkMonitor, target: Address) -> None:
+        # This kind of ping needs no handshake, and tries every address of the peer that Tailscale knows.
+        with suppress(TimeoutError):
+            await asyncio.wait_for(localapi.answers_ping(tailscale, target, kind="disco"), SEARCH_S)
+        self._core.on_searched(link, monotonic())
 
     def _on_reply(self, path: str, sender: Address) -> None:
         if (link := self._pinged.get((path, sender))) is not None:

@@ -36,6 +36,7 @@ log = logging.getLogger("vagus")
 
 # Seconds that the doctor waits for a new check, before it gets the result of the previous one.
 _CHECK_WAIT_S: Final = 3.0
+_RESET_BY_A_MOVE: Final = (UnprotectedCode.MASQUERADED, UnprotectedCode.TRANSLATED)
 
 
 class UnprotectedTraffic:
@@ -55,6 +56,7 @@ class UnprotectedTraffic:
         find_dropping: Callable[[Sequence[Unprotected]], Collection[str]] = lambda _: (),
         on_dropping: Callable[[frozenset[str]], None] = lambda _: None,
         moved: Callable[[], Collection[str]] = tuple,
+        on_masquerading: Callable[[bool], None] = lambda _: None,
     ) -> None:
         """`reachable()` returns the peers whose current path works. `send(peer, message)` sends over that path.
 
@@ -63,9 +65,11 @@ class UnprotectedTraffic:
 
         `find_dropping(findings)` returns the peers for which this node's backup drops traffic. `on_dropping` receives
         these, and the peers that have found the same at their end. `moved()` returns the peers that are on a backup.
+        `on_masquerading` receives whether NAT may make a move reset connections.
         """
         self._wanted_subnets = wanted_subnets
         self._find_dropping, self._on_dropping, self._moved = find_dropping, on_dropping, moved
+        self._on_masquerading = on_masquerading
         self._own_dropping: Collection[str] = ()
         self._devices = devices
         self._refused_peers = refused_peers
@@ -202,7 +206,9 @@ class UnprotectedTraffic:
         return findings
 
     def _update_peers(self, now: float) -> None:
-        self._own_dropping = self._find_dropping(self.report() or ())
+        findings = self.report() or ()
+        self._own_dropping = self._find_dropping(findings)
+        self._on_masquerading(any(each.code in _RESET_BY_A_MOVE for each in findings))
         self._publish_dropping(now)
         for name in self._checked_prefixes:
             self._answer(name, now)

@@ -148,6 +148,7 @@ def describe_link(
         large_lost_s=_rounded(link.large_lost_s(now)),
         every_s=CHECK_S if link.sleep.has_slept else link.schedule.idle_interval,
         asleep=link.sleep.has_slept,
+        waited_s=_rounded(link.waited_s),
         blocked_ports=link.blocked_ports,
         unlisted=link.listing.is_missing,
         pinged_s=link.pings.answered_s,

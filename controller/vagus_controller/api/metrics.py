@@ -167,6 +167,7 @@ class _FleetCollector(Collector):
         labels = ("pair", "path")
         link_state = _gauge("vagus_link_state", "1 for the current state", *labels, "state")
         proven = _gauge("vagus_link_proven", "1 when proven from both ends", *labels)
+        age = _gauge("vagus_link_check_age_seconds", "Age of the last check, only while the link sleeps", *labels)
         assigned = _gauge("vagus_link_assigned", "1 for the pair's assigned path", *labels)
         rtt = _gauge("vagus_link_rtt_seconds", "Smoothed round-trip time at the worse end", *labels)
         jitter = _gauge("vagus_link_jitter_seconds", "Jitter at the worse end", *labels)
@@ -185,13 +186,15 @@ class _FleetCollector(Collector):
                         obstacles.add_metric([*label_values, node, code], 1)
                 link_state.add_metric([*label_values, link.verdict.state], 1)
                 proven.add_metric(label_values, link.proven)
+                if ends and all(end.asleep for end in ends.values()):
+                    age.add_metric(label_values, min(end.proven_s or 0.0 for end in ends.values()))
                 if link.transport:
                     transport.add_metric([*label_values, link.transport, link.relayed_by], 1)
                 assigned.add_metric(label_values, pair.assigned == link.path)
                 for family, field in ((rtt, "rtt_s"), (jitter, "jitter_s"), (loss, "loss_60s")):
                     if (value := _worst_value(ends.values(), field)) is not None:
                         family.add_metric(label_values, value)
-        yield from (link_state, proven, assigned, rtt, jitter, loss, transport, obstacles)
+        yield from (link_state, proven, age, assigned, rtt, jitter, loss, transport, obstacles)
 
     def _copy_metrics(self) -> Iterator[Metric]:
         copies = {pair.name: pair.copies for pair in self._fleet.pairs if pair.copies is not None}

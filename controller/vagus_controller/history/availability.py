@@ -8,6 +8,8 @@ the end of the interruption depends on how soon the two nodes report the move:
 
   - If both nodes report the move before the next measurement, the interruption ends when the move was decided.
   - Otherwise, the interruption ends when both nodes have reported the move.
+
+The last reply of a pair that slept may be minutes old. Its agents report how long its traffic really waited.
 """
 
 from __future__ import annotations
@@ -104,7 +106,8 @@ class AvailabilityMeter:
             if interrupted or self._interrupted - restored
             else max((intents[pair].since for pair in restored), default=0.0)
         )
-        start = max(self._traffic_until, min(previous_at if self._interrupted else now, outage_start))
+        waits_since = max(_traffic_waits_since(engine, new, now), running_since)
+        start = max(self._traffic_until, min(previous_at if self._interrupted else now, waits_since))
         if end > start:
             traffic_s, self._traffic_until = end - start, end
         self._down, self._interrupted = down, interrupted
@@ -158,6 +161,20 @@ def _outage_start(engine: Engine, failed: dict[Pair, set[str]], now: float) -> f
     detected = min((engine.links.verdicts[link].since for link in links), default=now)
     replied = max((_last_reply(engine, *link) for link in links), default=now)
     return min(detected, max(replied, detected - _DETECTION_S))
+
+
+def _traffic_waits_since(engine: Engine, failed: dict[Pair, set[str]], now: float) -> float:
+    """Return when traffic began to wait for these paths. A reported wait counts back from the failure."""
+    starts: list[float] = []
+    awake: dict[Pair, set[str]] = {}
+    for pair, paths in failed.items():
+        for path in paths:
+            ends = filter(None, (engine.fleet.link(node, peer, path) for node, peer in (pair, pair[::-1])))
+            own = [end.at - end.link.since_s - end.link.waited_s for end in ends if end.link.waited_s is not None]
+            starts += own
+            if not own:
+                awake.setdefault(pair, set()).add(path)
+    return min([*starts, _outage_start(engine, awake, now)])
 
 
 class Availability:

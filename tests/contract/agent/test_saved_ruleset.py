@@ -36,7 +36,7 @@ def install_copies(_):
     plain = CopyRoute("overlay", "tailscale0", "backup", 3, 1280)
     unusual = plain._replace(standby_is_narrower=True, round_trip_ms=300, lead_ms=10, probe_lost=True)
     copies_table.install(layout)
-    copies_table.set_copying(layout, {peers[0]: [plain], peers[1]: [unusual]}, [2380])
+    copies_table.set_copying(layout, {peers[0]: [plain._replace(may_sleep=True)], peers[1]: [unusual]}, [2380])
 
 
 def install_access(_):

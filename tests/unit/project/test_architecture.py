@@ -355,7 +355,7 @@ PURE_MODULES = (
     *within(f"{AGENT}.schedule", "job periods"),
     f"{AGENT}.core",
     *within(f"{AGENT}.links", "burst loss probe_schedule round_trip wide"),
-    *within(f"{AGENT}.links", "in_flight intervals packets probed_peer rationing sleep sleepers"),
+    *within(f"{AGENT}.links", "in_flight intervals packets probed_peer rationing sleep sleepers traffic_wait"),
     *within(
         f"{AGENT}.links", "budget early_burst lag link move_checks prober pace pings route_check obstacle stalls table"
     ),
@@ -367,7 +367,7 @@ PURE_MODULES = (
     *within(f"{AGENT}.cluster", "pods plan proof findings"),
     *within(f"{AGENT}.unprotected", "peers findings"),
     *within(f"{AGENT}.repair", "attempts decision symptom"),
-    *within(f"{AGENT}.failover", "selector fencing trial reflex"),
+    *within(f"{AGENT}.failover", "selector fencing trial reflex provisional"),
     *within(f"{AGENT}.uplink", "backlog batching channel claims controllers report roster"),
     *within(f"{AGENT}.diagnostics", "finding model checks schedule silence volume"),
     *within(f"{AGENT}.diagnostics.machine", "faults snapshot causes"),

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Collection
+from typing import Final
 
 from vagus_controller.core.detect.link.detector import LinkDetector
 from vagus_controller.core.detect.liveness.detector import LivenessDetector
@@ -11,6 +12,9 @@ from vagus_controller.core.fleet import sleep
 from vagus_controller.core.fleet.fleet import Fleet, Pair
 from vagus_controller.models.records import Severity
 
+# A pair that fails again within this many seconds is flapping, which is no news about its nodes.
+_FLAPS_WITHIN_S: Final = 1800.0
+
 
 class Wakefulness:
     def __init__(self, fleet: Fleet, liveness: LivenessDetector, links: LinkDetector) -> None:
@@ -18,6 +22,7 @@ class Wakefulness:
         self.plan = sleep.SleepPlan(fleet)
         # The pairs whose primary link has a fault. Only the start of a fault puts their nodes in doubt.
         self._failing: set[Pair] = set()
+        self._failed_at: dict[Pair, float] = {}
 
     def tick(self, drilled: Collection[Pair], now: float) -> list[str]:
         """Call this after the detectors. Return the nodes that need new assignments."""
@@ -33,6 +38,7 @@ class Wakefulness:
                 if not self._is_fresh(node):
                     plan.doubt(node, now)
             self._failing = {pair for pair in self._failing if self._fleet.has(pair)}
+            self._failed_at = {pair: at for pair, at in self._failed_at.items() if now - at < _FLAPS_WITHIN_S}
             plan.review(self._healthy_pairs(), self._links.members, drilled, now)
             self._links.witnesses = plan.witnesses
         return plan.pop_changed()
@@ -45,9 +51,16 @@ class Wakefulness:
             self._failing.discard(pair)
         elif pair not in self._failing:
             self._failing.add(pair)
-            # A silent node explains its links.
-            for node in [node for node in pair if not self._is_fresh(node)] or pair:
+            for node in self._suspects(pair):
                 self.plan.doubt(node, now)
+            self._failed_at[pair] = now
+
+    def _suspects(self, pair: Pair) -> Collection[str]:
+        """Return the nodes whose other pairs may share the new fault of `pair`."""
+        if silent := [node for node in pair if not self._is_fresh(node)]:
+            return silent
+        affected = [node for node in pair if any(node in other for other in self._failing if other != pair)]
+        return affected or (() if pair in self._failed_at else pair)
 
     def _healthy_pairs(self) -> list[Pair]:
         fleet = self._fleet

@@ -32,6 +32,8 @@ class SleepPlan:
         self._fleet = fleet
         self.witnesses: frozenset[Pair] = frozenset()
         self.sleeping: set[Pair] = set()
+        # The home of each node that has a healthy pair, as of the last review.
+        self.homes: dict[str, str] = {}
         self._doubted_at: dict[str, float] = {}
         self._review_at = -inf
         self._changed: set[str] = set()
@@ -66,7 +68,9 @@ class SleepPlan:
         calm = (pair for pair in healthy if self._doubted_at.keys().isdisjoint(pair))
         sleeping = {pair for pair in calm if pair not in witnesses and pair not in awake}
         self._changed.update(*(witnesses ^ self.witnesses), *(sleeping ^ self.sleeping))
-        self.witnesses, self.sleeping = witnesses, sleeping
+        if any(self.homes.get(node, home) != home for node, home in homes.items()):
+            self._changed.update(homes)
+        self.witnesses, self.sleeping, self.homes = witnesses, sleeping, homes
 
     def pop_changed(self) -> list[str]:
         """Return the nodes whose pairs have changed since the last call."""

@@ -108,6 +108,8 @@ class Assignments:
             intent = failover.intent(fleet, pair)
             path = intent.path if intent.path in peer.paths else peer.paths[0]
             trial = intent.trial_from != "" and path == intent.path
+            may_sleep = sleep is not None and pair in sleep.sleeping
+            witness = sleep is not None and pair in sleep.witnesses
             assignments[peer.name] = Assignment(
                 path=path,
                 reason=intent.reason,
@@ -116,8 +118,9 @@ class Assignments:
                 drill=trial and intent.drill,
                 permit=not trial and failover.permits.covers(pair),
                 copy=failover.permits.allows_copies(pair),
-                may_sleep=sleep is not None and pair in sleep.sleeping,
-                witness=sleep is not None and pair in sleep.witnesses,
+                may_sleep=may_sleep,
+                witness=witness,
+                home=sleep.homes[peer.name] if sleep is not None and (may_sleep or witness) else "",
             )
         summary = {peer: replace(assignment, reason="", drill=False) for peer, assignment in assignments.items()}
         sent_before = previous and (previous.assignments, previous.report, previous.restart, previous.checks)

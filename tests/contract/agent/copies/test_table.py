@@ -22,7 +22,7 @@ from contract.agent.copies.pair import (
 )
 from contract.netns import Netns
 from vagus_agent.copies import table
-from vagus_agent.copies.notifications import ANSWER_MISSING, DOUBT, IPV6_COPY, NotificationSocket
+from vagus_agent.copies.notifications import ANSWER_MISSING, DOUBT, FIRST_PACKET, IPV6_COPY, NotificationSocket
 from vagus_agent.copies.plan import CopyRoute, TableLayout
 from vagus_lab.polling import until
 
@@ -326,6 +326,16 @@ def test_first_packet_after_an_unanswered_one_does_not_wake_the_agent(nodes):
         time.sleep(0.3)
         sender.send(b"next request")
         assert list(doubts.read()) == []
+
+
+def test_kernel_reports_only_the_first_packet_of_a_pair_that_may_sleep(nodes):
+    a, b = nodes
+    a.copy(may_sleep=True)
+    with a.netns.inside(), closing(NotificationSocket(PROBE_PORT)) as notifications:
+        sender, _ = a.udp(PORT), b.udp(PORT)
+        sender.send(b"first")
+        assert until(lambda: list(notifications.read())) == [(FIRST_PACKET, "b", "first")]
+        assert until(lambda: sender.send(b"next") and list(notifications.read())) == [(DOUBT, "b", "first")]
 
 
 def test_kernel_reports_that_it_copies_ipv6_packets(nodes):
