@@ -250,6 +250,16 @@ CASES |= {
         "overlay-cut:pi2:90:150 power-cut:pi1,pi2:100:90 line-down:pi3,pi4:123:240 overlay-cut:pi1,pi2,pi3,pi4:247:90",
         "two-homes:unnamed:pi1,pi2,pi3",
     ),
+    "reported fault outlasts a power cut, in a wider incident": (
+        783159,
+        "overlay-cut:pi1:111:240 etcd-stop:vps:245:240 power-cut:pi1,pi2,pi3:285:10 overlay-cut:pi1,pi2,pi3,vps:335:90",
+        "home-vps:named:pi1,pi2,vps",
+    ),
+    "quorum is out of sight again when a member's incident ends": (
+        783162,
+        "power-cut:pi1:217:90 uplink-down:pi3:247:90 power-cut:pi1,pi2:341:45",
+        "reference:named:pi1,pi2,pi3",
+    ),
 }
 # In these storms, an agent is stopped during other faults. Each has found a false statement.
 REGRESSIONS = (73, 92, 136, 161, 20270114, 910518, 910921, 911319, 911322)

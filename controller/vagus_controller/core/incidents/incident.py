@@ -665,7 +665,10 @@ class Incident:
             notes=tuple(record.notes),
         )
 
-    def report(self, now: float, relapses: dict[str, OccurrenceSeries], *, traffic_flows: bool) -> IncidentReport:
+    def report(
+        self, now: float, relapses: dict[str, OccurrenceSeries], etcd: Trouble | None, *, traffic_flows: bool
+    ) -> IncidentReport:
+        """`etcd` is the quorum's present problem, in whichever incident."""
         active = self.active_troubles()
         causes = list(filter(self.is_cause, self.troubles.values()))
         faults = {
@@ -701,7 +704,7 @@ class Incident:
             cause_id=self.cause.path,
             at_joining=any(each.fault is not None and each.fault.at_joining for each in causes),
             moved=bool(self.moved),
-            ending="" if active or (self.is_open and self.record.recurring) else self._ending(now),
+            ending="" if active or (self.is_open and self.record.recurring) else self._ending(now, etcd),
             lost=tuple(dict.fromkeys(cut for trouble in active for cut in trouble.rated.cut_by_move)),
             traffic_flows=traffic_flows,
             critical_at=self.critical_at,
@@ -821,19 +824,22 @@ class Incident:
             return any(each.ended_at is not None and each.ending is None for each in self.troubles.values())
         return not self._ended_quietly and all(each.ending in (None, Ending.QUIET) for each in causes)
 
-    def _ending(self, now: float) -> str:
+    def _ending(self, now: float, etcd: Trouble | None) -> str:
         if self._ended_quietly:
             return recurrence_text.quiet(self._shown_title(), self.idle_s(now))
         is_brief = all(each.is_brief for each in self.series.latest[-1:])
-        return self._cause_ending() + recurrence_text.after_crash(self.cause, self.record.crashed, is_brief=is_brief)
+        crash = recurrence_text.after_crash(self.cause, self.record.crashed, is_brief=is_brief)
+        return self._cause_ending(etcd) + crash
 
-    def _cause_ending(self) -> str:
+    def _cause_ending(self, etcd: Trouble | None = None) -> str:
         causes = list(filter(self.is_cause, self.troubles.values()))
         ending = service_text.recovered(causes, self.troubles.values()) or text.ending(self.cause, causes)
         quorums = (each for key, each in self.troubles.items() if key[0] == "quorum" and not self.is_cause(each))
         states = {each.worst.state for each in quorums if each.ended_at is not None and not each.ending}
-        if "lost" in states or (states and self.cause.kind == "machine"):
-            return text.with_etcd_back(ending, was_lost="lost" in states)
+        if "lost" in states and (etcd is None or etcd.state not in ("lost", "unknown")):
+            return text.with_etcd_back(ending, was_lost=True)
+        if states and etcd is None and self.cause.kind == "machine":
+            return text.with_etcd_back(ending, was_lost=False)
         return ending
 
     def _title(self, active: list[Trouble], *, whole: bool = False) -> str:

@@ -278,7 +278,9 @@ class Incidents:
         return [self._report(incident, now) for incident in changed.values()]
 
     def _report(self, incident: Incident, now: float) -> IncidentReport:
-        report = incident.report(now, self._recurrences.relapses(incident, now), traffic_flows=self._traffic_flows)
+        etcd = self._correlation.active_trouble(("quorum", self._fleet.config.fleet))
+        relapses = self._recurrences.relapses(incident, now)
+        report = incident.report(now, relapses, etcd, traffic_flows=self._traffic_flows)
         if report.ending and report.recovered and not report.recurring and self._has_links_left(incident.cause):
             report = msgspec.structs.replace(report, ending=incident_text.with_exceptions(report.ending))
         if not report.faults and report.recovered and incident.cause[:2] == ("liveness", "site"):

@@ -246,8 +246,9 @@ class SentLog:
             fault = self._incidents.by_id[other].faults[key]
             if fault.is_evidence and (view.cause.scope == "node" or not fault.isolated):
                 continue
-            # An alert about etcd alone has nothing else that could have recovered.
-            is_known_there = fault.kind != "quorum" and self.is_still_active(channel, key, closing=True)
+            # A recovery can name nothing else if the alert was about etcd alone, or about an earlier cause.
+            has_own_news = fault.kind != "quorum" and sent.cause == view.cause.kind
+            is_known_there = has_own_news and self.is_still_active(channel, key, closing=True)
             is_same_outage = (
                 key in reported and not is_known_there and own_cause((fault.kind, fault.subject)).kind == sent.cause
             )
