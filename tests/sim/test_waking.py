@@ -148,7 +148,7 @@ def test_cut_between_two_homes_moves_all_their_pairs(has_controller):
         between = {pair for pair in fleet.pairs if {fleet.layout.sites[node] for node in pair} == {"tokyo", "austin"}}
         uninvolved = set(fleet.asleep()) - between
         fleet.cut(between)
-        assert fleet.run(700, lambda fleet=fleet, between=between: fleet.moved() >= between) < 20
+        assert fleet.run(700, lambda fleet=fleet, between=between: fleet.moved() >= between) < 14
         assert fleet.moved() == between
         assert has_controller or uninvolved <= set(fleet.asleep())
 

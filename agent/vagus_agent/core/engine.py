@@ -145,7 +145,8 @@ class AgentCore:
         sleepers = self.prober.sleepers
         allowed = frozenset(peer for peer, each in assignments.items() if each.may_sleep)
         witnesses = tuple(peer for peer, each in assignments.items() if each.witness)
-        sleepers.homes = {peer: each.home for peer, each in assignments.items() if each.may_sleep or each.witness}
+        # A pair that the controller has just woken has no home in this message, and needs the last one.
+        sleepers.homes = {peer: each.home or sleepers.homes.get(peer, "") for peer, each in assignments.items()}
         if (allowed, witnesses) != (sleepers.allowed, sleepers.witnesses):
             sleepers.allowed, sleepers.witnesses = allowed, witnesses
             self._set_pace(now)
