@@ -396,6 +396,9 @@ def remedy(view: IncidentReport, fixes: Sequence[str] = ()) -> str:
     if not faults:
         return advice.NO_ACTION
     own = [item for item in faults if not item.is_obvious]
+    if any(item.is_cause and item.state == "node down" for item in faults):
+        # The services that died with a node have no log to read.
+        own = [item for item in own if item.kind != "machine"]
     # What blocks a failover comes first, because ending that restores the traffic.
     held = (item for item in own if item.kind == "stuck" and item.subject not in view.awaiting)
     blocked = next((item.facts.remedy for item in held if item.facts.remedy), "")
