@@ -260,6 +260,18 @@ CASES |= {
         "power-cut:pi1:217:90 uplink-down:pi3:247:90 power-cut:pi1,pi2:341:45",
         "reference:named:pi1,pi2,pi3",
     ),
+    "one link of a stopped agent outlasts an outage of the fleet": (
+        784245,
+        "line-down:pi1,pi2:0:10 power-shutdown:pi1:90:90 backup-cut:pi2:94:240 uplink-down:pi2:154:10 "
+        "overlay-cut:pi1,pi2,pi3,pi4,vps:204:240 power-cut:pi1,pi2:207:45 agent-stop:pi3:287:240 "
+        "overlay-pair:pi3,vps:348:150",
+        "two-homes-vps:unnamed:pi1,pi2,pi3",
+    ),
+    "dead links move to an incident that waits for late reports": (
+        784258,
+        "backup-cut:pi2:206:240 overlay-cut:pi1,pi2,pi3,vps:207:150 mqtt-cut:pi2:274:45 power-cut:pi1,pi2,pi3:354:60",
+        "home-vps:named:",
+    ),
 }
 # In these storms, an agent is stopped during other faults. Each has found a false statement.
 REGRESSIONS = (73, 92, 136, 161, 20270114, 910518, 910921, 911319, 911322)
@@ -370,6 +382,13 @@ def test_notifications_are_true_in_random_layouts(seed: int) -> None:
 def test_order_of_verdicts_changes_no_message(seed: int) -> None:
     storm = prepare(seed, "", ANY)
     assert list(map(storm.explain, storm.check(both_orders=True)[1])) == []
+
+
+def test_end_of_a_partition_excepts_a_link_that_is_down_for_another_reason() -> None:
+    faults = "overlay-pair:pi4,vps:202:90 overlay-one-way:pi4,pi3:212:150 power-cut:pi3:275:90"
+    record, _ = prepare(1, faults, "reference:named:pi1,pi3,pi4").check()
+    first_end = next(each for each in record.notifications if each.resolves)
+    assert first_end.title.endswith("has recovered, except for links with another fault")
 
 
 @pytest.mark.parametrize("case", CASES)

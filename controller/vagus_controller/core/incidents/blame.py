@@ -123,7 +123,7 @@ class _Places:
             return None
         own = [each for each in left if self._is_under(each, place)]
         others = [each for each in left if has_failed_now and self._can_join(each, place)]
-        explained = [*own, *others]
+        explained = list(dict.fromkeys((*own, *others)))
         if blame is not None and (own or others) and self._is_sustained(blame, explained):
             is_left_over = not has_failed_now and self._has_stopped_recovering(blame)
             if is_left_over and self._has_ended_for_cluster(blame):

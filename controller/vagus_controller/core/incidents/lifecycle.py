@@ -301,7 +301,8 @@ class Incidents:
         if cause.is_expired_keys:
             return any(each.grade == "down" and parse_link(each.key[1])[1] == cause.path for each in others)
         return any(
-            (each.grade == "down" and cause in each.scopes) or (cause.scope, each.state) == ("fleet", "node down")
+            (each.grade == "down" and (cause in each.scopes or cause.separates(each.key)))
+            or (cause.scope, each.state) == ("fleet", "node down")
             for each in others
         )
 
@@ -538,14 +539,15 @@ class Incidents:
             incident.backdate()
 
     def _may_continue(self, incident: Incident, now: float) -> bool:
-        """Return whether a problem may be back unseen, or continues in an incident that is not announced yet."""
+        """Return whether a problem may be back unseen, or continues in an incident that does not show it yet."""
         if now - max(self._restored_at, self._blind_at) < _RECONNECT_S:
             return True
         is_gone = incident.cause[:2] == ("liveness", "node") and self.cause_of(("liveness", incident.cause.target))
         if is_gone or not self.held_back.isdisjoint(incident.troubles):
             return True
         active = filter(self._correlation.active_trouble, incident.moved_out)
-        return any(other is not None and not other.record.id for other in map(self._correlation.incident_for, active))
+        others = filter(None, map(self._correlation.incident_for, active))
+        return any(not other.record.id or self._is_undecided(other, now) for other in others)
 
     def _should_announce(self, incident: Incident, now: float) -> bool:
         age_s = now - incident.opened
