@@ -432,7 +432,7 @@ class Prober:
             elif step in (WaitStep.OVERDUE, WaitStep.OVERDUE_IF_UNHEARD):
                 if not wait.is_overdue and (step is WaitStep.OVERDUE or now - link.sleep.heard_at > HEARD_S):
                     wait.is_overdue = self.peer_changed = True
-            elif step is WaitStep.TELL_PEER or not wait.offered_on:
+            elif step is WaitStep.NOTIFY_PEER or not wait.offered_on:
                 sends += self._probe_other_paths(link, ANSWERS_WIDE if wait.is_asked else ASKS_FOR_BURST, now)
         if wait.deadline == inf:
             del self._waits[link]

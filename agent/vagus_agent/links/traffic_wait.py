@@ -33,8 +33,8 @@ SEARCH_S, AFTER_SEARCH_S = 0.3, 0.08
 
 class WaitStep(Enum):
     PROBE_WITNESSES = auto()
-    TELL_PEER = auto()
-    TELL_AGAIN = auto()
+    NOTIFY_PEER = auto()
+    NOTIFY_AGAIN = auto()
     SEARCH = auto()
     OVERDUE_IF_UNHEARD = auto()
     OVERDUE = auto()
@@ -62,10 +62,10 @@ class TrafficWait:
         else:
             asks_at = self.since + _ASK_S + 2 * rtt_s
             searches_at, overdue_at = asks_at + rtt_s + _SEARCH_LEAD_S, asks_at + _OVERDUE_S
-        steps = [(asks_at, WaitStep.PROBE_WITNESSES), (asks_at, WaitStep.TELL_PEER)]
+        steps = [(asks_at, WaitStep.PROBE_WITNESSES), (asks_at, WaitStep.NOTIFY_PEER)]
         steps += [(searches_at, WaitStep.SEARCH), (overdue_at, WaitStep.OVERDUE_IF_UNHEARD)]
         steps += [(overdue_at + HEARD_S, WaitStep.OVERDUE)]
-        steps += [(asks_at + delay_s, WaitStep.TELL_AGAIN) for delay_s in _REPEATS_S if self.offers_move]
+        steps += [(asks_at + delay_s, WaitStep.NOTIFY_AGAIN) for delay_s in _REPEATS_S if self.offers_move]
         self._steps = sorted(steps, key=lambda step: step[0])
 
     @property
