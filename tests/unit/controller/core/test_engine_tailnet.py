@@ -227,7 +227,7 @@ def test_hidden_pair_neither_moves_nor_opens_an_incident() -> None:
     assert (fault.kind, fault.severity, summary.state) == ("single-path", Severity.INFO, "unprotected")
     both = [ADDRESSES["a"], ADDRESSES["b"]]
     assert grant_in(fault.advice) == grant_in(summary.advice) == {"src": both, "dst": both, "ip": ["udp:5180"]}
-    assert ("a", "b") not in gather(fleet.engine, fleet.now, "").pairs
+    assert ("a", "b") not in gather(fleet.engine, fleet.now, "", {}).pairs
 
 
 def test_link_that_stays_hidden_at_only_one_end_fails_over() -> None:
