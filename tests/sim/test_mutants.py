@@ -372,7 +372,7 @@ MUTANTS: tuple[tuple[str, Patch, int], ...] = (
     ("notified-once", _forgets_sent_notifications, 9),
     ("last-notification-true", _hides_a_fault_in_an_old_incident, 11),
     ("last-notification-true", _sends_no_update, 40),
-    ("last-notification-true", _keeps_predecessors_alert, 283),
+    ("last-notification-true", _keeps_predecessors_alert, 849),
     ("alarm-with-cause", _blames_the_other_path, 3),
     ("no-exception", _raises_on_duplicate_message, 7),
 )
