@@ -369,7 +369,7 @@ MUTANTS: tuple[tuple[str, Patch, int], ...] = (
     ("clear-leaves-nothing", _clears_only_overrides, 0),
     ("incident-ends", _never_resolves_incidents, 0),
     ("one-incident", _keeps_trouble_in_two_incidents, 0),
-    ("notified-once", _forgets_sent_notifications, 9),
+    ("notified-once", _forgets_sent_notifications, 319),
     ("last-notification-true", _hides_a_fault_in_an_old_incident, 11),
     ("last-notification-true", _sends_no_update, 40),
     ("last-notification-true", _keeps_predecessors_alert, 849),
