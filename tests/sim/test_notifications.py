@@ -10,6 +10,7 @@ from itertools import pairwise
 from typing import Any
 
 import pytest
+import wording
 
 from seed_share import sixth
 from sim import storms
@@ -388,7 +389,7 @@ def test_end_of_a_partition_excepts_a_link_that_is_down_for_another_reason() -> 
     faults = "overlay-pair:pi4,vps:202:90 overlay-one-way:pi4,pi3:212:150 power-cut:pi3:275:90"
     record, _ = prepare(1, faults, "reference:named:pi1,pi3,pi4").check()
     first_end = next(each for each in record.notifications if each.resolves)
-    assert first_end.title.endswith("has recovered, except for links with another fault")
+    assert first_end.title.endswith(f"has {wording.RECOVERED}, except for links with another fault")
 
 
 @pytest.mark.parametrize("case", CASES)
