@@ -10,8 +10,8 @@ from itertools import pairwise
 from typing import Any
 
 import pytest
-import wording
 
+import wording
 from seed_share import sixth
 from sim import storms
 from sim.layouts import ANY, FOUR_NODES
