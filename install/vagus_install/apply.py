@@ -9,8 +9,8 @@ from __future__ import annotations
 import os
 import stat
 import tempfile
-from collections.abc import Callable, Collection
-from contextlib import nullcontext
+from collections.abc import Callable, Collection, Iterator
+from contextlib import contextmanager, nullcontext
 from pathlib import Path
 from typing import Final, Literal, NamedTuple
 
@@ -146,6 +146,18 @@ class InstallRun:
             self.system.call("systemctl", "disable", "--quiet", unit)
         if not self.check:
             self.system.call("systemctl", "reset-failed", unit)
+
+    @contextmanager
+    def stopped(self, unit: str) -> Iterator[None]:
+        """Stop a running unit for the length of a block, and start it again even if the block fails."""
+        pauses = self._unit_state(unit)[0] and not self.check
+        try:
+            if pauses:
+                self.system.run("systemctl", "stop", unit)
+            yield
+        finally:
+            if pauses:
+                self.system.call("systemctl", "start", unit)
 
     def is_enabled(self, unit: str) -> bool:
         return self._unit_state(unit)[1]

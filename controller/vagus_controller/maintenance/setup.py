@@ -69,14 +69,16 @@ def set_up(
         provision(config, settings.parent, brokers, echo if join is None or config.nodes else lambda _: None)
     for note in apparmor.allow_broker(run):
         echo(f"To do: {note}")
-    run.apply(broker, reload=[BROKER])
     for note in _open_firewall(run, config, port, confirm):
         echo(f"To do: {note}")
     plan = plans.controller_plan(
         ControllerSpec("", joins=join is not None), shipped, HostFacts(survey.supports_backoff(system))
     )
     # Always restart the controller, because the running process may still use an older release or older settings.
-    run.apply(plan, restart=[CONTROLLER])
+    # It stops first, or it would report a restart of the broker as a fault.
+    with run.stopped(CONTROLLER):
+        run.apply(broker, reload=[BROKER])
+        run.apply(plan, restart=[CONTROLLER])
     # Flush to disk, so that the copied release survives a power cut.
     os.sync()
     echo("The broker and the controller are running")

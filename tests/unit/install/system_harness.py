@@ -123,6 +123,8 @@ class FakeSystem(LocalSystem):
                 self.enabled |= {unit, file}
                 if "@" in unit:
                     self.put(f"{UNITS}/multi-user.target.wants/{unit}", "")
+            case ["systemctl", "start", _]:
+                self.active |= {unit, f"{unit}.service"}
             case ["systemctl", "stop", _]:
                 self.active -= {unit, f"{unit}.service"}
             case ["systemctl", "disable", "--quiet", _]:

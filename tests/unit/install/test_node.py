@@ -397,6 +397,21 @@ def test_new_fleet_leaves_room_for_podman_even_before_it_is_installed(used, chos
     assert tomllib.loads(text)["join"]["backup_networks"][0] == chosen
 
 
+@pytest.mark.parametrize("was_running", [True, False])
+def test_unit_that_was_stopped_for_a_failing_step_gets_its_state_back(machine, was_running):
+    machine.active |= {"vagus-controller"} if was_running else set()
+    machine.failing_command = "systemctl restart vagus-broker"
+
+    def restart_broker():
+        with InstallRun(machine).stopped("vagus-controller"):
+            assert "vagus-controller" not in machine.active
+            machine.run("systemctl", "restart", "vagus-broker")
+
+    with pytest.raises(InstallError):
+        restart_broker()
+    assert ("vagus-controller" in machine.active) is was_running
+
+
 def test_installer_bundle_needs_only_the_standard_library():
     program = bundle.build_script("playbook", {"name": "Zürich '\"\n"})
     sources = dict(ast.literal_eval(program.partition("\n")[0].removeprefix("SOURCES = ")))
