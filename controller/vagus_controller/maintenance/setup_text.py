@@ -15,8 +15,8 @@ from vagus_protocol.tailscale import needs_tailscale
 
 NODES_FOLLOW: Final = """\
 Failover is on. Each node sets up its backup as soon as it reaches the
-controller; `sudo vagusctl links` shows the result. On a node with ufw or firewalld,
-run `sudo vagus-agent setup` to let the backup through."""
+controller; `sudo vagusctl links` shows the result. On a node with a firewall,
+run `sudo vagus-agent setup`, which says how to let the backup through."""
 
 
 def changes(before: Config | None, after: Config, node: str, stale_node: str, *, has_apparmor: bool = False) -> str:
