@@ -150,13 +150,21 @@ def test_key_rotation_reaches_the_nodes_and_the_standby_controller(admin: Admin)
         return "".join(digests).splitlines()
 
     before = keys()
+    admin.run_on("dallas", "vagus-controller backup old-keys.tar.gz")
     admin.run_on("dallas", "vagus-controller rotate-keys --ssh-user nobody", status=1)
     assert keys() == before
     assert "2/2" in admin.follow("recipes/change-keys.md", "Change keys without Ansible")
     assert not set(keys()) & set(before)
     admin.wait_until_proven("austin--tokyo")
     assert "roster.json: " not in admin.hosts["tokyo"].ssh("journalctl -u vagus-agent").stdout
-    assert "other keys" in admin.run_on("dallas", "vagus-controller restore vagus-backup.tar.gz", status=1)
+
+
+def test_restore_of_an_older_backup_keeps_the_rotated_keys(admin: Admin) -> None:
+    digests = "cd /etc/vagus && sha256sum controller/fleet.key broker/ca.key broker/ca.pem"
+    rotated = admin.run_on("dallas", digests)
+    admin.run_on("dallas", "vagus-controller restore old-keys.tar.gz")
+    assert admin.run_on("dallas", digests) == rotated
+    admin.wait_until_proven("austin--tokyo")
 
 
 def test_key_rotation_resumes_after_it_was_killed(admin: Admin) -> None:
