@@ -103,7 +103,7 @@ def test_the_agent_cannot_read_the_fleet_key(fleet):
 
 
 def test_joining_node_detects_conflicts_with_networks_and_ports_already_in_use(fleet):
-    fleet.run_on("berlin", "ip link add podman0 up type bridge; ip address add 10.88.200.1/16 dev podman0")
+    fleet.run_on("berlin", "ip link add podman0 up type bridge; ip address add 10.87.200.1/16 dev podman0")
     fleet.run_on("berlin", "wireguard-go other >/dev/null 2>&1; wg set other listen-port 51820; ip link set other up")
     line = fleet.run_on("austin", "vagusctl nodes add berlin").strip()
     assert "podman0" in fleet.run_on("berlin", line, fails=True)

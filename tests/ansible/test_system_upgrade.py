@@ -57,9 +57,9 @@ def test_one_command_upgrades_the_controller_host(fleet):
     fleet.run_on("austin", command)
     assert fleet.run_on("austin", "systemctl show -P MainPID vagus-controller").strip() not in (pid.strip(), "0")
     assert fleet.parts("austin") == ["agent", "etcd", "controller"]
-    fleet.run_on(
-        "austin", f"cd {RELEASE_DIR}/systemd; for u in /etc/systemd/system/vagus-*.service; do cmp $u ${{u##*/}}; done"
-    )
+    # The installer generates the unit that saves the broker's messages, so the release has no copy.
+    units = "$(ls /etc/systemd/system/vagus-*.service | grep -v broker-save)"
+    fleet.run_on("austin", f"cd {RELEASE_DIR}/systemd; for u in {units}; do cmp $u ${{u##*/}}; done")
     fleet.run_on(
         "austin", f"diff -r {RELEASE_DIR} /opt/vagus/offered; test ! -e /etc/systemd/system/vagus-upgrade.service"
     )
