@@ -186,8 +186,8 @@ class _FleetCollector(Collector):
                         obstacles.add_metric([*label_values, node, code], 1)
                 link_state.add_metric([*label_values, link.verdict.state], 1)
                 proven.add_metric(label_values, link.proven)
-                if ends and all(end.asleep for end in ends.values()):
-                    age.add_metric(label_values, min(end.proven_s or 0.0 for end in ends.values()))
+                if (age_s := link.check_age_s) is not None:
+                    age.add_metric(label_values, age_s)
                 if link.transport:
                     transport.add_metric([*label_values, link.transport, link.relayed_by], 1)
                 assigned.add_metric(label_values, pair.assigned == link.path)

@@ -86,6 +86,9 @@ def _print_pair(console: Console, pair: PairView, at: float) -> None:
             print_wrapped(console, with_stop(f"The state of {path_name(path.path)} is unknown, because {problem}"))
         elif problem:
             print_wrapped(console, with_stop(f"On {path_name(path.path)}, {problem}"))
+        elif (age_s := path.check_age_s) is not None:
+            checked = f"{path_name(path.path)} was last checked {duration(age_s)} ago"
+            print_wrapped(console, f"Idle pairs are checked rarely, and {checked}.")
     print_copies(console, [pair])
     if pair.drill is None:
         print_wrapped(console, "This pair has not had a drill yet.")

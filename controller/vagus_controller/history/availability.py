@@ -30,6 +30,7 @@ from vagus_controller.history.uptime import DAY_S, Uptime, split
 from vagus_controller.models.views import AvailabilitySlot, AvailabilityView
 from vagus_controller.views.fault_draft import gone_nodes
 from vagus_protocol.json_text import from_json
+from vagus_protocol.messages import LinkState
 
 SLOT_S: Final = 1800
 # For each period that a client can request: the number of intervals in the answer, and the seconds per interval.
@@ -63,6 +64,8 @@ class AvailabilityMeter:
         self._at = -math.inf
         # The times up to which overlay and traffic outages have been counted.
         self._overlay_until = self._traffic_until = 0.0
+        # The end of the last time that was not observed.
+        self._observed_since = 0.0
         # `_down` holds the pairs whose primary path is unusable. `_interrupted` holds the pairs whose traffic is on an
         # unusable path. `_moved` holds the pairs that vagus has moved automatically.
         self._down: set[Pair] = set()
@@ -78,7 +81,7 @@ class AvailabilityMeter:
         moved = {pair for pair, intent in intents.items() if intent.origin in ("auto", "reflex") and not intent.drill}
         newly_moved, self._moved = moved - self._moved, moved
         if now - previous_at > _MAX_TICK_GAP_S or engine.observer.state != "connected" or not engine.fleet.nodes:
-            self._overlay_until = self._traffic_until = now
+            self._overlay_until = self._traffic_until = self._observed_since = now
             return AvailabilitySample()
         troubled = {*engine.links.dead(), *engine.links.hindered()}
         gone = gone_nodes(engine) if troubled else set()
@@ -100,7 +103,9 @@ class AvailabilityMeter:
             self._overlay_until = now
         # Find the pairs whose interruption was ended by an automatic move. Include the pairs that are newly down: a
         # pair that failed and was moved between two measurements never appears in `_interrupted`.
-        restored = (self._interrupted | (down - self._down)) & moved - interrupted
+        # If it failed unobserved, its agents may have moved it long before the controller adopted that move.
+        just_failed = {pair for pair in down - self._down if _down_since(engine, pair, now) > self._observed_since}
+        restored = (self._interrupted | just_failed) & moved - interrupted
         end = (
             now
             if interrupted or self._interrupted - restored
@@ -135,6 +140,13 @@ def _failed_paths(engine: Engine, pair: Pair, *, confirmed: bool) -> set[str]:
 def _last_reply(engine: Engine, pair: Pair, path: str) -> float:
     ends = (engine.fleet.link(node, peer, path) for node, peer in (pair, pair[::-1]))
     return max((end.at - end.link.proven_s for end in ends if end and end.link.proven_s is not None), default=-math.inf)
+
+
+def _down_since(engine: Engine, pair: Pair, now: float) -> float:
+    """Return when the first agent found the pair's primary path down, or `now` if neither reports that."""
+    path = engine.fleet.paths_of(pair)[0]
+    ends = filter(None, (engine.fleet.link(node, peer, path) for node, peer in (pair, pair[::-1])))
+    return min((end.at - end.link.since_s for end in ends if end.link.state is LinkState.DOWN), default=now)
 
 
 def _paths_in_use(engine: Engine, pair: Pair) -> set[str]:

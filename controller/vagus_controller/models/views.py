@@ -262,6 +262,12 @@ class PathView(View, frozen=True, kw_only=True):
     # here, although its `verdict` is critical.
     severity: Severity = Severity.UNKNOWN
 
+    @property
+    def check_age_s(self) -> float | None:
+        """Return the age of the last check, or None unless the link sleeps at every reporting end."""
+        links = [end.link for end in self.ends if end.link is not None]
+        return min(link.proven_s or 0.0 for link in links) if links and all(link.asleep for link in links) else None
+
 
 class MoveWarning(View, frozen=True, kw_only=True):
     """A warning about traffic that would not survive a move. `code` is a stable identifier for scripts."""

@@ -58,7 +58,18 @@ def summarize(engine: Engine, situation: Situation, pair: Pair, paths: Paths, no
         return text.cut_off(current.link, others, _advice(engine.fleet, current.link), held=intent.origin == "operator")
     if intent.path != next(iter(paths)):
         return _off_primary(engine, situation, paths, current, intent, now)
+    if provisional := _provisional_path(engine.fleet, current.link):
+        return text.provisional(current.link, provisional)
     return _on_primary(engine.fleet, current, others)
+
+
+def _provisional_path(fleet: Fleet, primary: LinkStatus) -> str:
+    """Return the path that carries the traffic while the agents wait for a link that has slept, or ""."""
+    for node, peer, end in zip(primary.pair, primary.pair[::-1], primary.ends, strict=True):
+        observed = fleet.nodes[node].observed if end is not None and end.link.asleep else None
+        if observed is not None and (path := observed.paths.get(peer, "")) not in ("", primary.path):
+            return path
+    return ""
 
 
 def _on_primary(fleet: Fleet, current: Candidate, others: list[Candidate]) -> SummaryView:

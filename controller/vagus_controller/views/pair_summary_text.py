@@ -89,6 +89,16 @@ def moving(pair: Pair, intent: Intent) -> SummaryView:
     )
 
 
+def provisional(primary: LinkStatus, path: str) -> SummaryView:
+    name = path_name(primary.path)
+    return SummaryView(
+        state="moving",
+        text=f"Traffic {_between(primary.pair)} is on {path_name(path)} for now, because {name} has not answered yet.",
+        next=f"Traffic returns as soon as {name} answers.",
+        brief=f"waiting for {name}",
+    )
+
+
 def needs_approval(current: LinkStatus, waiting: Decision) -> SummaryView:
     return SummaryView(
         state="approval",
