@@ -1033,6 +1033,7 @@ class Engine:
             quorum_lost_since=quorum.since if quorum.state == "lost" else None,
             members=self.members(),
             paused=lambda node: self.pauses.covering(self.fleet, node),
+            has_pauses=bool(self.pauses.active),
             busy=self.plans.busy(now),
             planned=self.plans.executor.planned,
             heard=self._has_answered,

@@ -84,6 +84,8 @@ class AvailabilityMeter:
             self._overlay_until = self._traffic_until = self._observed_since = now
             return AvailabilitySample()
         troubled = {*engine.links.dead(), *engine.links.hindered()}
+        if not (troubled or self._down or self._interrupted):
+            return AvailabilitySample(now - previous_at, pairs_moved=len(newly_moved))
         gone = gone_nodes(engine) if troubled else set()
         self._gone_at |= dict.fromkeys(gone, now)
         failed = {

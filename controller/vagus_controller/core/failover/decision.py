@@ -145,7 +145,7 @@ class CoolDown(NamedTuple):
 class Situation(Struct, frozen=True, kw_only=True):
     """Everything that the failover policy needs to know, apart from the state of the links.
 
-    - `paused(node)` returns the pause that covers the node, or None.
+    - `paused(node)` returns the pause that covers the node, or None. If `has_pauses` is false, no node has one.
     - `busy` is the running plan (a batch of moves), or the waiting period after a failed plan. Moves that are not
       urgent must wait while `busy` is set.
     - `planned` holds the pairs that will move in a later stage of the running plan.
@@ -160,6 +160,7 @@ class Situation(Struct, frozen=True, kw_only=True):
     quorum_lost_since: float | None
     members: frozenset[str]
     paused: Callable[[str], Pause | None]
+    has_pauses: bool = True
     busy: PlanSummary | CoolDown | None = None
     planned: frozenset[Pair] = frozenset()
     heard: Callable[[str], bool] = lambda _: True

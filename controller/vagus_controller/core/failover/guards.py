@@ -169,6 +169,12 @@ def is_held(context: GuardContext, node: str) -> bool:
     return bool(_has_opted_out(context, node) or context.situation.paused(node) or _covering_window(context, node))
 
 
+def held_nodes(context: GuardContext) -> frozenset[str]:
+    """Return the nodes for which `is_held` is true."""
+    holds = is_held if context.situation.has_pauses or context.windows else _has_opted_out
+    return frozenset(node for node in context.fleet.nodes if holds(context, node))
+
+
 def _has_opted_out(context: GuardContext, node: str) -> bool:
     state = context.fleet.nodes.get(node)
     return state is not None and state.presence is not None and not state.presence.automatic

@@ -13,7 +13,7 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
-from vagus_controller.core.failover.guards import GuardContext, is_held, move_limit
+from vagus_controller.core.failover.guards import GuardContext, held_nodes, move_limit
 from vagus_controller.core.fleet.fleet import Pair
 
 
@@ -53,5 +53,4 @@ def grant(context: GuardContext, backing_off: frozenset[Pair]) -> Permits:
     # All pairs may fail over at the same moment. The limit on automatic moves must therefore allow one more move for
     # every pair.
     granted = context.moves + context.fleet.count_movable_pairs() <= move_limit(context)
-    held = frozenset(node for node in context.fleet.nodes if is_held(context, node))
-    return Permits(granted, held, backing_off, automatic=True)
+    return Permits(granted, held_nodes(context), backing_off, automatic=True)

@@ -55,6 +55,7 @@ _IN_CONTACT: Final = {
     Contact.SETTLING: ("settling", Severity.INFO),
     Contact.RECONNECTING: ("settling", Severity.INFO),
 }
+_CONNECTED: Final = ControllerContact(Contact.CONNECTED)
 
 
 class ContactDetector:
@@ -73,6 +74,7 @@ class ContactDetector:
         self._switched_off: dict[str, float] = {}
         self._verdict: Verdict | None = None
         self._verdict_at: float | None = None
+        self._is_connected = False
         # The time of the last message and the name of the silent nodes whose silence is known to be their own.
         self._failed_together: list[tuple[float, str]] = []
 
@@ -86,6 +88,10 @@ class ContactDetector:
             contact = _follow_loss(fleet, self._check_contact(fleet, now), now)
             if contact.contact is Contact.CONNECTED and fleet.line.is_down:
                 contact = _without_line(fleet, now)
+            was_connected, self._is_connected = self._is_connected, contact == _CONNECTED
+            self._verdict_at = now
+            if self._verdict is not None and was_connected and self._is_connected:
+                return self._verdict
             state, severity = _IN_CONTACT.get(contact.contact, ("blind", Severity.CRITICAL))
             reason, evidence = text.describe_observer(contact)
             facts = ControllerFacts(
@@ -97,7 +103,6 @@ class ContactDetector:
             self._verdict = next_verdict(
                 previous, "controller", self._name, state, severity, reason, evidence, since, facts
             )
-            self._verdict_at = now
         return self._verdict
 
     def _check_contact(self, fleet: Fleet, now: float) -> ControllerContact:
@@ -120,7 +125,7 @@ class ContactDetector:
             and not state.stopped_cleanly
             and (now - waited_since(fleet, state) > fleet.late_after(state) or unanswered_s(fleet, state, now) > 0)
         ]
-        return self._explain_silence(fleet, late, now) if late else ControllerContact(Contact.CONNECTED)
+        return self._explain_silence(fleet, late, now) if late else _CONNECTED
 
     def _explain_silence(self, fleet: Fleet, late: list[NodeState], now: float) -> ControllerContact:
         names, total = self._find_mass_silence(fleet, list(filter(_is_online, late)), now) or ([], 0)
