@@ -19,7 +19,7 @@ from vagus_protocol.codec import MAX_LINKS
 # The used shares of a limit from which the page mentions it, and from which it warns.
 _NOTICE_SHARE, _WARNING_SHARE = 0.8, 0.9
 # Megabytes of chart data for a node, and for each of its links, once the default retention times are full.
-_NODE_MB, _LINK_MB = 2.2, 0.26
+_NODE_MB, _LINK_MB = 2.1, 0.32
 _DEFAULT_HISTORY: Final = HistoryConfig()
 _FEW_PEERS: Final = "Run `sudo vagusctl nodes peers few`, so that each monitored node probes only a few peers."
 
