@@ -88,6 +88,11 @@ CASES: dict[str, tuple[int, str] | tuple[int, str, str]] = {
 HOME = "pi1,pi2,pi3"
 # Each of these cases also has its layout.
 CASES |= {
+    "Tailscale fails on a node while its peer is unreachable": (
+        784261,
+        "uplink-down:pi3:90:150 overlay-cut:pi1:224:240 power-cut:pi3:272:10",
+        "home:unnamed:",
+    ),
     "node shuts down while its neighbour's agent restarts": (
         31267,
         "agent-stop:pi4:90:90 power-shutdown:pi3:91:240",

@@ -297,6 +297,8 @@ class Incident:
 
     def backdate(self) -> None:
         """Move the start of an announced incident to when its cause began, which is before vagus noticed it."""
+        for trouble in self.troubles.values() if self.cause.kind == "liveness" else ():
+            trouble.followed_node |= trouble.key[0] == "link"
         if causes := list(filter(self.is_cause, self.troubles.values())):
             self.since = min(self.since, text.cause_start(self.cause, causes))
         start = min(

@@ -509,7 +509,7 @@ def cause_start(cause: IncidentCause, roots: list[Trouble]) -> float:
     which the last path failed.
     """
     first: dict[str, float] = {}
-    for trouble in roots:
+    for trouble in [each for each in roots if not each.followed_node] or roots:
         path = parse_link(trouble.key[1])[1] if (cause.kind, cause.path) == ("link", "") else ""
         first[path] = min(first.get(path, trouble.started_at), trouble.started_at)
     return max(first.values())

@@ -159,6 +159,8 @@ class Trouble:
         self.readmitted_at = -math.inf
         # Whether a clean reboot explains the problem from its beginning.
         self.is_due_to_reboot = False
+        # Whether this link was down because a node was. Its start then says nothing about a later cause.
+        self.followed_node = False
         self.because: Because = ""
         self.scopes: tuple[IncidentCause, ...] = ()
         self.counted: tuple[IncidentCause, ...] = ()
