@@ -165,7 +165,7 @@ class HistoryConfig(Section, frozen=True, kw_only=True):
     hour_days: float = 400.0
     # Size limit for all chart data in MB; above it, the oldest data is deleted early. A node with eight links needs 2
     # to 4 MB, and the largest supported fleet about 5,700 MB.
-    max_mb: float = 8000.0
+    max_mb: float = 9000.0
 
 
 class LivenessConfig(Section, frozen=True, kw_only=True):

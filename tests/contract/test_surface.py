@@ -28,7 +28,7 @@ ACCEPTED_CHANGES: dict[str, str] = {
     "setting failover.quality.heavy_loss of the controller was 0.0 by default, not 0.1": (
         "A pair stayed on a path that lost a tenth of its packets, unless setup had written the fleet's settings"
     ),
-    "setting history.max_mb of the controller was 1000.0 by default, not 8000.0": (
+    "setting history.max_mb of the controller was 1000.0 by default, not 9000.0": (
         "A fleet of the supported size lost its oldest charts early"
     ),
     "variable vagus_discover was False by default, not None": (
