@@ -119,7 +119,7 @@ def test_other_faults_of_these_nodes_get_their_own_notification(tmp_path: Path) 
 def test_mutes_filters_and_acknowledgements_apply_to_each_node(tmp_path: Path) -> None:
     fleet = settled(tmp_path, sites=("site-01", "site-02", "site-03"), repeat_s=100.0)
     mute = Mute(scope="node", target=NODES[0], since=fleet.wall, until=fleet.wall + 3600, who="owner")
-    fleet.engine.incidents.policy.mutes = (mute,)
+    fleet.engine.incidents.policy.silences.mutes = (mute,)
     [alert] = apply(fleet, FAIL, NODES, 180)
     assert nodes_in(alert.faults) == NODES[1:6]
 

@@ -92,8 +92,8 @@ from vagus_controller.core.moves.plans import PlanRecord, Plans
 from vagus_controller.core.moves.transaction import MovePlan
 from vagus_controller.core.moves.unfinished import open_trials
 from vagus_controller.core.notifications.manager import IncidentManager, IncidentOutbox
-from vagus_controller.core.notifications.mutes import active_mutes, is_muted
 from vagus_controller.core.notifications.policy import NotificationPolicy
+from vagus_controller.core.notifications.silences import active_mutes, is_muted
 from vagus_controller.core.outbox import Outbox
 from vagus_controller.core.repair.restarts import Restarts
 from vagus_controller.core.skipping import Results
@@ -349,10 +349,10 @@ class Engine:
 
     def _on_checks_set(self) -> None:
         self.machines.reword()
-        self.incidents.policy.mute_checks(self.checks.muted_until)
+        self.incidents.policy.silences.muted_checks = self.checks.muted_until
 
     def set_mutes(self, mutes: tuple[Mute, ...]) -> None:
-        self.incidents.policy.mutes = self.handover.mutes = mutes
+        self.incidents.policy.silences.mutes = self.handover.mutes = mutes
 
     # --- Saving and restoring state ----------------------------------------------------------------------------------
 
@@ -401,7 +401,7 @@ class Engine:
         """Give the nodes time to reconnect, and notify nobody of the restore unless a problem remains."""
         self._grace.restored = True
         self._absence.on_restored_from_backup()
-        self.incidents.policy.skip_empty_summary()
+        self.incidents.policy.summaries.skip_empty = True
 
     def dump_state(self, now: float) -> bytes:
         saved = _EngineState(
@@ -961,7 +961,7 @@ class Engine:
     def _explain_absence(self, now: float, wall: float) -> None:
         if self._absence.run.gap is not None:
             # The notification about the gap lists the open incidents.
-            self.incidents.policy.cancel_summaries()
+            self.incidents.policy.summaries.due_at.clear()
         absence = self._absence.tick(now, wall, is_holding=bool(self._grace.held))
         # A standby stays silent, because the leader reports its machine like any other.
         if absence is not None and self.leadership.leads:

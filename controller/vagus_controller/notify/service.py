@@ -50,7 +50,7 @@ class NotificationService:
 
     def channels(self) -> tuple[ChannelView, ...]:
         wall = self._clock()
-        views = self.dispatcher.views(lambda name: self._incidents.policy.active_quiet_hours(name, wall))
+        views = self.dispatcher.views(lambda name: self._incidents.policy.holds.active_quiet_hours(name, wall))
         return tuple(
             replace(view, undelivered=self._undelivered(view.name)) if view.failure else view for view in views
         )

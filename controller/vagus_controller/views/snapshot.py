@@ -21,7 +21,7 @@ from vagus_controller.core.failover.policy_text import unproven
 from vagus_controller.core.fleet import monitoring, unprotected
 from vagus_controller.core.fleet.fleet import Fleet
 from vagus_controller.core.fleet.unprotected_text import describe
-from vagus_controller.core.notifications.mutes import active_mutes
+from vagus_controller.core.notifications.silences import active_mutes
 from vagus_controller.models.phrases import limit_lines
 from vagus_controller.models.records import IncidentBrief, Severity
 from vagus_controller.models.views import (
@@ -126,7 +126,7 @@ class EngineSnapshot:
             faults=faults,
             leads=engine.leadership.leads,
             standing=engine.leadership.reason,
-            mutes=active_mutes(engine.incidents.policy.mutes, self._at),
+            mutes=active_mutes(engine.incidents.policy.silences.mutes, self._at),
             windows=tuple(
                 WindowView(scope=window.scope, target=window.target, at=window.at, reason=window.reason)
                 for window in engine.failover.windows.open(self._at)

@@ -135,6 +135,11 @@ class IncidentReport(IncidentView, frozen=True, kw_only=True):
         return self.cause, self.cause_id
 
     @property
+    def has_cause(self) -> bool:
+        """Whether a problem of the cause itself continues, and not only its consequences."""
+        return any(fault.is_cause for fault in self.faults.values())
+
+    @property
     def is_about_machine(self) -> bool:
         """Whether the cause is a fault of one machine, and affects nothing beyond that node."""
         first = self.troubles[0].kind if self.troubles else ""

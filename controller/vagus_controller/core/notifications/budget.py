@@ -11,11 +11,11 @@ slowed down by its recoveries, and the owner never believes that a present fault
 from __future__ import annotations
 
 import math
-from collections.abc import Container
 from typing import Final, NamedTuple
 
 from vagus_controller.core.incidents.report import IncidentReport, NotificationKind
 from vagus_controller.core.notifications import repeats
+from vagus_controller.core.notifications.current import CurrentIncidents
 from vagus_controller.core.notifications.losses import losses_of
 from vagus_controller.core.notifications.sent import advice_keys, reported_faults
 from vagus_controller.models.records import CauseView, rank
@@ -36,15 +36,15 @@ class _Spending(NamedTuple):
 
 
 class Budget:
-    def __init__(self) -> None:
+    def __init__(self, incidents: CurrentIncidents) -> None:
+        self._incidents = incidents
         # The last day's messages, by channel and cause. The entry that was added to longest ago comes first.
         self._messages: dict[tuple[str, tuple[CauseView, str]], list[_Spending]] = {}
-        # For each (channel, incident ID) whose change is held back: the state that it would report, and since when.
-        self._held: dict[tuple[str, int], tuple[frozenset[str], float]] = {}
 
     def holds(self, channel: str, view: IncidentReport, kind: NotificationKind | None, now: float) -> bool:
         """Return whether the notification must wait. Call this in every tick, also if no `kind` is due."""
-        held = self._held.pop((channel, view.id), None)
+        pending = self._incidents.pending[view.id][channel]
+        held, pending.over_budget = pending.over_budget, None
         if kind is None or view.state == "resolved":
             return False
         earlier = self._earlier(channel, view, now)
@@ -55,7 +55,7 @@ class Budget:
         if not message.is_repetition or not message.state <= earlier[-1].state:
             return False
         since = held[1] if held is not None and held[0] == message.state else now
-        self._held[channel, view.id] = message.state, since
+        pending.over_budget = message.state, since
         return now - since < _FIRST_PAUSE_S * math.pow(_PAUSE_GROWTH, min(excess // 2, _FREE))
 
     def spend(self, channel: str, view: IncidentReport, kind: NotificationKind, now: float) -> bool:
@@ -65,13 +65,11 @@ class Budget:
         messages = [*earlier, message._replace(is_repetition=False) if kind == "lasts" else message]
         self._messages.pop((channel, view.exact_cause), None)
         self._messages[channel, view.exact_cause] = messages
-        self._held.pop((channel, view.id), None)
         return bool(message.state) and sum(each.is_repetition for each in messages) >= _FREE
 
-    def prune(self, incidents: Container[int], now: float) -> None:
+    def prune(self, now: float) -> None:
         while (key := next(iter(self._messages), None)) and now - self._messages[key][-1].at >= _DAY_S:
             del self._messages[key]
-        self._held = {key: each for key, each in self._held.items() if key[1] in incidents}
 
     def _earlier(self, channel: str, view: IncidentReport, now: float) -> list[_Spending]:
         return [each for each in self._messages.get((channel, view.exact_cause), ()) if now - each.at < _DAY_S]

@@ -8,34 +8,20 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping
-from typing import Final, Protocol, TypeVar
+from typing import Final
 
 from vagus_controller.core.incidents.report import IncidentReport
-from vagus_controller.models.records import Severity
+from vagus_controller.core.notifications.notification import Notification
 from vagus_protocol.machine.specs import GROUPED_CODES
 
 _MANY: Final = 4
 
 
-class _Due(Protocol):
-    @property
-    def channel(self) -> str: ...
-    @property
-    def incident(self) -> int: ...
-    @property
-    def what(self) -> str: ...
-    @property
-    def severity(self) -> Severity: ...
-    @property
-    def nodes(self) -> tuple[str, ...]: ...
-
-
-N = TypeVar("N", bound=_Due)
-
-
-def group(notifications: Iterable[N], incidents: Mapping[int, IncidentReport]) -> Iterator[list[N]]:
+def group(
+    notifications: Iterable[Notification], incidents: Mapping[int, IncidentReport]
+) -> Iterator[list[Notification]]:
     """Yield the notifications in groups that share a message. Most groups have only one."""
-    similar: defaultdict[tuple[object, ...], list[N]] = defaultdict(list)
+    similar: defaultdict[tuple[object, ...], list[Notification]] = defaultdict(list)
     for each in notifications:
         view = incidents.get(each.incident)
         is_update = each.what == "update" and not (view and view.is_between_occurrences)

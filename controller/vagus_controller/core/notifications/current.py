@@ -1,13 +1,32 @@
-"""The incidents that the stages work on."""
+"""The incidents that the stages work on, and what the stages have noted about them for each channel."""
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Callable, Sequence
+from dataclasses import dataclass, field
 
 from msgspec.structs import replace
 
 from vagus_controller.core.assessment.problem import Assessment
 from vagus_controller.core.incidents.report import IncidentReport
+
+
+@dataclass
+class PendingNews:
+    """What one channel has not been sent about one incident. It is not saved, and ends with the incident."""
+
+    # When the incident became worse than in its last notification, and when each fault changed.
+    worse_since: float | None = None
+    differs_since: dict[str, float] = field(default_factory=dict)
+    # The state that the daily bound holds back, and since when.
+    over_budget: tuple[frozenset[str], float] | None = None
+    # Whether a notification has been due, and waits for a shared message.
+    awaits_wave: bool = False
+    # Whether the incident is ending, and another one has taken over its notifications.
+    is_handed_over: bool = False
+    # Why the channel was not notified, or "" if nothing held it back.
+    explanation: str | None = None
 
 
 class CurrentIncidents:
@@ -17,6 +36,8 @@ class CurrentIncidents:
         # Maps each ongoing fault to the ID of the open incident that contains the fault.
         self.active_faults: dict[str, int] = {}
         self.assessment = Assessment()
+        # By incident ID and channel.
+        self.pending: dict[int, dict[str, PendingNews]] = defaultdict(lambda: defaultdict(PendingNews))
 
     def is_in_doubt(self, fault: str) -> bool:
         """Return whether a fault that has ended may be back, so that its recovery must not be reported now."""
@@ -47,6 +68,8 @@ class CurrentIncidents:
         for view in self.ended():
             if not awaits_end(view.id):
                 del self.by_id[view.id]
+        for incident in self.pending.keys() - self.by_id.keys():
+            del self.pending[incident]
 
     def snapshot(self) -> list[IncidentReport]:
         # Drop `as_of`, because a monotonic time means nothing after a reboot.

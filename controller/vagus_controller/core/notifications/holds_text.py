@@ -1,41 +1,29 @@
-"""Text that says why a channel was not notified of an incident."""
+"""The reasons why a channel was not notified of an incident, in the words of the incident's page."""
 
 from __future__ import annotations
 
+from enum import Enum
 from typing import Final
 
-from vagus_controller.core.notifications.suppression import Suppression
 from vagus_protocol.durations import seconds
 
 QUIET_HOURS: Final = "quiet hours"
 NO_CHANNEL: Final = "No notification was sent, because there is no channel. Add one under Settings."
-_SUPPRESSED: Final = {
-    Suppression.QUIET_HOURS: "of its quiet hours",
-    Suppression.MAINTENANCE: "of a maintenance window",
-    Suppression.MUTE: "of a mute",
-}
 
 
-def filtered(channel: str) -> str:
-    return f'The channel "{channel}" was not notified, because it takes other severities, kinds or sites.'
+class HoldReason(Enum):
+    FILTERED = "it takes other severities, kinds or sites"
+    KNOWN_REPEAT = "its last notification still describes this fault"
+    STOLEN_CPU = "brief CPU steal explains it"
+    ROUTINE_SPIKE = "it was notified of a spike with the same cause before"
+    QUIET_HOURS = "of its quiet hours"
+    MAINTENANCE = "of a maintenance window"
+    MUTE = "of a mute"
+    CLEAN_REBOOT = "a clean reboot explains this"
+    BLIP = "this did not outlast its wait of {wait}"
 
 
-def known_repeat(channel: str) -> str:
-    return f'The channel "{channel}" was not notified, because its last notification still describes this fault.'
-
-
-def clean_reboot(channel: str) -> str:
-    return f'The channel "{channel}" was not notified, because a clean reboot explains this.'
-
-
-def routine_spike(channel: str, *, is_stolen: bool) -> str:
-    because = "brief CPU steal explains it" if is_stolen else "it was notified of a spike with the same cause before"
-    return f'The channel "{channel}" was not notified, because {because}.'
-
-
-def suppressed(channel: str, reason: Suppression, wait_s: float, *, ongoing: bool) -> str:
-    """Say why a channel has had no notification of an incident."""
-    if reason is Suppression.BLIP and ongoing:
+def not_notified(channel: str, reason: HoldReason, wait_s: float, *, ongoing: bool) -> str:
+    if reason is HoldReason.BLIP and ongoing:
         return f'The channel "{channel}" will be notified if this outlasts its wait of {seconds(wait_s)}.'
-    because = _SUPPRESSED.get(reason, f"this did not outlast its wait of {seconds(wait_s)}")
-    return f'The channel "{channel}" was not notified, because {because}.'
+    return f'The channel "{channel}" was not notified, because {reason.value.format(wait=seconds(wait_s))}.'

@@ -111,9 +111,10 @@ class IncidentManager:
             self.policy.on_queued(notifications, self._outbox.unsent(), now)
         for dropped in self._outbox.notify(notifications):
             self.policy.on_dropped(dropped, now)
-        for incident_id, reasons in self.policy.pop_explanations().items():
+        for incident_id, reasons in self.policy.holds.explanations.items():
             self.tracker.set_not_notified(incident_id, reasons)
-        before, self._pending = self._pending, (self.policy.epoch, self.tracker.unannounced(), self.uncounted)
+        self.policy.holds.explanations.clear()
+        before, self._pending = self._pending, (self.policy.standby.epoch, self.tracker.unannounced(), self.uncounted)
         is_significant = notifications or any(
             _significant_fields(incident) != self._published.get(incident.id) for incident in self._changed.values()
         )

@@ -33,15 +33,8 @@ from vagus_controller.core.incidents.report import IncidentChanges, IncidentFaul
 from vagus_controller.core.notifications import repeats, wait
 from vagus_controller.core.notifications.current import CurrentIncidents
 from vagus_controller.core.notifications.losses import QUORUM, losses_of
-from vagus_controller.core.notifications.sent import (
-    UNSTABLE,
-    SentLog,
-    SentRecord,
-    advice_keys,
-    is_more_severe,
-    reported_faults,
-)
-from vagus_controller.models.records import SEVERITY_ORDER, Severity
+from vagus_controller.core.notifications.sent import UNSTABLE, SentLog, SentRecord, advice_keys, reported_faults
+from vagus_controller.models.records import Severity, rank
 from vagus_protocol.machine.check_names import CHECK_PREFIX
 
 # Seconds to delay a "worse" notification, so that pairs that fail one after another are reported together.
@@ -57,7 +50,7 @@ _RECOVERY_DELAY_S: Final = 120.0
 _MAX_RELAPSE_DELAY_S: Final = 4 * 3600.0
 _HARMLESS_DELAY_S: Final = 900.0
 _CONFIRM_S: Final = 300.0
-# `_differs_since` records when each fault changed. This extra key records when the incident as a whole became less
+# `differs_since` records when each fault changed. This extra key records when the incident as a whole became less
 # severe than in its last notification.
 _MILDER: Final = ""
 
@@ -66,11 +59,6 @@ class ChannelNews:
     def __init__(self, incidents: CurrentIncidents, sent: SentLog) -> None:
         self._incidents = incidents
         self._sent = sent
-        # Maps (channel, incident ID) to the time at which the incident became worse than in its last notification.
-        self._worse_since: dict[tuple[str, int], float] = {}
-        # Maps (channel, incident ID) to the faults that have changed since the last notification, with the time of each
-        # change.
-        self._differs_since: dict[tuple[str, int], dict[str, float]] = {}
         # When each piece of advice first and last appeared. Advice can disappear, return or move to another incident.
         self._advice_seen: dict[str, tuple[float, float]] = {}
 
@@ -82,10 +70,10 @@ class ChannelNews:
 
     def due_kind(self, channel: Channel, view: IncidentReport, now: float, *, wanted: bool) -> NotificationKind | None:
         """Return the kind of notification that is due, or None if the channel is up to date."""
-        sent = self._sent.get(channel.name, view.id)
+        sent, pending = self._sent.get(channel.name, view.id), self._incidents.pending[view.id][channel.name]
         if view.state != "open":
             return "over" if sent is not None and sent.awaits_end else None
-        if self._sent.was_handed_over(channel.name, view.id):
+        if pending.is_handed_over and sent is None:
             # The channel was already notified of this incident, so do not announce it as new.
             return "update" if wanted else None
         if sent is None or (sent.missed and not sent.title):
@@ -94,21 +82,18 @@ class ChannelNews:
             return "back" if wanted else None
         if not view.faults:
             # Unless the incident is recurring, it is about to close, and "over" will report the recovery.
-            self._differs_since.pop((channel.name, view.id), None)
+            pending.differs_since = {}
             return repeats.kind_between(view, sent, wanted)
         if view.recurring and sent.expects_repeats:
             return repeats.kind_during(view, sent, wait.wait_s(channel, view), now) if wanted else None
         if wanted and (worse := self._escalation_kind(channel, view, sent, now)):
             return worse
-        if wanted and self.is_worsening(channel.name, view.id):
+        if wanted and pending.worse_since is not None:
             # A "worse" notification is due in a few seconds and will include these changes.
             return None
         if wanted and self.has_overdue_approval(view, sent.advice, _NEW_FAULT_DELAY_S, now):
             return "update"
         return "update" if self._is_outdated(channel, view, sent, now, wanted=wanted) else None
-
-    def is_worsening(self, channel: str, incident: int) -> bool:
-        return (channel, incident) in self._worse_since
 
     def has_overdue_approval(self, view: IncidentReport, known: set[str], wait_s: float, now: float) -> bool:
         approvals = {f"approve:{pair}" for pair in view.awaiting if view.state == "open"} - known
@@ -130,7 +115,7 @@ class ChannelNews:
             recovered=recovered,
             recovered_earlier=tuple(key for key in recovered if key in inherited),
             advice=frozenset(advice_keys(view) - sent.advice),
-            more_severe=is_more_severe(view, sent),
+            more_severe=rank(view.severity) > rank(sent.severity),
             quorum_lost=view.quorum_lost and not self._sent.knows_loss(channel, QUORUM),
             is_longer=repeats.lasts_longer(view, wait.wait_s(settings, view), now),
             is_more_frequent=repeats.is_more_frequent(view, sent),
@@ -140,16 +125,6 @@ class ChannelNews:
             restarts=tuple(each for each in view.restarts if each.key not in sent.advice),
         )
 
-    def reset(self, channel: str, incident: int) -> None:
-        """Forget the changes that a notification has just reported."""
-        self._worse_since.pop((channel, incident), None)
-        self._differs_since.pop((channel, incident), None)
-
-    def prune(self) -> None:
-        for channel, incident in (*self._worse_since, *self._differs_since):
-            if incident not in self._incidents.by_id:
-                self.reset(channel, incident)
-
     def _is_outdated(
         self, channel: Channel, view: IncidentReport, sent: SentRecord, now: float, *, wanted: bool
     ) -> bool:
@@ -157,9 +132,10 @@ class ChannelNews:
 
         An update is due if the incident has changed since its last notification, and the change has lasted long enough.
         """
-        previous = self._differs_since.pop((channel.name, view.id), {})
+        pending = self._incidents.pending[view.id][channel.name]
+        previous, pending.differs_since = pending.differs_since, {}
         reported = sent.faults or {}
-        if not any(fault.is_cause for fault in view.faults.values()):
+        if not view.has_cause:
             # Send no update: the root cause has ended, so the incident is about to close. Any faults that continue will
             # get incidents of their own.
             return False
@@ -168,7 +144,7 @@ class ChannelNews:
         }
         ended = filterfalse(self._incidents.is_in_doubt, reported.keys() - self._incidents.active_faults.keys())
         waits = {key: relapsing.get(key, _RECOVERY_DELAY_S) for key in ended}
-        if SEVERITY_ORDER.index(view.severity) < SEVERITY_ORDER.index(sent.severity):
+        if rank(view.severity) < rank(sent.severity):
             waits[_MILDER] = max(relapsing.values(), default=_RECOVERY_DELAY_S)
         if view.is_about_machine and any(key.startswith("quorum:") for key in waits):
             # The repair that has brought etcd back has probably ended its cause too, which takes minutes to confirm.
@@ -192,7 +168,7 @@ class ChannelNews:
             waits.pop(UNSTABLE, None)
         if not waits:
             return False
-        since = self._differs_since[channel.name, view.id] = {key: previous.get(key, now) for key in waits}
+        since = pending.differs_since = {key: previous.get(key, now) for key in waits}
         # Wait longer if the incident is a load spike that affects neither etcd nor a link. Such load often starts and
         # ends on one node after another, and each of these changes would cause an update.
         due = min(since[key] + (_HARMLESS_DELAY_S if view.harmless else delay) for key, delay in waits.items())
@@ -202,12 +178,11 @@ class ChannelNews:
     def _escalation_kind(
         self, settings: Channel, view: IncidentReport, sent: SentRecord, now: float
     ) -> NotificationKind | None:
-        channel = settings.name
-        has_cause = any(fault.is_cause for fault in view.faults.values())
+        channel, pending = settings.name, self._incidents.pending[view.id][settings.name]
 
         def counts(fault: IncidentFault) -> bool:
             # If the cause has ended, a dead link is about to get an explanation or an incident of its own.
-            is_placed = has_cause or fault.traffic is None
+            is_placed = view.has_cause or fault.traffic is None
             return is_placed and not fault.is_obvious and wait.has_lasted(fault, wait.wait_s(settings, view), now)
 
         lasting = losses_of(view, counts)
@@ -215,12 +190,12 @@ class ChannelNews:
         critical = {fault.kind for fault in view.faults.values() if fault.severity is Severity.CRITICAL}
         # The two dead paths of a pair can be in two incidents. Only one of them reports that the pair is cut off.
         is_known = bool(lasting) and not lost and critical <= {"link", "stuck"}
-        more_severe = is_more_severe(view, sent) and not is_known
+        more_severe = rank(view.severity) > rank(sent.severity) and not is_known
         if not (lost or more_severe):
-            self._worse_since.pop((channel, view.id), None)
+            pending.worse_since = None
             return None
-        since = self._worse_since.setdefault((channel, view.id), now)
-        is_spreading = now - since < _WORSE_DELAY_S
+        pending.worse_since = now if pending.worse_since is None else pending.worse_since
+        is_spreading = now - pending.worse_since < _WORSE_DELAY_S
         if QUORUM not in lost and (is_spreading or (not more_severe and now - sent.at < _COLLECT_S)):
             return None
         again = (

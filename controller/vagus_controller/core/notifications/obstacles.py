@@ -15,8 +15,8 @@ from vagus_controller.core.incidents.report import IncidentFault, IncidentReport
 class KnownObstacles:
     """`remedies` maps the key of a link's fault to the last diagnosis of that link, which includes the fix."""
 
-    def __init__(self, remedies: Mapping[str, str] = {}) -> None:
-        self.remedies = dict(remedies)
+    def __init__(self) -> None:
+        self.remedies: dict[str, str] = {}
 
     def update(self, changed: Iterable[IncidentReport], active: Mapping[str, int]) -> None:
         """Learn from the `changed` incidents, and forget the faults whose keys are not `active`."""

@@ -3,14 +3,14 @@
 In each tick, every incident passes these stages for every channel (see `_run_stages`):
 
 1. What is new to this channel? `news.py` and `repeats.py`, or else `reminders.py`.
-2. What holds it back? The daily bound in `budget.py`, and `holds.py` with the rules in `suppression.py` and `wait.py`.
+2. What holds it back? The daily bound in `budget.py`, then `spikes.py`, `holds.py` and `wait.py`.
 3. What shares a message? `waves.py` collects the nodes that have the same fault.
 4. What is the text? `compose.py`.
 5. Which controller sends it? `standby.py`.
 
 At the end of the tick, `bundles.py` joins the messages about one machine, and `summaries.py` makes up for lost ones.
 
-Each stage changes only its own state and the log of what was sent (`sent.py`). All read the incidents (`current.py`).
+The stages share the incidents with their pending news (`current.py`), and the log of what was sent (`sent.py`).
 A notification enters that log after stage 3, so one that stops earlier is due again in the next tick.
 """
 
@@ -28,25 +28,23 @@ from vagus_controller.core.incidents.lifecycle import HOLD_S
 from vagus_controller.core.incidents.occurrences import Occurrences
 from vagus_controller.core.incidents.report import IncidentReport, NotificationKind
 from vagus_controller.core.incidents.scopes import Trouble
-from vagus_controller.core.notifications import bundles, repeats, repeats_text, wait
+from vagus_controller.core.notifications import bundles, reminders, repeats, repeats_text, routing, wait
 from vagus_controller.core.notifications.budget import Budget
 from vagus_controller.core.notifications.compose import Composer
 from vagus_controller.core.notifications.current import CurrentIncidents
 from vagus_controller.core.notifications.holds import Holds
+from vagus_controller.core.notifications.holds_text import NO_CHANNEL, HoldReason
 from vagus_controller.core.notifications.news import ChannelNews
 from vagus_controller.core.notifications.notification import Notification
 from vagus_controller.core.notifications.obstacles import KnownObstacles
-from vagus_controller.core.notifications.reminders import Reminders
-from vagus_controller.core.notifications.routing import ChannelFilter
 from vagus_controller.core.notifications.saved import NotificationState
 from vagus_controller.core.notifications.sent import SentLog, SentRecord, advice_keys
+from vagus_controller.core.notifications.silences import Silences
 from vagus_controller.core.notifications.spikes import Spikes
 from vagus_controller.core.notifications.standby import CONFIRM_S, StandbyGate
 from vagus_controller.core.notifications.summaries import Summaries
-from vagus_controller.core.notifications.suppression import Suppression
 from vagus_controller.core.notifications.waves import SharedMessage, WaveMember, Waves
-from vagus_controller.models.records import SEVERITY_ORDER, Severity
-from vagus_protocol.messages import Mute
+from vagus_controller.models.records import Severity, rank
 
 
 def _is_receding(view: IncidentReport, now: float) -> bool:
@@ -74,15 +72,16 @@ class NotificationPolicy:
         self.shares_messages = False
         self._incidents = CurrentIncidents()
         self._sent = SentLog(self._incidents)
-        self._filter = ChannelFilter(site_of)
+        self._site_of = site_of
         self._news = ChannelNews(self._incidents, self._sent)
-        self._budget = Budget()
-        self._holds = Holds(windows, site_of, self._sent)
-        self._waves = Waves()
-        self._composer = Composer(self._incidents, self._filter, self._holds, site_of, fleet, url, tunnel)
-        self._standby = StandbyGate(self._sent)
-        self._reminders = Reminders(self._sent, self._waves, self._standby)
-        self._summaries = Summaries(self._incidents, self._holds)
+        self._budget = Budget(self._incidents)
+        self.silences = Silences(windows, site_of)
+        self.holds = Holds(self.silences, self._incidents, self._sent)
+        self._waves = Waves(self._incidents)
+        self._obstacles = KnownObstacles()
+        self._composer = Composer(self._incidents, self.holds, self._obstacles, site_of, fleet, url.rstrip("/"), tunnel)
+        self.standby = StandbyGate(self._sent)
+        self.summaries = Summaries(self._incidents, self.holds, self.silences)
         self._spikes = Spikes(occurrences or Occurrences())
         self._ended_unseen: list[int] = []
         self.reconfigure(settings)
@@ -97,7 +96,7 @@ class NotificationPolicy:
     def reconfigure(self, settings: NotifyConfig) -> None:
         """Apply new channel settings. A new channel is notified of the open incidents that it subscribes to."""
         self._channels = settings.channel
-        self._holds.reconfigure(settings.channel)
+        self.holds.reconfigure(settings.channel)
 
     def tick(
         self,
@@ -119,7 +118,7 @@ class NotificationPolicy:
         self._record_unseen(now, wall)
         self._sent.track_losses(now)
         self._news.track(now)
-        self._standby.set_role(now, leads=leads)
+        self.standby.set_role(now, leads=leads)
         notifications = self._take_over(epoch, now) if leads else []
         # A new incident goes first, because it names the failure that has made an older one worse.
         known, incidents = self._sent.open_incidents(), self._incidents.by_id
@@ -130,11 +129,11 @@ class NotificationPolicy:
             for channel in self._channels
             if (notification := self._run_stages(channel, view, now, wall))
         ]
-        for message in self._waves.release(incidents, self._sent.reported_members, new_troubles, now):
+        for message in self._waves.release(self._sent.reported_members, new_troubles, now):
             notifications += filter(None, [self._claim(self._prepare_shared(message, now, wall), now)])
         if leads and not notifications:
             notifications = [
-                self._composer.summary(each, wall) for each in self._summaries.pop_due(self._channels, now, wall)
+                self._composer.summary(each, wall) for each in self.summaries.pop_due(self._channels, now, wall)
             ]
         latest = {(each.channel, each.incident): each for each in notifications}.values()
         notifications = [self._composer.bundle(same, now) for same in bundles.group(latest, incidents)]
@@ -142,7 +141,7 @@ class NotificationPolicy:
         # Send the most serious notification first, in case the recipient reads only one.
         return sorted(
             notifications,
-            key=lambda each: (each.what == "over", not each.quorum_lost, -SEVERITY_ORDER.index(each.severity)),
+            key=lambda each: (each.what == "over", not each.quorum_lost, -rank(each.severity)),
         )
 
     # --- the stages --------------------------------------------------------------------------------------------------
@@ -154,7 +153,15 @@ class NotificationPolicy:
             return None
         routine = self._spikes.check(channel.name, view, now, notified=self._sent.is_open(channel.name, view.id))
         kind = self._due_kind(channel, view, now)
-        if kind is None or self._hold_back(channel, view, kind, now, wall, routine_spike=routine):
+        if kind is None:
+            return None
+        reason = routine or self.holds.reason(channel, view, kind, now, wall) or self._wait(channel, view, kind, now)
+        self.holds.explain(channel, view, reason)
+        if reason is not None:
+            return None
+        if kind != "over" and not (view.faults or view.is_between_occurrences):
+            # The faults have cleared before their first notification, so the channel gets only "over".
+            self._sent.record_missed(channel.name, view, now)
             return None
         member = self._member(view, kind, self._sent.get(channel.name, view.id))
         if member and (self.shares_messages or member.fault.is_of_surroundings):
@@ -168,50 +175,40 @@ class NotificationPolicy:
             return False
         if (successor := self._sent.successor(channel, view)) is not None:
             self._hand_over(channel, view.id, successor, has_recovered=view.recovered)
-        return self._sent.was_handed_over(channel, view.id)
+        return self._incidents.pending[view.id][channel].is_handed_over and self._sent.get(channel, view.id) is None
 
     def _due_kind(self, channel: Channel, view: IncidentReport, now: float) -> NotificationKind | None:
-        wanted = self._filter.wants(channel, view)
+        wanted = routing.wants(channel, view, self._site_of)
         self._sent.record_covered(channel.name, view, now, wanted=wanted)
         kind = self._news.due_kind(channel, view, now, wanted=wanted)
         is_held = self._budget.holds(channel.name, view, kind, now)
         if kind and not is_held:
             return kind
-        if wanted and self._reminders.is_due(channel, view, now) and not self._news.is_worsening(channel.name, view.id):
+        if wanted and self._is_reminder_due(channel, view, now):
             return "lasts"
-        if not is_held:
-            self._holds.explain_nothing_due(channel, view)
-        elif kind != "over":
-            self._holds.explain_repeat(channel, view)
+        if not is_held or kind != "over":
+            self.holds.explain(channel, view, HoldReason.KNOWN_REPEAT if is_held else HoldReason.FILTERED)
         elif repeat := next((each for each in self._incidents.open() if each.exact_cause == view.exact_cause), None):
             # The fault is back before its recovery was sent.
             self._hand_over(channel.name, view.id, repeat.id)
         return None
 
-    def _hold_back(
-        self,
-        channel: Channel,
-        view: IncidentReport,
-        kind: NotificationKind,
-        now: float,
-        wall: float | None,
-        *,
-        routine_spike: bool,
-    ) -> bool:
-        """Return whether the notification is held back."""
-        is_about_faults = kind != "over" and not view.is_between_occurrences
-        waits = is_about_faults and self._is_waiting(channel, view, now)
-        reason = self._holds.reason(channel, view, kind, now, wall, routine_spike=routine_spike, may_be_blip=waits)
-        if reason is Suppression.BLIP and not wait.has_minutes_left(channel, view, now):
+    def _is_reminder_due(self, channel: Channel, view: IncidentReport, now: float) -> bool:
+        sent, joins_wave = self._sent.get(channel.name, view.id), self._waves.is_reminding(channel.name, view.id)
+        if sent is None or self._incidents.pending[view.id][channel.name].worse_since is not None:
+            return False
+        return reminders.is_due(channel, view, sent, now, leads_since=self.standby.leads_since, joins_wave=joins_wave)
+
+    def _wait(self, channel: Channel, view: IncidentReport, kind: NotificationKind, now: float) -> HoldReason | None:
+        """Hold back faults that may still turn out to be blips, and let a shared message wait for them."""
+        if kind == "over" or view.is_between_occurrences or not self._is_waiting(channel, view, now):
+            return None
+        if not wait.has_minutes_left(channel, view, now):
             self._waves.expect(channel.name, view)
-        if reason is None and is_about_faults and not view.faults:
-            # The faults have cleared before their first notification, so the channel gets only "over".
-            self._sent.record_missed(channel.name, view, now)
-            return True
-        return reason is not None
+        return HoldReason.CLEAN_REBOOT if view.is_due_to_reboot else HoldReason.BLIP
 
     def _is_waiting(self, channel: Channel, view: IncidentReport, now: float) -> bool:
-        if (channel.name, view.id) in self._waves.held and not any(fault.is_cause for fault in view.faults.values()):
+        if self._incidents.pending[view.id][channel.name].awaits_wave and not view.has_cause:
             # The cause ended while it waited for a shared message, so it was no blip. Report it once its side effects
             # have ended too, or have moved to incidents of their own.
             return bool(view.faults)
@@ -229,14 +226,13 @@ class NotificationPolicy:
             # faults have cleared, it needs a message of its own.
             named = {f"liveness:{node}" for node in sent.member.nodes} if sent.member else set()
             return sent.member if sent.inherited <= named else None
-        has_cause = view.is_between_occurrences or any(fault.is_cause for fault in view.faults.values())
-        if kind != "over" and not has_cause:
+        if kind != "over" and not (view.is_between_occurrences or view.has_cause):
             return None
         return None if advice_keys(view) - (sent.advice if sent else set()) else self._waves.members.get(view.id)
 
     def _claim(self, notification: Notification | None, now: float) -> Notification | None:
         """Return the notification, or None if this controller is a standby and leaves the sending to the leader."""
-        is_ours = notification and self._standby.claim(notification, self._incidents.by_id[notification.incident], now)
+        is_ours = notification and self.standby.claim(notification, self._incidents.by_id[notification.incident], now)
         return notification if is_ours else None
 
     def _prepare_shared(self, message: SharedMessage, now: float, wall: float | None) -> Notification | None:
@@ -265,7 +261,6 @@ class NotificationPolicy:
             view = replace(view, title=sent.title, ending="")
         # Even a channel without recoveries must learn that repeats will be silent.
         reports_recurrence = view.is_between_occurrences and (sent.expects_repeats or not sent.updates)
-        self._news.reset(channel.name, view.id)
         member = self._waves.members.get(view.id)
         self._sent.record(channel.name, view, kind, changes, repeats.reported_traits(view), member, now)
         is_spent = self._budget.spend(channel.name, view, kind, now)
@@ -284,9 +279,9 @@ class NotificationPolicy:
             for channel in self._channels:
                 self._hand_over(channel.name, incident, into)
         self._waves.update(changed)
-        self._composer.obstacles.update(changed, self._incidents.active_faults)
+        self._obstacles.update(changed, self._incidents.active_faults)
         if not self._channels:
-            self._holds.explain_no_channel(changed)
+            self.holds.explanations |= {view.id: (NO_CHANNEL,) for view in changed if view.state == "open"}
 
     def _record_unseen(self, now: float, wall: float | None) -> None:
         """Make "over" due on each channel that would have been notified, had the controller seen the incident begin."""
@@ -294,64 +289,35 @@ class NotificationPolicy:
             ended = self._incidents.by_id[self._ended_unseen.pop()]
             view = replace(ended, state="open", severity=ended.worst)
             for channel in self._channels:
-                if self._filter.wants(channel, view) and not self._holds.is_expected(channel, view, wall):
+                if routing.wants(channel, view, self._site_of) and not self.holds.is_expected(channel, view, now, wall):
                     self._sent.record_missed(channel.name, view, now)
 
     def _hand_over(self, channel: str, incident: int, into: int | None, *, has_recovered: bool = False) -> None:
-        self._standby.forget(channel, incident)
+        self.standby.forget(channel, incident)
         self._sent.hand_over(channel, incident, into, has_recovered=has_recovered)
 
     def _take_over(self, epoch: int, now: float) -> list[Notification]:
-        if self._standby.has_missed_a_term(epoch):
-            self._summaries.reset((channel.name for channel in self._channels), now + CONFIRM_S)
-        return self._standby.take_over(epoch)
+        if self.standby.has_missed_a_term(epoch):
+            self.summaries.due_at = {channel.name: now + CONFIRM_S for channel in self._channels}
+        return self.standby.take_over(epoch)
 
     def _prune(self, now: float) -> None:
         self._incidents.prune(lambda incident: self._sent.awaits_end(self._channels, incident))
         self._sent.prune(now)
-        self._news.prune()
-        self._budget.prune(self._incidents.by_id, now)
-        self._holds.prune(self._incidents.by_id)
-        self._waves.prune(self._incidents.by_id)
-        self._standby.prune(now)
+        self._budget.prune(now)
+        self._waves.prune()
+        self.standby.prune(now)
 
     # --- calls from the rest of the controller -----------------------------------------------------------------------
-
-    @property
-    def mutes(self) -> tuple[Mute, ...]:
-        return self._holds.mutes
-
-    @mutes.setter
-    def mutes(self, mutes: tuple[Mute, ...]) -> None:
-        self._holds.mutes = mutes
-
-    def mute_checks(self, until: dict[str, float]) -> None:
-        self._holds.muted_checks = until
-
-    @property
-    def epoch(self) -> int | None:
-        return self._standby.epoch
 
     def on_ended_unseen(self, incident: int) -> None:
         """Notify the channels of an incident that reaches the next tick as already ended."""
         self._ended_unseen.append(incident)
 
-    def cancel_summaries(self) -> None:
-        self._summaries.reset((), 0.0)
-
-    def skip_empty_summary(self) -> None:
-        self._summaries.skip_empty = True
-
-    def active_quiet_hours(self, channel: str, wall: float | None) -> str:
-        return self._holds.active_quiet_hours(channel, wall)
-
-    def pop_explanations(self) -> dict[int, tuple[str, ...]]:
-        return self._holds.pop_explanations()
-
     def on_dropped(self, notification: Notification, now: float) -> None:
         """Record that a channel's full queue dropped a notification, and schedule a summary of the open incidents."""
         self._sent.record_dropped(notification, now)
-        self._summaries.schedule(notification.channel, now + CONFIRM_S)
+        self.summaries.due_at[notification.channel] = now + CONFIRM_S
 
     def on_queued(self, notifications: list[Notification], waiting: list[Notification], now: float) -> None:
         """Send a summary at once if a new notification replaces a `waiting` one that also reports other incidents.
@@ -365,7 +331,7 @@ class NotificationPolicy:
                 self._sent.record_replaced_alert(old)
             if new is not None and not set(old.other_incidents) <= set(new.other_incidents):
                 self._sent.record_dropped(old, now)
-                self._summaries.schedule(old.channel, now)
+                self.summaries.due_at[old.channel] = now
 
     # --- saving and restoring state ----------------------------------------------------------------------------------
 
@@ -379,17 +345,17 @@ class NotificationPolicy:
         return NotificationState(
             sent=self._sent.snapshot(now),
             ended=self._incidents.snapshot(),
-            assumed=self._standby.snapshot(now),
-            summaries=[each.name for each in self._channels if not final or self._summaries.is_scheduled(each.name)],
-            epoch=self.epoch,
-            obstacles=dict(self._composer.obstacles.remedies),
+            assumed=self.standby.snapshot(now),
+            summaries=[each.name for each in self._channels if not final or each.name in self.summaries.due_at],
+            epoch=self.standby.epoch,
+            obstacles=dict(self._obstacles.remedies),
         )
 
     def restore(self, state: NotificationState, incidents: Iterable[IncidentReport], now: float) -> None:
         """Restore saved notification state. `incidents` holds the restored open and recently ended incidents."""
         names = {channel.name for channel in self._channels}
-        self._composer.obstacles = KnownObstacles(state.obstacles)
+        self._obstacles.remedies = dict(state.obstacles)
         self._apply_changes([*state.ended, *(view for view in incidents if view.state != "merged")])
         self._sent.restore(state.sent, names, now)
-        self._standby.restore(state.assumed, state.epoch, now)
-        self._summaries.reset(names.intersection(state.summaries), now + CONFIRM_S)
+        self.standby.restore(state.assumed, state.epoch, now)
+        self.summaries.due_at = dict.fromkeys(names.intersection(state.summaries), now + CONFIRM_S)

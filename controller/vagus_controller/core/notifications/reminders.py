@@ -9,9 +9,8 @@ from msgspec import UNSET
 from vagus_controller.config import Channel
 from vagus_controller.core.detect.machine.fault import MachineFault
 from vagus_controller.core.incidents.report import IncidentReport
-from vagus_controller.core.notifications.sent import SentLog
-from vagus_controller.core.notifications.standby import CONFIRM_S, StandbyGate
-from vagus_controller.core.notifications.waves import Waves
+from vagus_controller.core.notifications.sent import SentRecord
+from vagus_controller.core.notifications.standby import CONFIRM_S
 from vagus_controller.models.records import Severity
 
 # The seconds between reminders on a channel that sets none. A warning slows down after its first reminder.
@@ -31,26 +30,20 @@ def repeat_s(channel: Channel, view: IncidentReport, sent_at: float) -> float:
     return DEFAULT_REPEAT_S if sent_at - opened_at < DEFAULT_REPEAT_S else _SLOW_REPEAT_S
 
 
-class Reminders:
-    def __init__(self, sent: SentLog, waves: Waves, standby: StandbyGate) -> None:
-        self._sent = sent
-        self._waves = waves
-        self._standby = standby
-
-    def is_due(self, channel: Channel, view: IncidentReport, now: float) -> bool:
-        sent = self._sent.get(channel.name, view.id)
-        if sent is None or sent.over or not (view.faults or view.is_between_occurrences) or view.acknowledged_by:
-            return False
-        confirms = sent.unconfirmed and now - max(sent.at, self._standby.leads_since) >= CONFIRM_S
-        is_due = 0 < repeat_s(channel, view, sent.at) <= now - sent.at or self._waves.is_reminding(
-            channel.name, view.id
-        )
-        if not view.faults:
-            return confirms or (is_due and view.times > sent.times)
-        if sent.expects_repeats and view.recurring:
-            # A usual repeat is no reason for a reminder, unless it lasts for a whole interval.
-            is_due = is_due and view.repeat is not None and now - view.repeat.began >= repeat_s(channel, view, sent.at)
-        return confirms or (is_due and _has_reminders(view))
+def is_due(
+    channel: Channel, view: IncidentReport, sent: SentRecord, now: float, *, leads_since: float, joins_wave: bool
+) -> bool:
+    """`joins_wave` is true if a reminder of the same fault on another node is about to go out."""
+    if sent.over or not (view.faults or view.is_between_occurrences) or view.acknowledged_by:
+        return False
+    confirms = sent.unconfirmed and now - max(sent.at, leads_since) >= CONFIRM_S
+    is_time = 0 < repeat_s(channel, view, sent.at) <= now - sent.at or joins_wave
+    if not view.faults:
+        return confirms or (is_time and view.times > sent.times)
+    if sent.expects_repeats and view.recurring:
+        # A usual repeat is no reason for a reminder, unless it lasts for a whole interval.
+        is_time = is_time and view.repeat is not None and now - view.repeat.began >= repeat_s(channel, view, sent.at)
+    return confirms or (is_time and _has_reminders(view))
 
 
 def _has_reminders(view: IncidentReport) -> bool:

@@ -14,38 +14,23 @@ from vagus_controller.models.names import same_name
 from vagus_controller.models.records import Severity
 
 
-class ChannelFilter:
-    def __init__(self, site_of: Callable[[str], str]) -> None:
-        self._site_of = site_of
+def wants(channel: Channel, view: IncidentReport, site_of: Callable[[str], str]) -> bool:
+    return view.severity in channel.severities and is_routed_to(channel, view, site_of)
 
-    def wants(self, channel: Channel, view: IncidentReport) -> bool:
-        return view.severity in channel.severities and self.is_routed_to(channel, view)
 
-    def is_routed_to(self, channel: Channel, view: IncidentReport) -> bool:
-        if channel.kinds and view.cause.kind not in channel.kinds:
-            if (view.quorum_lost or etcd_losses(view)) and "quorum" in channel.kinds:
-                return True
-            if all(
-                own_cause((each.kind, each.subject)).kind not in channel.kinds for each in critical_consequences(view)
-            ):
-                return False
-        if view.quorum_lost:
-            # Ignore the channel's site filter, because a lost quorum affects every site.
+def is_routed_to(channel: Channel, view: IncidentReport, site_of: Callable[[str], str]) -> bool:
+    harms = [(each.kind, each.subject) for each in critical_consequences(view)]
+    if channel.kinds and view.cause.kind not in channel.kinds:
+        if (view.quorum_lost or etcd_losses(view)) and "quorum" in channel.kinds:
             return True
-        sites = self._sites(view)
-        return not channel.sites or not sites or any(same_name(a, b) for a in sites for b in channel.sites)
-
-    def _sites(self, view: IncidentReport) -> set[str]:
-        """Return the sites that the incident concerns. An empty set means the whole fleet."""
-        cause = view.cause
-        sites = {cause.target} if cause.scope == "site" else set(map(self._site_of, affected_nodes(view)))
-        cut_off = (
-            node
-            for fault in critical_consequences(view)
-            if fault.kind == "link"
-            for node in nodes_of((fault.kind, fault.subject))
-        )
-        return sites.union(map(self._site_of, cut_off)) if sites else sites
+        if all(own_cause(key).kind not in channel.kinds for key in harms):
+            return False
+    # A lost quorum affects every site, and so does a cause without a place.
+    if view.quorum_lost or not channel.sites:
+        return True
+    sites = {view.cause.target} if view.cause.scope == "site" else set(map(site_of, affected_nodes(view)))
+    cut_off = {site_of(node) for key in harms if key[0] == "link" for node in nodes_of(key)}
+    return not sites or any(same_name(a, b) for a in sites | cut_off for b in channel.sites)
 
 
 def critical_consequences(incident: IncidentReport) -> list[IncidentFault]:

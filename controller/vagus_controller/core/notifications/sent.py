@@ -26,7 +26,7 @@ from vagus_controller.core.notifications.notification import Notification
 from vagus_controller.core.notifications.routing import affected_nodes
 from vagus_controller.core.notifications.waves import SharedMessage, WaveMember
 from vagus_controller.models.labels import node_label
-from vagus_controller.models.records import SEVERITY_ORDER, Severity
+from vagus_controller.models.records import Severity
 
 # The key of the advice about `IncidentReport.unstable`.
 UNSTABLE: Final = "unstable"
@@ -88,11 +88,6 @@ class SentLog:
         self._quorum_since = math.inf
         # The losses in all of each channel's records.
         self._losses: dict[str, set[str]] = {}
-        # The (channel, incident ID) of ending incidents whose notifications another incident has taken over.
-        self._handed_over: set[tuple[str, int]] = set()
-
-    def __getitem__(self, key: tuple[str, int]) -> SentRecord:
-        return self._sent[key]
 
     def get(self, channel: str, incident: int) -> SentRecord | None:
         return self._sent.get((channel, incident))
@@ -158,7 +153,7 @@ class SentLog:
     def record_covered(self, channel: str, view: IncidentReport, now: float, *, wanted: bool) -> None:
         """Add what the channel's last notification implies about the incident's present faults, which is no news."""
         sent = self.get(channel, view.id)
-        if sent is None or sent.over or sent.expects_repeats or not any(each.is_cause for each in view.faults.values()):
+        if sent is None or sent.over or sent.expects_repeats or not view.has_cause:
             return
         known = reported_faults(view) if sent.faults is None else sent.faults
         new = (item for item in view.faults.items() if wanted and item[0] not in known and not item[1].is_obvious)
@@ -181,7 +176,8 @@ class SentLog:
         now: float,
     ) -> None:
         """Remember what the channel knows after this notification."""
-        sent = self._sent[channel, view.id]
+        sent, pending = self._sent[channel, view.id], self._incidents.pending[view.id][channel]
+        pending.worse_since, pending.differs_since, pending.over_budget = None, {}, None
         needs_end = view.severity is Severity.CRITICAL or changes.is_longer
         is_usual = not needs_end and (sent.over or sent.expects_repeats)
         sent.expects_repeats = view.state == "open" and view.recurring and (is_usual or not view.faults)
@@ -262,7 +258,7 @@ class SentLog:
         The incident then sends no recovery. For example, a node is back, but still cannot reach one peer. If it
         `has_recovered`, a later notification lists its cleared faults, so that the channel hears that the node is back.
         """
-        self._handed_over.add((channel, incident_id))
+        self._incidents.pending[incident_id][channel].is_handed_over = True
         sent = self._sent.pop((channel, incident_id), None)
         if sent is None or sent.over or into is None:
             return
@@ -282,17 +278,12 @@ class SentLog:
                 other.member = WaveMember(other.member.fault, nodes, other.member.wave or sent.member.wave)
             other.ours, other.unconfirmed = other.ours or sent.ours, other.unconfirmed or sent.unconfirmed
 
-    def was_handed_over(self, channel: str, incident: int) -> bool:
-        """Return whether the incident lacks a record only because the record has moved to another incident."""
-        return (channel, incident) in self._handed_over and (channel, incident) not in self._sent
-
     def prune(self, now: float) -> None:
         self._sent = {
             key: sent
             for key, sent in self._sent.items()
             if key[1] in self._incidents.by_id or now - sent.at < REMEMBER_S
         }
-        self._handed_over = {key for key in self._handed_over if key[1] in self._incidents.by_id}
 
     def snapshot(self, now: float) -> list[tuple[str, int, SentRecord]]:
         return [
@@ -317,10 +308,6 @@ def _is_covered(fault: IncidentFault, view: IncidentReport, sent: SentRecord, no
     recent = not sent.updates and now - sent.at <= SIMULTANEOUS_S and sent.title == view.title
     is_known = recent or fault.is_evidence
     return is_known and fault.kind == "link" and fault.is_cause and fault.grade == grade("link", view.cause.state)
-
-
-def is_more_severe(view: IncidentReport, sent: SentRecord) -> bool:
-    return SEVERITY_ORDER.index(view.severity) > SEVERITY_ORDER.index(sent.severity)
 
 
 def reported_faults(view: IncidentReport) -> dict[str, str]:

@@ -15,6 +15,7 @@ from vagus_controller.core.detect.verdict import LoadFacts
 from vagus_controller.core.incidents.occurrences import Occurrence, Occurrences
 from vagus_controller.core.incidents.report import IncidentFault, IncidentReport
 from vagus_controller.core.incidents.spikes import RECURS_S, causes, spike_key
+from vagus_controller.core.notifications.holds_text import HoldReason
 
 # A spike with a known cause is still reported if the spike is unusually long. It must last `_DURATION_FACTOR` times as
 # long as the longest spike reported so far, and at least `_MIN_LONG_SPIKE_S` seconds.
@@ -30,10 +31,10 @@ class Spikes:
     def __init__(self, occurrences: Occurrences) -> None:
         self._occurrences = occurrences
 
-    def check(self, channel: str, report: IncidentReport, now: float, *, notified: bool) -> bool:
-        """Learn from the incident, and return whether it is a routine spike that the channel need not hear of."""
+    def check(self, channel: str, report: IncidentReport, now: float, *, notified: bool) -> HoldReason | None:
+        """Learn from the incident. If it is a routine spike, return why the channel need not hear of it."""
         if report.cause.kind != "load" or report.state != "open":
-            return False
+            return None
         routine = not notified and self._is_routine(channel, report, now)
         if notified or routine:
             self._observe(channel, report, now, notified=notified)
@@ -42,7 +43,8 @@ class Spikes:
         for fault in report.faults.values() if routine else ():
             for cause in causes(fault.facts):
                 self._occurrences.add(_repeats_key(channel, fault.subject, cause), Occurrence(fault.began, now))
-        return routine
+        reason = HoldReason.STOLEN_CPU if "steal" in report.spike_causes else HoldReason.ROUTINE_SPIKE
+        return reason if routine else None
 
     def _is_routine(self, channel: str, report: IncidentReport, now: float) -> bool:
         is_harmless = report.harmless and not report.recurring

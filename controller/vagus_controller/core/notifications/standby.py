@@ -63,7 +63,8 @@ class StandbyGate:
         """Return whether this controller sends the notification. If not, keep the notification for a takeover."""
         key = (notification.channel, notification.incident)
         is_local = any(trouble.kind in ("controller", "store") for trouble in view.troubles)
-        is_ours = self.leads_since <= now or is_local or (self._sent[key].ours and notification.what != "lasts")
+        has_reported = (sent := self._sent.get(*key)) is not None and sent.ours
+        is_ours = self.leads_since <= now or is_local or (has_reported and notification.what != "lasts")
         for incident in (notification.incident, *notification.other_incidents):
             self._sent.record_sender(notification.channel, incident, is_ours=is_ours)
         self._assumed.pop(key, None)

@@ -19,7 +19,7 @@ from __future__ import annotations
 
 import math
 from collections import Counter, defaultdict
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass, field
 from typing import Final, Literal, NamedTuple
 
@@ -32,6 +32,7 @@ from vagus_controller.core.detect.machine.fault import MachineFault, parse_fault
 from vagus_controller.core.detect.verdict import LoadFacts
 from vagus_controller.core.incidents.report import IncidentFault, IncidentReport, NotificationKind
 from vagus_controller.core.incidents.scopes import Trouble
+from vagus_controller.core.notifications.current import CurrentIncidents
 from vagus_controller.models.records import Severity
 from vagus_protocol.machine.specs.cluster import CERTIFICATE_FAULTS
 from vagus_protocol.machine.specs.hardware import HEAT
@@ -182,26 +183,24 @@ def count_nodes(members: Iterable[WaveMember]) -> int:
 class Waves:
     """Collects the due notifications of each tick, and releases them in shared messages."""
 
-    def __init__(self) -> None:
+    def __init__(self, incidents: CurrentIncidents) -> None:
+        self._incidents = incidents
         # The latest fault of each incident that can share a message. It stays after the fault has cleared.
         self.members: dict[int, WaveMember] = {}
         self._paces: dict[_Topic, _Pace] = {}
         self._due: defaultdict[_Topic, list[DueMember]] = defaultdict(list)
         # The number of nodes whose notification will soon be due.
         self._expected: Counter[_Topic] = Counter()
-        # The (channel, incident ID) of the notifications that have been due, and were not sent yet.
-        self.held: set[tuple[str, int]] = set()
 
     def update(self, changed: Iterable[IncidentReport]) -> None:
         for view in changed:
             if member := member_of(view):
                 self.members[view.id] = replace(member, fault=replace(member.fault, is_peripheral=view.is_peripheral))
-            elif view.is_between_occurrences or any(fault.is_cause for fault in view.faults.values()):
+            elif view.is_between_occurrences or view.has_cause:
                 self.members.pop(view.id, None)
 
-    def prune(self, incidents: Mapping[int, IncidentReport]) -> None:
-        self.members = {key: each for key, each in self.members.items() if key in incidents}
-        self.held = {key for key in self.held if key[1] in incidents}
+    def prune(self) -> None:
+        self.members = {key: each for key, each in self.members.items() if key in self._incidents.by_id}
 
     def add(self, channel: str, view: IncidentReport, kind: NotificationKind, member: WaveMember) -> None:
         """Queue a notification that is due in this tick."""
@@ -210,7 +209,7 @@ class Waves:
             phase = "resolved" if view.state == "resolved" else "recovered" if view.recovered else "closed"
         topic = _Topic(channel, member.fault, phase, member.wave if phase == "recovered" else 0)
         self._due[topic].append(DueMember(view, kind, member))
-        self.held.add((channel, view.id))
+        self._incidents.pending[view.id][channel].awaits_wave = True
 
     def expect(self, channel: str, view: IncidentReport) -> None:
         """Note that the incident will be due once it has outlasted the channel's wait."""
@@ -224,18 +223,14 @@ class Waves:
         return pace is not None and bool(pace.due_since)
 
     def release(
-        self,
-        incidents: Mapping[int, IncidentReport],
-        reported: Callable[[str], dict[int, WaveMember]],
-        unannounced: Callable[[], Iterable[Trouble]],
-        now: float,
+        self, reported: Callable[[str], dict[int, WaveMember]], unannounced: Callable[[], Iterable[Trouble]], now: float
     ) -> Iterator[SharedMessage]:
         """Yield the messages to send now, and end the tick.
 
         `reported(channel)` returns the incidents that the channel knows as open. `unannounced()` returns the problems
         that are too new to have an incident.
         """
-        due, self._due = self._due, defaultdict(list)
+        incidents, due, self._due = self._incidents.by_id, self._due, defaultdict(list)
         expected, self._expected = self._expected, Counter()
         for topic in self._paces.keys() - due.keys():
             self._paces[topic].due_since = {}
@@ -262,21 +257,17 @@ class Waves:
                 coming = expected[topic] + sum(_has_fault(each, topic.fault) for each in unannounced())
                 is_ready = _is_ready(topic, pace, number, coming, now)
                 if is_ready and (len(waiting) > 1 or (pace.nodes_sent and pace.nodes_sent + number >= _MANY)):
-                    others = self._earlier(waiting, ongoing, known, incidents, now)
+                    others = self._earlier(waiting, ongoing, known, now)
             else:
                 is_ready = _is_ready(topic, pace, number, len(rest) - len(ongoing), now)
             if is_ready:
-                self.held -= {(topic.channel, each.view.id) for each in waiting}
+                for each in waiting:
+                    self._incidents.pending[each.view.id][topic.channel].awaits_wave = False
                 pace.due_since, pace.last_activity, pace.nodes_sent = {}, now, pace.nodes_sent + number
                 yield SharedMessage(topic.channel, topic.phase, sorted(waiting, key=lambda x: x.member.nodes), others)
 
     def _earlier(
-        self,
-        waiting: list[DueMember],
-        ongoing: dict[int, WaveMember],
-        known: dict[int, WaveMember],
-        incidents: Mapping[int, IncidentReport],
-        now: float,
+        self, waiting: list[DueMember], ongoing: dict[int, WaveMember], known: dict[int, WaveMember], now: float
     ) -> dict[int, WaveMember]:
         """Return the reported incidents in `ongoing` that belong to the same wave as the `waiting` ones."""
 
@@ -285,7 +276,7 @@ class Waves:
 
         oldest_s = max(age_s(each.view) for each in waiting)
         same_wave_s = _SAME_WAVE_S * waiting[0].member.fault.slowness
-        recent = {key for key in ongoing if abs(age_s(incidents[key]) - oldest_s) <= same_wave_s}
+        recent = {key for key in ongoing if abs(age_s(self._incidents.by_id[key]) - oldest_s) <= same_wave_s}
         waves = {known[key].wave for key in (*recent, *(each.view.id for each in waiting)) if key in known} - {0}
         return {
             key: WaveMember(each.fault, current.nodes, each.wave)

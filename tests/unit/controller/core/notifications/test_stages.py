@@ -215,7 +215,7 @@ def test_term_of_another_leader_is_followed_by_a_reminder_and_a_summary():
 def test_dropped_notification_is_made_up_for_once_the_mute_ends():
     inbox = notified_of(incident(DEAD_NODE))
     inbox.policy.on_dropped(inbox.sent[0], inbox.now)
-    inbox.policy.mutes = (Mute(scope="fleet", target="", who="ines", since=NOON, until=NOON + 450),)
+    inbox.policy.silences.mutes = (Mute(scope="fleet", target="", who="ines", since=NOON, until=NOON + 450),)
     assert inbox.after(400) == []
     assert inbox.after(100) == ["lasts", "summary"]
 
@@ -225,5 +225,5 @@ def test_empty_summary_is_left_out_only_after_a_restore(is_restored, expected):
     inbox = Inbox()
     inbox.epoch = 5
     if is_restored:
-        inbox.policy.skip_empty_summary()
+        inbox.policy.summaries.skip_empty = True
     assert inbox.after(400) == expected

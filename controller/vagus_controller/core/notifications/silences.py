@@ -1,0 +1,112 @@
+"""Decides whether a maintenance window or a mute covers an incident.
+
+A mute holds back notifications as a maintenance window does, but starts at once and leaves failover on.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Iterable
+
+from vagus_controller.config import Channel
+from vagus_controller.core.assessment.problem import nodes_of
+from vagus_controller.core.detect.machine.fault import MachineFault, parse_fault
+from vagus_controller.core.failover.windows import Windows
+from vagus_controller.core.incidents.report import IncidentReport
+from vagus_controller.core.notifications import wait
+from vagus_controller.core.notifications.holds_text import HoldReason
+from vagus_controller.core.notifications.routing import affected_nodes, critical_consequences
+from vagus_controller.models.names import same_name
+from vagus_protocol.machine.check_names import CHECK_PREFIX
+from vagus_protocol.machine.check_results import FailingCheck
+from vagus_protocol.messages import Mute
+
+
+class Silences:
+    def __init__(self, windows: Windows, site_of: Callable[[str], str]) -> None:
+        self.mutes: tuple[Mute, ...] = ()
+        # The Unix time at which each check's mute ends, by the check's ID.
+        self.muted_checks: dict[str, float] = {}
+        self._windows = windows
+        self._site_of = site_of
+
+    def cover_fleet(self, wall: float | None) -> bool:
+        return bool(self._windows.covering("", "", wall)) or is_muted(active_mutes(self.mutes, wall))
+
+    def reason(self, channel: Channel, view: IncidentReport, now: float, wall: float | None) -> HoldReason | None:
+        if self._in_maintenance(channel, view, now, wall):
+            return HoldReason.MAINTENANCE
+        return HoldReason.MUTE if self._is_muted(channel, view, now, wall) else None
+
+    def _in_maintenance(self, channel: Channel, view: IncidentReport, now: float, wall: float | None) -> bool:
+        """Return whether a window covers the fleet, the failed site, or a node involved in the root cause."""
+
+        def covers(node: str) -> bool:
+            return bool(self._windows.covering(node, self._site_of(node), wall))
+
+        if view.quorum_lost:
+            # Only a fleet-wide maintenance window silences a lost quorum.
+            return bool(self._windows.covering("", "", wall))
+        if _harms_others(channel, view, covers, now):
+            return False
+        site = view.cause.target if view.cause.scope == "site" else ""
+        silent = [each.subject for each in view.troubles if site and each.is_cause and each.kind == "liveness"]
+        if silent and all(map(covers, silent)):
+            return True
+        ends = [(_concerned(view, node), self._site_of(node)) for node in affected_nodes(view)]
+        if (view.cause.kind, view.cause.scope) == ("liveness", "apart"):
+            return all(self._windows.covering(*end, wall) for end in ends)
+        return any(self._windows.covering(*end, wall) for end in ends or [("", site)])
+
+    def _is_muted(self, channel: Channel, view: IncidentReport, now: float, wall: float | None) -> bool:
+        """Return whether the fleet is muted, or each of the incident's causes involves a muted node."""
+        mutes = active_mutes(self.mutes, wall)
+        checks = [key for key, until in self.muted_checks.items() if wall is not None and wall < until]
+        if checks and _has_only_checks(view, checks):
+            return True
+        if not mutes or is_muted(mutes) or view.quorum_lost:
+            return is_muted(mutes)
+
+        def covers(node: str) -> bool:
+            return is_muted(mutes, _concerned(view, node), self._site_of(node))
+
+        # A node's own failure is not excused because its links lead to a muted peer.
+        if _harms_others(channel, view, covers, now) or (view.cause.scope == "node" and not covers(view.cause.target)):
+            return False
+        ongoing = [(fault.kind, fault.subject) for fault in view.faults.values() if fault.is_cause]
+        causes = ongoing or [(trouble.kind, trouble.subject) for trouble in view.troubles if trouble.is_cause]
+        return bool(causes) and all(any(map(covers, nodes_of(cause))) for cause in causes)
+
+
+def active_mutes(mutes: Iterable[Mute], wall: float | None) -> tuple[Mute, ...]:
+    """Return the mutes that apply at Unix time `wall`. A clock that is unknown or far behind silences nothing."""
+    return tuple(mute for mute in mutes if wall is not None and mute.since <= wall < mute.until)
+
+
+def is_muted(mutes: Iterable[Mute], node: str = "", site: str = "") -> bool:
+    """Return whether one of the mutes covers the whole fleet, `node` or `site`."""
+    return any(
+        mute.scope == "fleet" or same_name(mute.target, site if mute.scope == "site" else node) for mute in mutes
+    )
+
+
+def _has_only_checks(incident: IncidentReport, checks: Collection[str]) -> bool:
+    ongoing = [parse_fault(fault.subject)[2] for fault in incident.faults.values()]
+    subjects = ongoing or [trouble.name for trouble in incident.troubles]
+    return bool(subjects) and {CHECK_PREFIX + each for each in checks}.issuperset(subjects)
+
+
+def _concerned(incident: IncidentReport, node: str) -> str:
+    """Return `node`, unless it merely checks a service elsewhere. Return that service's node then, or ""."""
+    cause = next((fault.facts for fault in incident.faults.values() if fault.is_cause), None)
+    if isinstance(cause, MachineFault) and isinstance(cause.facts, FailingCheck) and cause.node == node:
+        return node if cause.facts.note.passes_second else cause.facts.host
+    return node
+
+
+def _harms_others(channel: Channel, view: IncidentReport, covers: Callable[[str], bool], now: float) -> bool:
+    """Return whether nodes that are not covered have a lasting outage, for example because they lost their relay."""
+    return any(
+        not any(map(covers, nodes_of((fault.kind, fault.subject)) or ("",)))
+        and wait.has_lasted(fault, wait.wait_s(channel, view), now)
+        for fault in critical_consequences(view)
+    )
