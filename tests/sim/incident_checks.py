@@ -8,8 +8,8 @@ from typing import TYPE_CHECKING, Final
 
 from sim.inbox import NotificationInbox
 from vagus_controller.core.assessment.problem import Key, parse_link
+from vagus_controller.core.incidents.causes import MAX_SETTLE_S
 from vagus_controller.core.incidents.incident import Incident
-from vagus_controller.core.incidents.lifecycle import MAX_SETTLE_S
 from vagus_controller.core.incidents.occurrences import MIN_QUIET_S
 from vagus_controller.core.incidents.scopes import IncidentCause
 from vagus_controller.models.records import SEVERITY_ORDER, CauseView, IncidentView, Severity

@@ -1062,10 +1062,10 @@ class Engine:
         self.incidents.tracker.on_problems(changes, traffic_flows=self.assessment.traffic_flows)
 
     def _on_action(self, entry: LedgerEntry) -> None:
-        self.incidents.tracker.on_action(entry, self._last_call_at)
+        self.incidents.tracker.responses.on_action(entry, self._last_call_at)
 
     def _on_restart(self, restart: RestartView, will_retry: bool) -> None:
-        self.incidents.tracker.on_restart(restart, will_retry=will_retry)
+        self.incidents.tracker.responses.on_restart(restart, will_retry=will_retry)
 
     def on_disk_problems(self, problems: Sequence[str], now: float, files: Sequence[FileFault] = ()) -> None:
         """Update the verdict on the controller's own disk and files. `problems` is empty while the disk works."""

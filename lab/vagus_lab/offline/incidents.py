@@ -266,7 +266,7 @@ class IncidentHarness:
             if decision.moves:
                 self.failover.record(decision, self.now)
                 self.failover.confirm(decision.pair, self.now)
-            self.incidents.on_action(self.entry(decision), self.now)
+            self.incidents.responses.on_action(self.entry(decision), self.now)
 
     def entry(self, decision: Decision) -> LedgerEntry:
         return LedgerEntry(

@@ -34,6 +34,9 @@ from vagus_protocol.machine.specs.kubernetes_services import UNREADY_SERVICE
 
 # Seconds before a new incident is announced. A higher value groups more consequences; a lower one alerts sooner.
 SETTLE_S: Final = 5.0
+# A new incident stays hidden until its nodes have reported again, because their reports may reveal the real cause. This
+# is the longest wait in seconds. A node on a metered connection may report only every 5 minutes.
+MAX_SETTLE_S: Final = 30.0
 # When a cause ends, its consequences get this many seconds to end too, because tunnels recover one by one. Packet loss
 # and load are measured over a minute, so they get `LINGERS_S`.
 _OUTLASTS_S: Final = 30.0

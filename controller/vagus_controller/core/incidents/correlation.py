@@ -18,9 +18,9 @@ from vagus_controller.core.failover.policy import FailoverPolicy
 from vagus_controller.core.fleet.fleet import Fleet
 from vagus_controller.core.incidents.causes import Explanation, find_causes
 from vagus_controller.core.incidents.incident import Incident
-from vagus_controller.core.incidents.report import IncidentEvent
 from vagus_controller.core.incidents.scopes import KIND_ORDER, IncidentCause, Scopes, Trouble
 from vagus_controller.core.incidents.situation import Blame, FaultSituation
+from vagus_controller.core.incidents.timeline_text import IncidentEvent
 from vagus_controller.models.labels import subject_label
 from vagus_controller.models.phrases import join_limited
 
@@ -63,6 +63,10 @@ class Correlation:
         incident = self._incident_by_key.get(key)
         trouble = incident.troubles[key] if incident is not None else None
         return trouble if trouble is not None and trouble.ended_at is None else None
+
+    def active_incident(self, key: Key) -> Incident | None:
+        """Return the incident that holds the ongoing problem `key`, or None."""
+        return self._incident_by_key[key] if self.active_trouble(key) else None
 
     def active_troubles(self) -> list[Trouble]:
         return list(filter(None, map(self.active_trouble, self._incident_by_key)))
@@ -234,7 +238,7 @@ class Correlation:
 
 
 def _blame(incident: Incident) -> Blame:
-    roots = sorted(filter(incident.is_cause, incident.troubles.values()), key=lambda each: each.key)
+    roots = sorted(incident.roots(), key=lambda each: each.key)
     return Blame(
         cause=incident.cause,
         roots=[each for each in roots if each.ended_at is None],

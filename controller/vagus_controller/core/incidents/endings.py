@@ -5,12 +5,22 @@ from __future__ import annotations
 import math
 from typing import Final
 
+from vagus_controller.core.assessment.problem import nodes_of
 from vagus_controller.core.detect.link.status import Condition
-from vagus_controller.core.detect.machine.fault import ACCEPTED, EASED, FORGOTTEN, IGNORED, REMOVED, REPLACED
-from vagus_controller.core.detect.thresholds import Limits
+from vagus_controller.core.detect.machine.fault import (
+    ACCEPTED,
+    EASED,
+    FORGOTTEN,
+    IGNORED,
+    REMOVED,
+    REPLACED,
+    parse_fault,
+)
+from vagus_controller.core.detect.thresholds import NO_LIMITS, Limits, Thresholds
 from vagus_controller.core.detect.verdict import AcceptedLoad, LinkFacts, Verdict
 from vagus_controller.core.incidents.report import Ending
 from vagus_controller.core.incidents.scopes import Trouble
+from vagus_protocol.machine.specs import THRESHOLDS
 from vagus_protocol.machine.specs.memory import OUT_OF_MEMORY
 
 # The states of a last verdict that are no recovery. etcd's state is "none" once no agent watches a member.
@@ -52,7 +62,18 @@ def is_disproved(trouble: Trouble, verdict: Verdict) -> bool:
     return trouble.ending is Ending.ACCEPTED and (trouble.state, verdict.state) == (Condition.RELAYED, Condition.UP)
 
 
-def is_relaxed(kind: str, before: Limits, after: Limits) -> bool:
-    """Return whether a change of the thresholds can have ended a problem of that kind."""
+def limits_of(trouble: Trouble, thresholds: Thresholds) -> Limits:
+    """Return the operator's thresholds that may have caused the problem."""
+    if trouble.state == "over-threshold":
+        return thresholds.for_pair(*nodes_of(trouble.key))
+    if trouble.key[0] == "machine":
+        used = THRESHOLDS.get(parse_fault(trouble.key[1])[1])
+        return {key: value for key, value in thresholds.for_node(trouble.subject).items() if key == used}
+    return thresholds.for_node(trouble.subject) if trouble.key[0] == "load" else NO_LIMITS
+
+
+def is_relaxed(trouble: Trouble, thresholds: Thresholds) -> bool:
+    """Return whether a change of the thresholds can have ended the problem."""
+    kind, before, after = trouble.key[0], trouble.limits, limits_of(trouble, thresholds)
     keys = {"load": ("load_per_core",), "link": ("link_loss", "link_rtt_s")}.get(kind, (*before, *after))
     return any(after.get(key, math.inf) > before.get(key, -math.inf) for key in keys if key in before or key in after)

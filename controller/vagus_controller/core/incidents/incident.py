@@ -17,13 +17,13 @@ from vagus_controller.core.detect.store.facts import FileFaultKind
 from vagus_controller.core.detect.verdict import LoadFacts, QuorumFacts, expired_keys, stuck_tailscaled
 from vagus_controller.core.fleet.fleet import Fleet
 from vagus_controller.core.incidents import incident_text as text
-from vagus_controller.core.incidents import machine_causes, recurrence_text, service_text, spikes
+from vagus_controller.core.incidents import machine_causes, recurrence_text, spikes
 from vagus_controller.core.incidents import timeline_text as timeline
-from vagus_controller.core.incidents.occurrences import NO_SERIES, Occurrence, OccurrenceSeries, Repeat
-from vagus_controller.core.incidents.report import Ending, IncidentEvent, IncidentFault, IncidentReport, RestartNote
+from vagus_controller.core.incidents.occurrences import BLIP_S, NO_SERIES, Occurrence, OccurrenceSeries, Repeat
+from vagus_controller.core.incidents.report import Ending, IncidentFault, IncidentReport, RestartNote, project
 from vagus_controller.core.incidents.scopes import IncidentCause, Scopes, Trouble, grade, own_cause, without_witnesses
+from vagus_controller.core.incidents.timeline_text import IncidentEvent
 from vagus_controller.models.records import (
-    SEVERITY_ORDER,
     IncidentBrief,
     IncidentStep,
     IncidentView,
@@ -31,6 +31,7 @@ from vagus_controller.models.records import (
     OccurrenceView,
     Severity,
     TroubleView,
+    rank,
 )
 from vagus_controller.models.records import worst as most_severe
 from vagus_protocol.machine.check_results import FAILING_CHECK
@@ -174,9 +175,6 @@ class Incident:
         self.is_dormant = False
         self.severity = Severity.OK
         self.critical_at: float | None = None
-        # The number of ongoing problems that are part of the root cause. Consequences of the root cause are not
-        # counted.
-        self.causes = 0
         # The problems that have moved to other incidents.
         self.moved_out: set[Key] = set()
         # The incident's pairs whose move needs an operator's approval.
@@ -235,6 +233,10 @@ class Incident:
 
     def active_troubles(self) -> list[Trouble]:
         return [trouble for trouble in self.troubles.values() if trouble.ended_at is None]
+
+    def roots(self) -> list[Trouble]:
+        """Return the problems that make up the cause, including those that have ended."""
+        return list(filter(self.is_cause, self.troubles.values()))
 
     def lost_quorum(self) -> Trouble | None:
         """Return the incident's `Trouble` for a lost etcd quorum, or None if the quorum is not lost right now."""
@@ -299,7 +301,7 @@ class Incident:
         """Move the start of an announced incident to when its cause began, which is before vagus noticed it."""
         for trouble in self.troubles.values() if self.cause.kind == "liveness" else ():
             trouble.followed_node |= trouble.key[0] == "link"
-        if causes := list(filter(self.is_cause, self.troubles.values())):
+        if causes := self.roots():
             self.since = min(self.since, text.cause_start(self.cause, causes))
         start = min(
             self.opened, self.since, self.series.first_at if self.record.recurring and self.series.times else math.inf
@@ -309,7 +311,7 @@ class Incident:
 
     def refresh(self, fleet: Fleet, scopes: Scopes) -> None:
         """Update the incident's severity, title and explanation."""
-        self._size = scopes.size(self.cause) or sum(map(self.is_cause, self.troubles.values()))
+        self._size = scopes.size(self.cause) or len(self.roots())
         active = self.active_troubles()
         spike_causes = (
             cause
@@ -326,7 +328,7 @@ class Incident:
                 self.record.title = self.record.peak_title = self._title(troubles, whole=True)
                 self._explain(troubles)
             if self.record.id:
-                self.record.worst = max(self.record.worst, self.severity, key=SEVERITY_ORDER.index)
+                self.record.worst = max(self.record.worst, self.severity, key=rank)
             if self.is_open:
                 self.record.peak_title = self.record.peak_title or self.record.title
                 self.record.title, self.record.doubts = text.closing(self._cause_ending()), ()
@@ -337,10 +339,9 @@ class Incident:
             return
         self._choose_title_state(active)
         self.severity = most_severe(trouble.rated.severity for trouble in active)
-        self.causes = sum(map(self.is_cause, active))
         if self.record.id:
             record = self.record
-            record.worst = max(record.worst, self.severity, key=SEVERITY_ORDER.index)
+            record.worst = max(record.worst, self.severity, key=rank)
             if not record.title or any(trouble.verdict is not None for trouble in self.troubles.values()):
                 record.title = self._title(active)
             if not record.why or all(each.verdict is not None or each.is_due_to_reboot for each in active):
@@ -351,9 +352,9 @@ class Incident:
                 self._oom_killed = self._tailscale_killed_on(fleet)
                 if self._oom_killed:
                     record.why, record.doubts = f"{text.tailscale_oom(self._oom_killed)}. {record.why}", ()
-            causes = [SEVERITY_ORDER.index(trouble.severity) for trouble in active if self.is_cause(trouble)]
+            causes = [rank(trouble.severity) for trouble in active if self.is_cause(trouble)]
             lost = self.lost_quorum() is not None
-            height = (SEVERITY_ORDER.index(self.severity) + lost, max(causes, default=0), len(active))
+            height = (rank(self.severity) + lost, max(causes, default=0), len(active))
             # When an incident ends, it gets the title and explanation from its worst moment, so save both whenever the
             # incident is worse than ever before. The final title should name the root cause. A moment when the root
             # cause was active therefore always outranks a moment when only consequences remained.
@@ -417,10 +418,8 @@ class Incident:
         """
         record, causes = self.record, [trouble for trouble in active if self.is_cause(trouble)]
         if causes:
-            worst = max(
-                causes, key=lambda trouble: (SEVERITY_ORDER.index(trouble.severity), condition_rank(trouble.state))
-            )
-            escalation = SEVERITY_ORDER.index(worst.severity) - SEVERITY_ORDER.index(record.called_as)
+            worst = max(causes, key=lambda trouble: (rank(trouble.severity), condition_rank(trouble.state)))
+            escalation = rank(worst.severity) - rank(record.called_as)
             lost = worst.severity is Severity.CRITICAL and condition_rank(worst.state) > condition_rank(record.called)
             outdated = all(trouble.grade != grade(trouble.key[0], record.called) for trouble in causes)
             if not (record.id and record.called) or outdated or escalation > 0 or (escalation == 0 and lost):
@@ -446,10 +445,8 @@ class Incident:
         self.record.called, self.record.called_as, self.record.most = own.called, own.called_as, own.most
         if own.cause != other.cause:
             self.record.peak = (0, 0, 0)
-        self.record.worst = max(own.worst, self.record.worst, key=SEVERITY_ORDER.index)
+        self.record.worst = max(own.worst, self.record.worst, key=rank)
         other.record = msgspec.structs.replace(other.record, id=0)
-        self.opened = min(self.opened, other.opened)
-        self.moved |= other.moved
         self.changed = True
 
     def succeed(self, past: Incident) -> None:
@@ -500,6 +497,20 @@ class Incident:
         record.accepts_length, record.accepted_worsenings = self.occurrence is not None, self.series.worsenings
         self.add_event(IncidentEvent.ACKNOWLEDGED, at, who=who)
 
+    def has_outgrown_acknowledgement(self, now: float) -> bool:
+        """Return whether the incident is more severe than when it was acknowledged, or has returned for much longer."""
+        record = self.record
+        if not record.acknowledged_by:
+            return False
+        measured = (each for each in self.active_troubles() if each.measured and not each.rated.is_masked)
+        lasting = [each for each in measured if not each.can_be_blip or now - each.rated_at >= BLIP_S]
+        if any(rank(each.rated.severity) > rank(record.acknowledged_as or record.worst) for each in lasting):
+            return True
+        repeat = self.repeat()
+        return (
+            bool(lasting) and repeat is not None and not record.accepts_length and now - repeat.began >= repeat.limit_s
+        )
+
     def inherit_acknowledgement(self, past: Incident) -> None:
         record, previous = self.record, past.record
         record.acknowledged_by, record.acknowledged_at = previous.acknowledged_by, previous.acknowledged_at
@@ -538,7 +549,7 @@ class Incident:
 
     def is_worse_than_resolved(self) -> bool:
         return bool(self.active_troubles()) and (
-            self.joined or SEVERITY_ORDER.index(self._max_severity()) > SEVERITY_ORDER.index(self.record.resolved_as)
+            self.joined or rank(self._max_severity()) > rank(self.record.resolved_as)
         )
 
     def _max_severity(self) -> Severity:
@@ -576,7 +587,7 @@ class Incident:
     ) -> None:
         kind: StepKind = "person" if event in (IncidentEvent.ACKNOWLEDGED, IncidentEvent.RESOLVED) else "incident"
         self.add_step(
-            kind, event.name.lower(), self.cause.subject, timeline.event(event, who, detail, duration_s), severity, at
+            kind, event.name.lower(), self.cause.subject, event.describe(who, detail, duration_s), severity, at
         )
 
     def add_verdict_step(self, trouble: Trouble, at: float) -> None:
@@ -585,7 +596,7 @@ class Incident:
         self.add_step("verdict", heading, trouble.subject, line, trouble.severity, at)
 
     def _combine(self, topic: str, steps: list[IncidentStep]) -> IncidentStep:
-        worst = max((step.severity for step in steps), key=SEVERITY_ORDER.index)
+        worst = max((step.severity for step in steps), key=rank)
         line = timeline.grouped(topic, steps)
         return msgspec.structs.replace(steps[0], subject=self.cause.subject, text=line, severity=worst)
 
@@ -629,38 +640,22 @@ class Incident:
             return msgspec.structs.replace(self.closed, timeline=tuple(record.timeline), notes=tuple(record.notes))
         shown = heapq.nsmallest(MAX_TROUBLES, self.troubles.values(), key=self._sort_key)
         stuck = {node for trouble in self.active_troubles() for node in stuck_tailscaled(trouble.facts)}
-        return IncidentView(
-            id=record.id,
-            at=record.at,
-            began_at=record.began_at,
+        return project(
+            record,
+            IncidentView,
             subject=record.cause.subject,
             title=self._shown_title(),
             severity=self.severity if record.state == "open" else record.worst,
-            worst=record.worst,
-            state=record.state,
             cause=record.cause.view(record.called),
-            why=record.why,
-            doubts=record.doubts,
-            did=record.did,
             duration_s=max(now - self.opened, 0.0),
             lasted_s=max(now - self.since, 0.0),
-            ended_at=record.ended_at,
-            reopened=record.reopened,
-            acknowledged_by=record.acknowledged_by,
-            acknowledged_at=record.acknowledged_at,
-            resolved_by=record.resolved_by,
-            resolution=record.resolution,
-            merged_into=record.merged_into,
             troubles=tuple(self._trouble_view(trouble, now) for trouble in shown),
             troubles_total=len(self.troubles),
-            causes_total=sum(map(self.is_cause, self.troubles.values())),
+            causes_total=len(self.roots()),
             quorum_lost=record.state == "open" and self.lost_quorum() is not None,
-            rescued=record.rescued,
-            not_notified=record.not_notified,
             stuck_tailscaled=tuple(sorted(stuck)) if record.state == "open" else (),
             repair=" ".join(each.text for each in record.restarts),
             times=max(self.series.times, 1),
-            recurring=record.recurring,
             advice=self._advice(),
             occurrences=tuple(self._occurrence_view(each, now) for each in self.series.latest),
             timeline=tuple(record.timeline),
@@ -672,7 +667,7 @@ class Incident:
     ) -> IncidentReport:
         """`etcd` is the quorum's present problem, in whichever incident."""
         active = self.active_troubles()
-        causes = list(filter(self.is_cause, self.troubles.values()))
+        causes = self.roots()
         faults = {
             ":".join(trouble.key): IncidentFault(
                 *trouble.key,
@@ -695,14 +690,14 @@ class Incident:
             )
             for trouble in (without_witnesses(active) if self.cause.kind == "link" else active)
         }
-        return IncidentReport(
+        return project(
+            self.record,
+            IncidentReport,
             **msgspec.structs.asdict(self.view(now)),
             faults=faults,
             unreached=tuple(sorted({node for trouble in active for node in trouble.rated.unreached})),
             harmless=self.is_harmless,
-            spike_causes=self.record.spike_causes,
             tailscale_killed_on=tuple(self._oom_killed),
-            restarts=self.record.restarts,
             cause_id=self.cause.path,
             at_joining=any(each.fault is not None and each.fault.at_joining for each in causes),
             moved=bool(self.moved),
@@ -713,16 +708,12 @@ class Incident:
             is_due_to_reboot=bool(causes) and all(each.is_due_to_reboot for each in causes),
             recovered=self._has_recovered(causes),
             went_quiet=_went_quiet(causes),
-            end_is_unseen=self.record.end_is_unseen,
             moved_out=tuple(sorted(map(":".join, self.moved_out))),
             can_be_blip=not self.record.crashed and all(trouble.can_be_blip for trouble in self.troubles.values()),
             repeat=self.repeat(),
             is_dormant=self.is_dormant,
             idle_s=self.idle_s(now),
-            drops_out=self.record.drops_out,
             keeps_rebooting=self.record.recurring and self.series.keeps_rebooting,
-            crashed=self.record.crashed,
-            kept_running=self.record.kept_running,
             worsenings=self.series.worsenings,
             absent_s=min((now - each.ended + each.clearing_s for each in self.series.latest), default=0.0),
             relapses=relapses,
@@ -744,20 +735,16 @@ class Incident:
 
     def brief(self, now: float) -> IncidentBrief:
         record = self.record
-        return IncidentBrief(
-            id=record.id,
+        return project(
+            record,
+            IncidentBrief,
             title=self._shown_title(),
             severity=self.severity,
-            at=record.at,
-            began_at=record.began_at,
             age_s=max(now - self.opened, 0.0),
             cause=record.cause.view(record.called),
-            did=record.did,
             troubles=sum(trouble.ended_at is None for trouble in self.troubles.values()),
-            causes=self.causes,
-            acknowledged_by=record.acknowledged_by,
+            causes=sum(map(self.is_cause, self.active_troubles())),
             times=max(self.series.times, 1),
-            recurring=record.recurring,
             advice=self._advice(),
             blocks_upgrade=not self.is_dormant
             and any(map(_blocks_upgrade, self.active_troubles() or self.troubles.values())),
@@ -787,7 +774,7 @@ class Incident:
         return OccurrenceView(at=at, lasted_s=lasted_s, severity=occurrence.severity, ongoing=ongoing)
 
     def _sort_key(self, trouble: Trouble) -> tuple[bool, bool, int]:
-        return (trouble.ended_at is not None, not self.is_cause(trouble), -SEVERITY_ORDER.index(trouble.severity))
+        return (trouble.ended_at is not None, not self.is_cause(trouble), -rank(trouble.severity))
 
     def _trouble_view(self, trouble: Trouble, now: float) -> TroubleView:
         view = TroubleView(
@@ -834,8 +821,8 @@ class Incident:
         return self._cause_ending(etcd) + crash
 
     def _cause_ending(self, etcd: Trouble | None = None) -> str:
-        causes = list(filter(self.is_cause, self.troubles.values()))
-        ending = service_text.recovered(causes, self.troubles.values()) or text.ending(self.cause, causes)
+        causes = self.roots()
+        ending = text.services_recovered(causes, self.troubles.values()) or text.ending(self.cause, causes)
         quorums = (each for key, each in self.troubles.items() if key[0] == "quorum" and not self.is_cause(each))
         states = {each.worst.state for each in quorums if each.ended_at is not None and not each.ending}
         if "lost" in states and (etcd is None or etcd.state not in ("lost", "unknown")):
@@ -845,8 +832,9 @@ class Incident:
         return ending
 
     def _title(self, active: list[Trouble], *, whole: bool = False) -> str:
-        causes = list(filter(self.is_cause, self.troubles.values()))
-        return text.title(self.cause, self.record.called, self.record.most, active, causes, self._size, whole=whole)
+        return text.title(
+            self.cause, self.record.called, self.record.most, active, self.roots(), self._size, whole=whole
+        )
 
 
 def _blocks_upgrade(trouble: Trouble) -> bool:

@@ -8,7 +8,7 @@ cannot fail over.
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Iterable, Sized
+from collections.abc import Callable, Collection, Iterable, Sized
 from typing import Final
 
 from vagus_controller.core.assessment.places import MIN_SCOPE_SHARE, has_failed
@@ -53,9 +53,12 @@ from vagus_controller.models.phrases import (
     path_of,
     sentence,
 )
-from vagus_controller.models.records import SEVERITY_ORDER, Severity
+from vagus_controller.models.records import Severity, rank
+from vagus_protocol.machine.check_names import CHECK_PREFIX, check_name
+from vagus_protocol.machine.check_results import EXPIRING_CERTIFICATE, FAILING_CHECK
 from vagus_protocol.machine.specs.memory import OUT_OF_MEMORY
 from vagus_protocol.messages import Relay
+from vagus_protocol.phrases import join_names, printable
 
 # An explanation names etcd right after the links.
 _ORDER: Final = sorted(KIND_ORDER, key=lambda kind: KIND_ORDER.index("link" if kind == "quorum" else kind))
@@ -105,6 +108,10 @@ _FLEET_RECOVERIES: Final = {
     "kubernetes": "the routes and addresses of Kubernetes are correct again",
     "routes": "the routes are correct again",
     "access": "the backup follows the tailnet's access rules",
+}
+_SERVICE_RECOVERIES: Final = {
+    FAILING_CHECK: "{} are up again",
+    EXPIRING_CERTIFICATE: "the certificate of {} has been renewed",
 }
 
 
@@ -166,7 +173,7 @@ def title(
     elif not whole and not active_causes and cause.kind == "liveness" and _are_left_from(causes, active):
         clauses[0] += ", and vagus is waiting for its links"
     elif not whole and not active_causes:
-        worst = max(active, key=lambda trouble: SEVERITY_ORDER.index(trouble.severity))
+        worst = max(active, key=lambda trouble: rank(trouble.severity))
         more = f" (and {count(len(active) - 1, 'more problem')})" if len(active) > 1 else ""
         clauses[0] += f", but {describe_cause(own_cause(worst.key), worst.state, 1, worst)}{more}"
     lost = {parse_link(trouble.key[1])[0] for trouble in active if trouble.is_cut_off}
@@ -226,7 +233,7 @@ def _describe_active(
     total = len(causes)
     same = [trouble for trouble in active_causes if trouble.grade == grade(trouble.key[0], state)] or active_causes
     if cause.kind == "machine":
-        return describe_cause(cause, state, len(same), max(same, key=lambda each: SEVERITY_ORDER.index(each.severity)))
+        return describe_cause(cause, state, len(same), max(same, key=lambda each: rank(each.severity)))
     text = describe_cause(cause, state, peak_count, same[0])
     if len(same) < MIN_SCOPE_SHARE * total:
         remaining = [_subject(trouble.key) for trouble in same]
@@ -353,6 +360,16 @@ def ending(cause: IncidentCause, causes: list[Trouble]) -> str:
         return of_machine
     names = list(dict.fromkeys(_link(trouble.subject) for trouble in removed))
     return f"{join_limited(names)} {_be(names)} no longer part of the fleet"
+
+
+def services_recovered(causes: list[Trouble], troubles: Collection[Trouble]) -> str:
+    """Name all the services that have recovered, or return "" unless the cause is one of several."""
+    if not causes or causes[0].state not in _SERVICE_RECOVERIES or any(each.ending for each in causes):
+        return ""
+    same = (each for each in troubles if each.state == causes[0].state and each.ended_at is not None)
+    names = {check_name(parse_fault(each.key[1])[2].removeprefix(CHECK_PREFIX)) for each in same if not each.ending}
+    listed = printable(join_names(sorted(names, key=str.casefold)))
+    return _SERVICE_RECOVERIES[causes[0].state].format(listed) if len(names) > 1 else ""
 
 
 def are_back(nodes: list[str]) -> str:

@@ -50,41 +50,34 @@ from vagus_controller.core.detect.liveness.detector import INSTALL_S
 from vagus_controller.core.detect.liveness.evidence import last_sign
 from vagus_controller.core.detect.liveness.facts import LivenessState
 from vagus_controller.core.detect.machine.detector import MachineDetector
-from vagus_controller.core.detect.machine.fault import parse_fault
-from vagus_controller.core.detect.thresholds import NO_LIMITS, NO_THRESHOLDS, Limits, Thresholds
+from vagus_controller.core.detect.thresholds import NO_THRESHOLDS, Thresholds
 from vagus_controller.core.detect.verdict import Facts, QuorumFacts, Verdict, lockouts_of
 from vagus_controller.core.failover.policy import FailoverPolicy
-from vagus_controller.core.fleet.fleet import Fleet, Pair
+from vagus_controller.core.fleet.fleet import Fleet
 from vagus_controller.core.fleet.mesh import SMALL_FLEET_NODES
-from vagus_controller.core.incidents import absences, acknowledgement, endings, incident_text, restarts, timeline_text
-from vagus_controller.core.incidents.causes import CHURN_S, LINGERS_S, SETTLE_S
+from vagus_controller.core.incidents import absences, endings, incident_text, timeline_text
+from vagus_controller.core.incidents.causes import CHURN_S, LINGERS_S, MAX_SETTLE_S, SETTLE_S
 from vagus_controller.core.incidents.correlation import Correlation
-from vagus_controller.core.incidents.dormancy import Dormancy, has_open_cause
 from vagus_controller.core.incidents.incident import Incident, IncidentState
 from vagus_controller.core.incidents.occurrences import REMEMBER_S
 from vagus_controller.core.incidents.past import PastIncidents
 from vagus_controller.core.incidents.peripheral import is_peripheral, monitored_nodes
-from vagus_controller.core.incidents.recurrence import Recurrences
-from vagus_controller.core.incidents.report import Ending, IncidentEvent, IncidentReport, ResponseCounts
-from vagus_controller.core.incidents.rescues import RescueCounter
+from vagus_controller.core.incidents.recurrence import Recurrences, has_open_cause
+from vagus_controller.core.incidents.report import Ending, IncidentReport
+from vagus_controller.core.incidents.responses import Responses
 from vagus_controller.core.incidents.saved import SavedIncident, from_saved, to_saved
 from vagus_controller.core.incidents.scopes import IncidentCause, Trouble, grade, own_cause
+from vagus_controller.core.incidents.timeline_text import IncidentEvent
 from vagus_controller.models.records import (
-    SEVERITY_ORDER,
     IncidentBrief,
     IncidentView,
-    LedgerEntry,
     Refused,
-    RestartView,
     Severity,
+    rank,
 )
-from vagus_protocol.machine.specs import THRESHOLDS
 from vagus_protocol.machine.specs.memory import OUT_OF_MEMORY
 from vagus_protocol.tolerance import from_later_json
 
-# A new incident stays hidden until its nodes have reported again, because their reports may reveal the real cause. This
-# is the longest wait in seconds. A node on a metered connection may report only every 5 minutes.
-MAX_SETTLE_S: Final = 30.0
 # Seconds to delay the announcement of a lost quorum, to learn whether etcd members with overdue reports are dead.
 # Detecting a dead node takes about 10 s.
 _VERDICT_WAIT_S: Final = 15.0
@@ -97,13 +90,9 @@ _REDESCRIBE_S: Final = 600.0
 # A problem that returns more than this many seconds after it ended counts as a new problem.
 _SAME_TROUBLE_S: Final = 30.0
 _MAX_SHOWN: Final = 1000
-_ACTION_WAITS_S: Final = 10.0
-_MAX_ACTIONS: Final = 10_000
 # One tick assigns at most this many new problems to incidents. Each problem takes about 50 µs. When a network fails,
 # thousands of problems begin at once, and the limit keeps each tick short.
 _MAX_NEW_PER_TICK: Final = 500
-_MOVES: Final = ("failover", "failback", "switchover", "adopt", "revert")
-_ACTIONS: Final = (*_MOVES, "hold", "recommend", "refuse")
 
 
 class Incidents:
@@ -132,8 +121,8 @@ class Incidents:
         self._last_id = 0
         self._correlation = Correlation(fleet, failover, members, missing)
         self._past = PastIncidents()
-        self._rescues = RescueCounter(fleet, failover, self._correlation, MAX_SETTLE_S)
-        self._recurrences = Recurrences(fleet, in_maintenance)
+        self.responses = Responses(fleet, failover, self._correlation)
+        self._recurrences = Recurrences(fleet, thresholds, machines or MachineDetector(), in_maintenance)
         self.occurrences = self._recurrences.memory
         self._brief_events: list[Trouble] = []
         # The ID of the incident about the controller's absence: None before there is one, and 0 for a usual repeat.
@@ -146,12 +135,8 @@ class Incidents:
         self._unconfirmed: dict[Key, float] = {}
         self._deferred: dict[Key, FleetProblem] = {}
         self._restored_at = -math.inf
-        self._actions: list[tuple[float, LedgerEntry]] = []
-        # The finished restarts of tailscaled that the next tick records, and whether another attempt is planned.
-        self._restarts: list[tuple[RestartView, bool]] = []
         self._late: set[str] = set()
         self._thresholds = thresholds
-        self._dormancy = Dormancy(fleet, self._correlation, self._limits, machines or MachineDetector(), in_maintenance)
         self._traffic_flows = False
         self._restored: list[Verdict] = []
         self._no_contact = True
@@ -204,17 +189,6 @@ class Incidents:
         self._changed[self._absence_id] = incident
         return self._absence_id if earlier is None or earlier.record.title != incident.record.title else None
 
-    def on_action(self, entry: LedgerEntry, now: float) -> None:
-        """Queue an entry from the controller's decision log, such as a failover, for an incident's timeline.
-
-        A later tick finds the incident and adds the entry. Only entries about a pair are queued.
-        """
-        if entry.action in _ACTIONS and "--" in entry.subject and len(self._actions) < _MAX_ACTIONS:
-            self._actions.append((now, entry))
-
-    def on_restart(self, restart: RestartView, *, will_retry: bool) -> None:
-        self._restarts.append((restart, will_retry))
-
     def on_profiles_changed(self, nodes: set[str]) -> None:
         """Describe the open incidents again, and count the problems of `nodes` for their present sites.
 
@@ -263,15 +237,13 @@ class Incidents:
         if not (self._no_contact or self._pending):
             self._review(now, at)
         self._close_merged(now, at)
-        self._apply_actions(now, at)
-        self._apply_restarts(at)
+        self.responses.add_steps(now, at)
         for incident in list(self._correlation.live.values()):
             if id(incident) in self._correlation.live:
                 self._advance(incident, now, at)
         self._count_brief_events(now, at)
         self._review_dormant(now, at)
-        self._rescues.count(now)
-        self._changed |= {incident.record.id: incident for incident in self._rescues.pop_recounted(now)}
+        self._changed |= {incident.record.id: incident for incident in self.responses.count_rescues(now)}
         self._past.prune(now)
         self._ticked_at = now
         changed, self._changed = self._changed, {}
@@ -297,7 +269,7 @@ class Incidents:
         """Return whether a cause that covers several nodes or all paths has links that another fault keeps down."""
         if cause.kind != "link" or cause.scope == "pair" or (cause.path and cause.scope == "node"):
             return False
-        others = (each for incident in self._correlation.live.values() for each in incident.active_troubles())
+        others = self._correlation.active_troubles()
         if cause.is_expired_keys:
             return any(each.grade == "down" and parse_link(each.key[1])[1] == cause.path for each in others)
         return any(
@@ -336,7 +308,7 @@ class Incidents:
     def _new_trouble(self, problem: FleetProblem, now: float) -> Trouble:
         verdict = problem.verdict
         trouble = Trouble(verdict, now)
-        trouble.limits = self._limits(trouble)
+        trouble.limits = endings.limits_of(trouble, self._thresholds)
         node = self._fleet.nodes.get(verdict.subject) if verdict.kind == "liveness" else None
         if node is not None and node.report_at is not None:
             is_gone = verdict.state in (LivenessState.DOWN, LivenessState.OFFLINE)
@@ -345,15 +317,6 @@ class Incidents:
         trouble.rate(problem)
         trouble.is_due_to_reboot = problem.is_planned
         return trouble
-
-    def _limits(self, trouble: Trouble) -> Limits:
-        """Return the operator's thresholds that may have caused the problem."""
-        if trouble.state == "over-threshold":
-            return self._thresholds.for_pair(*nodes_of(trouble.key))
-        if trouble.key[0] == "machine":
-            used = THRESHOLDS.get(parse_fault(trouble.key[1])[1])
-            return {key: value for key, value in self._thresholds.for_node(trouble.subject).items() if key == used}
-        return self._thresholds.for_node(trouble.subject) if trouble.key[0] == "load" else NO_LIMITS
 
     def _apply_state(self, problem: FleetProblem, new_troubles: list[Trouble], now: float, at: float) -> None:
         verdict, key, health = problem.verdict, problem.key, classify_verdict(problem.verdict)
@@ -380,7 +343,7 @@ class Incidents:
             heading, line = timeline_text.recovery(trouble, verdict)
             incident.add_step("verdict", heading, trouble.subject, line, Severity.OK, at)
         elif health == "good":
-            has_new_limits = trouble is not None and endings.is_relaxed(key[0], trouble.limits, self._limits(trouble))
+            has_new_limits = trouble is not None and endings.is_relaxed(trouble, self._thresholds)
             ending = (trouble and endings.reason(trouble.state, verdict)) or verdict
             since = verdict.since if key[0] == "machine" and ending in (verdict, Ending.QUIET) else now
             self._end_trouble(key, Ending.THRESHOLD_CHANGED if has_new_limits else ending, now, at, since)
@@ -413,7 +376,7 @@ class Incidents:
                 if trouble.ended_at is None and trouble.grade != grade(verdict.kind, verdict.state):
                     self._recurrences.on_eased(incident, trouble, now, now)
                 trouble.state, trouble.severity = verdict.state, verdict.severity
-                trouble.limits = self._limits(trouble)
+                trouble.limits = endings.limits_of(trouble, self._thresholds)
                 # Every loss of quorum reopens the incident, even if an operator resolved an earlier loss.
                 incident.joined = incident.joined or (key[0], verdict.state) == ("quorum", "lost")
                 incident.add_verdict_step(trouble, at)
@@ -465,7 +428,7 @@ class Incidents:
         recommended = set(self._failover.recommended())
         for incident in (each for each in self._correlation.live.values() if each.record.id):
             incident.review(now)
-            if acknowledgement.is_outgrown(incident, now):
+            if incident.has_outgrown_acknowledgement(now):
                 incident.end_acknowledgement(at)
             incident.changed = incident.changed or incident.awaiting != recommended & incident.pairs
             self._end_removed_nodes(incident, now, at)
@@ -499,7 +462,7 @@ class Incidents:
             elif incident.quiet_since is None:
                 incident.quiet_since = now
             if incident.record.id:
-                incident.record.did = self._describe_response(incident)
+                incident.record.did = self.responses.describe(incident)
         record = incident.record
         quiet_s = None if incident.quiet_since is None else now - incident.quiet_since
         if record.id == 0:
@@ -511,7 +474,7 @@ class Incidents:
                 return
         elif record.state == "resolved" and incident.is_worse_than_resolved():
             incident.reopen()
-            incident.moved = {pair for pair in incident.moved if not self._is_on_primary(pair)}
+            incident.moved = self.responses.still_moved(incident)
             incident.add_event(IncidentEvent.GREW, at, incident.severity)
         if record.id and quiet_s is not None and quiet_s >= HOLD_S and not self._may_continue(incident, now):
             self._correlation.drop(incident)
@@ -545,8 +508,7 @@ class Incidents:
         is_gone = incident.cause[:2] == ("liveness", "node") and self.cause_of(("liveness", incident.cause.target))
         if is_gone or not self.held_back.isdisjoint(incident.troubles):
             return True
-        active = filter(self._correlation.active_trouble, incident.moved_out)
-        others = filter(None, map(self._correlation.incident_for, active))
+        others = filter(None, map(self._correlation.active_incident, incident.moved_out))
         return any(not other.record.id or self._is_undecided(other, now) for other in others)
 
     def _should_announce(self, incident: Incident, now: float) -> bool:
@@ -614,11 +576,11 @@ class Incidents:
             incident.record.id = self._last_id = self._new_id(self._last_id)
         else:
             incident.succeed(past)
-            incident.moved |= {pair for pair in past.moved if not self._is_on_primary(pair)}
+            incident.moved |= self.responses.still_moved(past)
             incident.add_event(IncidentEvent.RETURNED, at, incident.severity, duration_s=past.idle_s(now))
         incident.changed = True
         self._refresh(incident, now, at)
-        incident.record.did = self._describe_response(incident)
+        incident.record.did = self.responses.describe(incident)
 
     def _pop_predecessor(self, incident: Incident) -> Incident | None:
         # One fault can show as two causes in quick succession, such as dead links and then a reboot.
@@ -629,10 +591,6 @@ class Incidents:
                 return earlier
         past = self._past.predecessor(incident)
         return past and self._past.by_id.pop(past.record.id)
-
-    def _is_on_primary(self, pair: Pair) -> bool:
-        intent = self._failover.intents.get(pair)
-        return intent is None or intent.path in self._fleet.paths_of(pair)[:1]
 
     def _close_as_over(self, incident: Incident, now: float, at: float) -> None:
         continues = any(map(self._correlation.active_trouble, incident.moved_out))
@@ -704,10 +662,10 @@ class Incidents:
         knows_all_nodes = not self._no_contact and now - self._restored_at >= MAX_SETTLE_S
         recurring = (each for each in self._correlation.live.values() if each.is_open and each.record.recurring)
         for incident in (*(each for each in recurring if not each.active_troubles()), *self._past.dormant()):
-            if ending := self._dormancy.ending(incident, knows_all_nodes=knows_all_nodes):
+            if ending := self._recurrences.unwatched(incident, knows_all_nodes=knows_all_nodes):
                 self._stop_watching(incident, ending, now, at)
         for incident in self._past.dormant():
-            if self._no_contact or not self._dormancy.is_seen_to_be_absent(incident):
+            if self._no_contact or not self._recurrences.is_absent(incident, self._correlation.active_trouble):
                 # Only the time in which the fault could have been seen shows that it is gone.
                 incident.quiet_since = min(now - incident.idle_s(now) + max(step_s, 0.0), now)
             elif incident.idle_s(now) >= incident.series.quiet_s and not has_open_cause(incident, self._sorted_open()):
@@ -717,76 +675,12 @@ class Incidents:
                 self.occurrences.keep(incident.record.series, now + REMEMBER_S)
 
     def _stop_watching(self, incident: Incident, ending: Ending, now: float, at: float) -> None:
-        for trouble in filter(incident.is_cause, incident.troubles.values()):
+        for trouble in incident.roots():
             trouble.ending = ending
         self._correlation.drop(incident)
         self._recurrences.forget(incident)
         incident.occurrence = None
         self._close(incident, "over", now, at)
-
-    # --- actions by vagus --------------------------------------------------------------------------------------------
-
-    def _apply_actions(self, now: float, at: float) -> None:
-        actions, self._actions = self._actions, []
-        for queued_at, entry in actions:
-            incident = self._incident_for_pair(entry.subject)
-            if incident is None:
-                if entry.action != "failback" and entry.who == "vagus" and now - queued_at < _ACTION_WAITS_S:
-                    self._actions.append((queued_at, entry))
-                continue
-            incident.acted = incident.acted or (entry.action in _MOVES and entry.who == "vagus")
-            severity = Severity.WARNING if entry.action in ("hold", "refuse") else Severity.INFO
-            incident.add_step("action", entry.action, entry.subject, timeline_text.action(entry), severity, at)
-
-    def _apply_restarts(self, at: float) -> None:
-        while self._restarts:
-            restart, will_retry = self._restarts.pop(0)
-            if incident := restarts.find_incident(self._fleet, self._correlation.live.values(), restart.node):
-                restarts.add_result(incident, restart, at, will_retry=will_retry)
-
-    def _incident_for_pair(self, subject: str) -> Incident | None:
-        pair, _ = parse_link(subject)
-        paths = self._fleet.paths_of(pair)
-        keys: list[Key] = [("stuck", subject), *(("link", f"{subject}/{path}") for path in paths)]
-        for key in (*keys, ("liveness", pair[0]), ("liveness", pair[1])):
-            if self._correlation.active_trouble(key) is not None:
-                return self._correlation.incident_for(key)
-        return next((incident for incident in self._correlation.live.values() if pair in incident.moved), None)
-
-    def _describe_response(self, incident: Incident) -> str:
-        """Note which of the incident's pairs have moved or await approval, and describe that in a sentence."""
-        moved_by_path: dict[str, int] = {}
-        trial = back = 0
-        awaiting_approval = set()
-        stuck = {parse_link(trouble.key[1])[0] for trouble in incident.active_troubles() if trouble.state == "stuck"}
-        # Use the earliest start time. A link problem that was moved here from another incident may be older than this
-        # incident.
-        links = (trouble for key, trouble in incident.troubles.items() if key[0] == "link")
-        started_at = min([incident.since, *(min(each.started_at, each.active_since) for each in links)])
-        for pair in incident.pairs:
-            paths, intent = self._fleet.paths_of(pair), self._failover.intents.get(pair)
-            waiting = self._failover.waiting(pair)
-            if waiting is not None and waiting.kind == "recommend":
-                awaiting_approval.add(pair)
-            if intent is not None and paths and intent.path != paths[0]:
-                if pair in incident.moved or (intent.origin != "operator" and intent.since >= started_at - SETTLE_S):
-                    incident.moved.add(pair)
-                    if intent.trial_from:
-                        trial += 1
-                    elif pair not in stuck:
-                        moved_by_path[intent.path] = moved_by_path.get(intent.path, 0) + 1
-            elif pair in incident.moved and not self._has_failed_again(incident, pair):
-                back += 1
-        incident.awaiting = awaiting_approval
-        cannot_move = len(stuck - awaiting_approval) if incident.cause.kind != "liveness" else 0
-        return timeline_text.response(ResponseCounts(moved_by_path, trial, back, cannot_move, len(awaiting_approval)))
-
-    def _has_failed_again(self, incident: Incident, pair: Pair) -> bool:
-        """Return whether the pair's path has an ongoing problem that began after the pair's last move."""
-        if (intent := self._failover.intents.get(pair)) is None:
-            return False
-        trouble = incident.troubles.get(("link", f"{'--'.join(pair)}/{intent.path}"))
-        return trouble is not None and trouble.ended_at is None and trouble.active_since > intent.since
 
     # --- operator actions --------------------------------------------------------------------------------------------
 
@@ -876,12 +770,12 @@ class Incidents:
 
     def incident_of(self, key: Key) -> int | None:
         """Return the ID of the open incident that holds the ongoing problem `key`, or None."""
-        incident = self._correlation.incident_for(key) if self._correlation.active_trouble(key) else None
+        incident = self._correlation.active_incident(key)
         return incident.record.id if incident is not None and incident.is_open else None
 
     def cause_of(self, key: Key) -> IncidentCause | None:
         """Return the cause of the ongoing problem `key`, even if its incident is too new to be shown."""
-        incident = self._correlation.incident_for(key) if self._correlation.active_trouble(key) else None
+        incident = self._correlation.active_incident(key)
         return None if incident is None else incident.cause
 
     def started_at(self, verdict: Verdict) -> float:
@@ -894,7 +788,7 @@ class Incidents:
     def _sorted_open(self) -> list[Incident]:
         shown = [incident for incident in self._correlation.live.values() if incident.is_open]
         shown += self._past.dormant()
-        return sorted(shown, key=lambda each: (-SEVERITY_ORDER.index(each.severity), -each.record.id))
+        return sorted(shown, key=lambda each: (-rank(each.severity), -each.record.id))
 
     @property
     def is_large_fleet(self) -> bool:
@@ -949,7 +843,11 @@ class Incidents:
             incident.ended = None if entry.ended_s is None else now - entry.ended_s
             for saved_trouble in entry.troubles:
                 trouble = from_saved(saved_trouble, now)
-                trouble.limits = self._limits(trouble) if saved_trouble.limits is None else saved_trouble.limits
+                trouble.limits = (
+                    endings.limits_of(trouble, self._thresholds)
+                    if saved_trouble.limits is None
+                    else saved_trouble.limits
+                )
                 incident.add_trouble(trouble)
                 if trouble.ended_at is None:
                     self._restored.append(trouble.rated.verdict)

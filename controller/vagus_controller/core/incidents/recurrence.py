@@ -1,4 +1,4 @@
-"""Counts the occurrences of each incident's cause, and decides whether the incident is recurring.
+"""Counts the occurrences of each incident's cause, and decides whether the incident is recurring, and when it ends.
 
 An occurrence lasts while any problem of the incident's cause is active. It is counted even if it is too brief to be
 shown, unless it was planned. A *relapse* is an occurrence of a single problem while its incident's cause continues.
@@ -7,20 +7,23 @@ shown, unless it was planned. A *relapse* is an occurrence of a single problem w
 from __future__ import annotations
 
 import math
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from typing import Final
 
 from vagus_controller.core.absence.findings import booted_at
 from vagus_controller.core.assessment.problem import ALERTING, NODE_CONDITIONS, Key, nodes_of
 from vagus_controller.core.detect.link.status import Condition
 from vagus_controller.core.detect.liveness.facts import LivenessState
+from vagus_controller.core.detect.machine.detector import MachineDetector
+from vagus_controller.core.detect.machine.fault import parse_fault
+from vagus_controller.core.detect.thresholds import Thresholds
 from vagus_controller.core.detect.verdict import QuorumFacts
 from vagus_controller.core.fleet import monitoring
 from vagus_controller.core.fleet.fleet import Fleet
 from vagus_controller.core.fleet.mesh import SMALL_FLEET_NODES
 from vagus_controller.core.fleet.node import NodeState
 from vagus_controller.core.fleet.rtt_baseline import FLIPPING_S
-from vagus_controller.core.incidents import recurrence_text
+from vagus_controller.core.incidents import endings, recurrence_text
 from vagus_controller.core.incidents.incident import Incident
 from vagus_controller.core.incidents.occurrences import (
     BLIP_S,
@@ -46,20 +49,24 @@ _MANY_PROBLEMS: Final = 50
 class Recurrences:
     """Connects the incidents to the `memory`. `in_maintenance(node)` tells whether a node's faults are expected now."""
 
-    def __init__(self, fleet: Fleet, in_maintenance: Callable[[str], bool]) -> None:
+    def __init__(
+        self, fleet: Fleet, thresholds: Thresholds, machines: MachineDetector, in_maintenance: Callable[[str], bool]
+    ) -> None:
         self.memory = Occurrences()
         # The time of this controller's first tick.
         self.started_at = math.inf
         self._fleet = fleet
+        self._thresholds = thresholds
+        self._machines = machines
         self._in_maintenance = in_maintenance
 
     def update(self, incident: Incident, now: float) -> None:
         """Follow a change of the incident, and count an occurrence that has just ended."""
-        causes = list(filter(incident.is_cause, incident.troubles.values()))
+        causes = incident.roots()
         if active := [trouble for trouble in causes if trouble.ended_at is None]:
             began = min(map(self._began, active))
             if incident.occurrence is None and active[0].verdict is not None:
-                incident.is_planned = is_planned(incident.cause, without_witnesses(active), self._in_maintenance)
+                incident.is_planned = self._is_planned(incident.cause, without_witnesses(active))
                 incident.record.crashed = incident.record.kept_running = ()
             incident.extend_occurrence(began, now)
             self._identify(incident, active)
@@ -83,7 +90,7 @@ class Recurrences:
         The event may be minutes old, because its detector first waits for an explanation.
         """
         [trouble] = incident.troubles.values()
-        incident.is_planned = is_planned(incident.cause, [trouble], self._in_maintenance)
+        incident.is_planned = self._is_planned(incident.cause, [trouble])
         self._identify(incident, [trouble])
         if incident.record.series:
             occurrence = Occurrence(trouble.active_since, trouble.active_since, trouble.severity, is_brief=True)
@@ -94,6 +101,12 @@ class Recurrences:
         """End the incident's series, because its fault is not watched any more."""
         self.memory.forget(incident.record.series)
         incident.record.series, incident.record.recurring, incident.has_occurred = "", False, False
+
+    def _is_planned(self, cause: IncidentCause, troubles: list[Trouble]) -> bool:
+        """Return whether each problem involves a node in maintenance. A peer's maintenance excuses no whole node."""
+        if cause.scope == "node":
+            return self._in_maintenance(cause.target)
+        return all(any(map(self._in_maintenance, nodes_of(each.key) or ("",))) for each in troubles)
 
     def _identify(self, incident: Incident, active: list[Trouble]) -> None:
         """Choose the series that the incident continues."""
@@ -192,6 +205,35 @@ class Recurrences:
         dips = self.memory.get(_series_key(own_cause(("machine", f"{name}/undervoltage:power"))), now)
         return bool(dips.times) or (throttling is not None and throttling.undervoltage)
 
+    # --- between occurrences ------------------------------------------------------------------------------------------
+
+    def unwatched(self, incident: Incident, *, knows_all_nodes: bool) -> Ending | None:
+        """Return why the incident's fault is not watched any more, or None if it still is."""
+        causes = incident.roots()
+        faults = (each for each in causes if each.key[0] == "machine")
+        if any(self._machines.ignores(each.subject, parse_fault(each.key[1])[2], each.variant) for each in faults):
+            return Ending.IGNORED
+        if not knows_all_nodes:
+            return None
+        if causes and not any(self._fleet.nodes.keys() >= set(nodes_of(each.key)) for each in causes):
+            return Ending.UNCONFIGURED
+        is_relaxed = any(endings.is_relaxed(each, self._thresholds) for each in causes)
+        return Ending.THRESHOLD_CHANGED if is_relaxed else None
+
+    def is_absent(self, incident: Incident, active: Callable[[Key], Trouble | None]) -> bool:
+        """Return whether the incident's fault can be checked now, and is not active in another incident."""
+        for cause in incident.roots():
+            silences = filter(None, (active(("liveness", node)) for node in nodes_of(cause.key)))
+            same = active(cause.key)
+            # All problems of etcd share one key, so only their states tell them apart. Without a
+            # quorum, no other problem can show.
+            is_back = same is not None and (cause.key[0] != "quorum" or same.state in (cause.state, "unknown", "lost"))
+            name = parse_fault(cause.key[1])[2]
+            is_hidden = cause.key[0] == "machine" and self._machines.is_hidden(cause.subject, cause.state, name)
+            if is_back or is_hidden or any(each.can_be_blip for each in silences):
+                return False
+        return not self._is_planned(incident.cause, incident.roots())
+
     # --- relapses ----------------------------------------------------------------------------------------------------
 
     def on_eased(self, incident: Incident, trouble: Trouble, began: float, now: float) -> None:
@@ -209,11 +251,12 @@ class Recurrences:
         return {":".join(key): series for key, series in found if series is not NO_SERIES}
 
 
-def is_planned(cause: IncidentCause, troubles: list[Trouble], in_maintenance: Callable[[str], bool]) -> bool:
-    """Return whether each problem involves a node in maintenance. A peer's maintenance does not excuse a whole node."""
-    if cause.scope == "node":
-        return in_maintenance(cause.target)
-    return all(any(map(in_maintenance, nodes_of(each.key) or ("",))) for each in troubles)
+def has_open_cause(incident: Incident, others: Iterable[Incident]) -> bool:
+    """Return whether one of the open incidents is about the under-voltage or the disk behind this incident's fault."""
+    faults = {(each.state, each.subject) for other in others for each in other.roots()}
+    if incident.record.called == "churning":
+        return any(state == "slow-etcd-disk" for state, _ in faults)
+    return incident.series.keeps_rebooting and ("undervoltage", incident.cause.target) in faults
 
 
 def _may_return(trouble: Trouble, incident: Incident) -> bool:
@@ -228,12 +271,11 @@ def _is_back_soon(incident: Incident) -> bool:
     series = incident.series
     if not 0 < series.longest_gap_s <= _SOON_S:
         return False
-    faults = (each.fault for each in incident.troubles.values() if incident.is_cause(each))
-    timings = (fault.spec.timing for fault in faults if fault is not None)
+    timings = (each.fault.spec.timing for each in incident.roots() if each.fault is not None)
     is_intermittent = any(timing.comes_and_goes and timing.hold_s < BLIP_S for timing in timings)
     # Two dips within minutes may be one disturbance.
     are_dips = is_intermittent and series.latest[0].lasted_s < _BRIEF_S and series.longest_gap_s >= MIN_QUIET_S
-    is_relayed = any(each.state == Condition.RELAYED for each in incident.troubles.values() if incident.is_cause(each))
+    is_relayed = any(each.state == Condition.RELAYED for each in incident.roots())
     are_flips = is_relayed and series.longest_gap_s <= FLIPPING_S
     return are_dips or are_flips or series.keeps_rebooting or bool(incident.record.acknowledged_by)
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from enum import Enum, auto
-from typing import Literal, NamedTuple
+from typing import Literal, NamedTuple, TypeVar
 
 from msgspec import Struct, field
 from msgspec.structs import replace
@@ -15,6 +15,13 @@ from vagus_controller.core.incidents.occurrences import OccurrenceSeries, Repeat
 from vagus_controller.models.records import CauseView, IncidentView, Severity
 
 NotificationKind = Literal["began", "worse", "back", "update", "lasts", "over", "summary"]
+S = TypeVar("S", bound=Struct)
+
+
+def project(source: Struct, target: type[S], /, **fields: object) -> S:
+    """Build a `target` from `fields`. Its other fields come from those of `source` that have the same name."""
+    shared = set(target.__struct_fields__).intersection(source.__struct_fields__)
+    return target(**{name: getattr(source, name) for name in shared} | fields)
 
 
 class IncidentFault(Struct, frozen=True, gc=False):
@@ -176,7 +183,7 @@ class IncidentReport(IncidentView, frozen=True, kw_only=True):
 
     def view(self) -> IncidentView:
         """Return the plain `IncidentView` that is stored and displayed."""
-        return IncidentView(**{name: getattr(self, name) for name in IncidentView.__struct_fields__})
+        return project(self, IncidentView)
 
 
 class IncidentChanges(NamedTuple):
@@ -207,19 +214,6 @@ class IncidentChanges(NamedTuple):
     restarts: tuple[RestartNote, ...] = ()
 
 
-class ResponseCounts(NamedTuple):
-    """Counts how vagus responded to an incident: how many node pairs it moved, moved back, could not move, and so on.
-
-    `moved` maps the name of a path to the number of pairs that were moved to that path.
-    """
-
-    moved: dict[str, int]
-    on_trial: int
-    back: int
-    stuck: int
-    awaiting_approval: int
-
-
 class Ending(Enum):
     """The reasons why a problem can end without evidence of a recovery."""
 
@@ -232,19 +226,3 @@ class Ending(Enum):
     HIDDEN = auto()
     FORGOTTEN = auto()
     QUIET = auto()
-
-
-class IncidentEvent(Enum):
-    """Timeline events that concern the incident as a whole."""
-
-    GREW = auto()
-    OUTGREW = auto()
-    RETURNED = auto()
-    OVER = auto()
-    EMPTY = auto()
-    QUIET = auto()
-    EXPLAINED = auto()
-    MERGED = auto()
-    RELEASED = auto()
-    ACKNOWLEDGED = auto()
-    RESOLVED = auto()

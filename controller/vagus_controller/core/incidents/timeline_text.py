@@ -2,20 +2,23 @@
 
 from __future__ import annotations
 
+from enum import Enum
 from typing import Final
 
 from vagus_controller.core.assessment import conditions_text
 from vagus_controller.core.assessment.problem import parse_link
 from vagus_controller.core.detect.link.status import Condition
+from vagus_controller.core.detect.machine.fault import parse_fault
+from vagus_controller.core.detect.machine.text import title_of
 from vagus_controller.core.detect.verdict import Verdict
-from vagus_controller.core.incidents import service_text
 from vagus_controller.core.incidents.incident_text import describe_cause, link_problem, machine_fault, recovered
-from vagus_controller.core.incidents.report import Ending, IncidentEvent, ResponseCounts
+from vagus_controller.core.incidents.report import Ending
 from vagus_controller.core.incidents.scopes import Trouble, own_cause
 from vagus_controller.core.moves.plans import OPEN
 from vagus_controller.models.phrases import count, join_and, join_limited, pair_name, path_name, sentence
 from vagus_controller.models.records import IncidentStep, LedgerEntry
 from vagus_protocol.durations import seconds
+from vagus_protocol.machine.check_results import CheckNote
 
 NOT_REPORTED: Final = "not reported again since the restart"
 _ENDINGS: Final = {
@@ -46,23 +49,25 @@ _ACTIONS: Final = {
     "refuse": "move refused",
 }
 _NO_MOVE: Final = ("hold", "recommend", "refuse")
-_EVENTS: Final = {
-    IncidentEvent.GREW: "reopened, because a new or worse problem was found",
-    IncidentEvent.OUTGREW: "the acknowledgement has ended, because the problem has become worse",
-    IncidentEvent.RETURNED: "the problem came back after {duration}",
-    IncidentEvent.OVER: "closed, because everything has worked for {duration}",
-    IncidentEvent.EMPTY: "closed, because no problem is left in this incident",
-    IncidentEvent.QUIET: "closed, because the fault has not returned for {duration}",
-    IncidentEvent.EXPLAINED: "this incident has a new cause, and was first reported as: {detail}",
-    IncidentEvent.MERGED: "merged incident {who} into this one: {detail}",
-    IncidentEvent.RELEASED: "moved to a separate incident, because the cause has ended: {detail}",
-    IncidentEvent.ACKNOWLEDGED: "acknowledged by {who}",
-    IncidentEvent.RESOLVED: "resolved by {who}: {detail}",
-}
 
 
-def event(kind: IncidentEvent, who: str, detail: str, duration_s: float) -> str:
-    return _EVENTS[kind].format(who=who, detail=detail, duration=seconds(duration_s))
+class IncidentEvent(Enum):
+    """Timeline events that concern the incident as a whole."""
+
+    GREW = "reopened, because a new or worse problem was found"
+    OUTGREW = "the acknowledgement has ended, because the problem has become worse"
+    RETURNED = "the problem came back after {duration}"
+    OVER = "closed, because everything has worked for {duration}"
+    EMPTY = "closed, because no problem is left in this incident"
+    QUIET = "closed, because the fault has not returned for {duration}"
+    EXPLAINED = "this incident has a new cause, and was first reported as: {detail}"
+    MERGED = "merged incident {who} into this one: {detail}"
+    RELEASED = "moved to a separate incident, because the cause has ended: {detail}"
+    ACKNOWLEDGED = "acknowledged by {who}"
+    RESOLVED = "resolved by {who}: {detail}"
+
+    def describe(self, who: str, detail: str, duration_s: float) -> str:
+        return self.value.format(who=who, detail=detail, duration=seconds(duration_s))
 
 
 def problem(trouble: Trouble) -> tuple[str, str]:
@@ -71,7 +76,10 @@ def problem(trouble: Trouble) -> tuple[str, str]:
     reason = trouble.verdict.reason if trouble.verdict is not None else ""
     name = describe_cause(own_cause(trouble.key), trouble.state, 1, trouble)
     if kind == "machine":
-        line = service_text.own_title(trouble) or name
+        # The usual title of a check also names the checks that failed with it.
+        note, (node, _, check) = getattr(trouble.fault and trouble.fault.facts, "note", None), parse_fault(subject)
+        is_shared = isinstance(note, CheckNote) and (note.together or note.same_certificate)
+        line = title_of(trouble.state, node, check) if is_shared else name
         return line, line
     if kind == "link":
         heading = f"{path_name(parse_link(subject)[1])} {link_problem(trouble.state)}"
@@ -118,14 +126,14 @@ def grouped(heading: str, steps: list[IncidentStep]) -> str:
     return f"{heading} for {count(len(subjects), 'pair')}: {join_limited(subjects, 2)}"
 
 
-def response(counts: ResponseCounts) -> str:
-    """Describe in one clause what happened to the traffic, or return "" if nothing did."""
-    parts = [f"{count(number, 'pair')} moved to {path_name(path)}" for path, number in sorted(counts.moved.items())]
+def response(moved: dict[str, int], on_trial: int, back: int, stuck: int, awaiting_approval: int) -> str:
+    """Describe in one clause what happened to how many pairs, or return "". `moved` counts them by their new path."""
+    parts = [f"{count(number, 'pair')} moved to {path_name(path)}" for path, number in sorted(moved.items())]
     rest = (
-        (counts.on_trial, "pair", "is moving", "are moving"),
-        (counts.back, "pair", "failed over and moved back", "failed over and moved back"),
-        (counts.stuck, "pair", "did not fail over", "did not fail over"),
-        (counts.awaiting_approval, "move", "needs approval", "need approval"),
+        (on_trial, "pair", "is moving", "are moving"),
+        (back, "pair", "failed over and moved back", "failed over and moved back"),
+        (stuck, "pair", "did not fail over", "did not fail over"),
+        (awaiting_approval, "move", "needs approval", "need approval"),
     )
     parts += [f"{count(number, noun)} {one if number == 1 else many}" for number, noun, one, many in rest if number]
     return join_and(parts)
