@@ -94,13 +94,13 @@ class Conditions:
             pair = parse_link(subject)[0]
             links = (self._failover.links.verdicts.get((pair, path)) for path in self._fleet.paths_of(pair))
             is_failing = pair in unconfirmed and any(link and link.severity is not Severity.OK for link in links)
-            if previous.state in ("stuck", "unknown") and is_failing:
-                return self._verdict(kind, subject, "unknown", Severity.UNKNOWN, Facts(), now, text.UNKNOWN)
+            is_unknown = previous.state in ("stuck", "unknown") and is_failing
         else:
             if not self._is_observed(kind, subject, now):
                 self._unobserved_at[key] = now
-            if key in self._unobserved_at and now - self._unobserved_at[key] < _REDISCOVERY_S:
-                return self._verdict(kind, subject, "unknown", Severity.UNKNOWN, Facts(), now, text.UNKNOWN)
+            is_unknown = now - self._unobserved_at.get(key, -math.inf) < _REDISCOVERY_S
+        if is_unknown:
+            return self._verdict(kind, subject, "unknown", Severity.UNKNOWN, Facts(), now, text.UNKNOWN)
         state = REMOVED if self._has_vanished(kind, subject) else "well"
         return self._verdict(kind, subject, state, Severity.OK, Facts(), now, text.ended(previous.state))
 

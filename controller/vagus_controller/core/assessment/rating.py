@@ -247,27 +247,22 @@ def _stage(problem: FleetProblem) -> tuple[bool, str]:
 
 def _date_dead_nodes(problems: dict[Key, FleetProblem], fleet: Fleet) -> None:
     """Date each unreachable node by the links that failed with it."""
-    lost = defaultdict(list)
+    links = defaultdict(list)
     for problem in problems.values():
-        for node in nodes_of(problem.key) if problem.traffic is PairTraffic.LOST and problem.is_outage else ():
-            lost[node].append(problem)
-    for node, links in lost.items():
-        last = max(links, key=lambda link: (link.in_use, link.since))
-        outage = problems.get(("liveness", node))
-        if outage is not None and outage.is_outage and outage.verdict.state == LivenessState.DOWN:
-            earliest = max(last.since, fleet.nodes[node].report_at or 0.0) - _NOTICED_WITHIN_S
-            starts = [outage.since, *(link.since for link in links if link.since >= earliest)]
-            problems[outage.key] = replace(outage, since=min(starts))
-    for link in [each.verdict for each in problems.values() if each.traffic is PairTraffic.IDLE]:
-        for node in nodes_of(link.key):
-            outage = problems.get(("liveness", node))
-            if outage is not None and outage.is_outage and outage.verdict.state == LivenessState.DOWN:
-                earliest = max(fleet.nodes[node].report_at or 0.0, outage.verdict.since - _NOTICED_WITHIN_S)
-                if earliest <= link.since < outage.since:
-                    problems[outage.key] = replace(outage, since=link.since)
-    # If a node's witnesses failed with it, no link dates the outage. Its first missing report does.
-    for key, problem in problems.items():
-        is_down = key[0] == "liveness" and problem.is_outage and problem.verdict.state == LivenessState.DOWN
-        if is_down and (missed_at := unwitnessed_since(fleet, key[1])) is not None:
-            earliest = max(missed_at, problem.verdict.since - _NOTICED_WITHIN_S)
-            problems[key] = replace(problem, since=min(problem.since, earliest))
+        if problem.traffic is PairTraffic.IDLE or (problem.traffic is PairTraffic.LOST and problem.is_outage):
+            for node in nodes_of(problem.key):
+                links[node].append(problem)
+    for (kind, node), outage in problems.items():
+        if kind != "liveness" or not outage.is_outage or outage.verdict.state != LivenessState.DOWN:
+            continue
+        starts, noticed_from = [outage.since], outage.verdict.since - _NOTICED_WITHIN_S
+        report_at = (fleet.nodes[node].report_at if links[node] else None) or 0.0
+        if lost := [link for link in links[node] if link.traffic is PairTraffic.LOST]:
+            last = max(lost, key=lambda link: (link.in_use, link.since))
+            starts += (link.since for link in lost if link.since >= max(last.since, report_at) - _NOTICED_WITHIN_S)
+        idle = (link.verdict.since for link in links[node] if link.traffic is PairTraffic.IDLE)
+        starts += (since for since in idle if since >= max(report_at, noticed_from))
+        # If a node's witnesses failed with it, no link dates the outage. Its first missing report does.
+        if (missed_at := unwitnessed_since(fleet, node)) is not None:
+            starts.append(max(missed_at, noticed_from))
+        problems[kind, node] = replace(outage, since=min(starts))

@@ -313,12 +313,7 @@ class Incident:
         """Update the incident's severity, title and explanation."""
         self._size = scopes.size(self.cause) or len(self.roots())
         active = self.active_troubles()
-        spike_causes = (
-            cause
-            for trouble in active
-            if trouble.key[0] == "load"
-            for cause in spikes.causes(trouble.facts, include_all=True)
-        )
+        spike_causes = (cause for each in active for cause in spikes.causes(each.facts, include_all=True))
         causes_so_far = tuple(dict.fromkeys((*self.record.spike_causes, *spike_causes)))[:_MAX_SPIKE_CAUSES]
         self.record.spike_causes = causes_so_far if self.is_harmless else ()
         if not active:

@@ -290,9 +290,8 @@ class Incidents:
         if trouble is None or incident is None:
             return
         verdict, was_outage = problem.verdict, trouble.rated.is_outage
-        if (verdict.state, verdict.severity) != (trouble.state, trouble.severity) and classify_verdict(
-            verdict
-        ) == "bad":
+        has_changed = (verdict.state, verdict.severity) != (trouble.state, trouble.severity)
+        if has_changed and classify_verdict(verdict) == "bad":
             # The rating is for a state that is still held back.
             problem = msgspec.structs.replace(problem, is_rated=False)
         if problem.is_rated and trouble.measured and was_outage and not problem.is_outage:
@@ -332,7 +331,9 @@ class Incidents:
             # A link that has begun to work, or is no longer seen, changes the evidence against a place.
             self._correlation.invalidate()
         if (verdict.kind, verdict.state) == ("machine", OUT_OF_MEMORY):
-            self._explain_links_again(verdict.subject)
+            # The explanation of the node's dead links can now say that the kernel has killed its Tailscale.
+            for each in self._correlation.live.values():
+                each.changed |= each.cause.kind == "link" and verdict.subject in each.cause.target.split("--")
         if health == "unsure":
             return
         if health == "good" and key in self._unconfirmed:
@@ -385,15 +386,6 @@ class Incidents:
                     trouble.previous_detected_at, trouble.detected_at = trouble.detected_at, now
             if has_new_oom or not same:
                 self._correlation.invalidate()
-
-    def _explain_links_again(self, node: str) -> None:
-        """Mark the incidents about the node's links as changed, so that their explanation is generated again.
-
-        The new explanation can then mention that the kernel killed Tailscale on this node for lack of memory.
-        """
-        for incident in self._correlation.live.values():
-            if incident.cause.kind == "link" and node in incident.cause.target.split("--"):
-                incident.changed = True
 
     def _end_trouble(self, key: Key, ending: Verdict | Ending, now: float, at: float, since: float = math.inf) -> None:
         trouble, incident = self._correlation.active_trouble(key), self._correlation.incident_for(key)
@@ -728,14 +720,15 @@ class Incidents:
         return incident
 
     def _get(self, incident_id: int) -> Incident:
-        incident = self._past.by_id.get(incident_id)
-        if incident is None:
-            incident = next(
-                (candidate for candidate in self._correlation.live.values() if candidate.record.id == incident_id), None
-            )
-        if incident is None or not incident_id:
+        if (incident := self._announced().get(incident_id)) is None:
             raise KeyError(str(incident_id))
         return incident
+
+    def _announced(self) -> dict[int, Incident]:
+        return {each.record.id: each for each in self._all() if each.record.id}
+
+    def _all(self) -> list[Incident]:
+        return [*self._correlation.live.values(), *self._past.by_id.values()]
 
     def shift_time(self, by_s: float, since: float) -> list[int]:
         """Correct the incidents' timestamps after the wall clock has jumped by `by_s` seconds.
@@ -743,12 +736,10 @@ class Incidents:
         Only timestamps at or after `since` change. Return the IDs of all announced incidents. The next tick reports
         these incidents as changed.
         """
-        incidents = [*self._correlation.live.values(), *self._past.by_id.values()]
-        for incident in incidents:
+        for incident in self._all():
             incident.shift_time(by_s, since)
-        announced = {incident.record.id: incident for incident in incidents if incident.record.id}
-        self._changed |= announced
-        return [*announced]
+        self._changed |= self._announced()
+        return [*self._announced()]
 
     # --- views -------------------------------------------------------------------------------------------------------
 
@@ -758,8 +749,7 @@ class Incidents:
 
     def reports(self, now: float) -> list[IncidentReport]:
         """Return reports for all open and recently ended incidents."""
-        announced = [incident for incident in self._correlation.live.values() if incident.record.id]
-        return [self._report(incident, now) for incident in (*announced, *self._past.by_id.values())]
+        return [self._report(incident, now) for incident in self._announced().values()]
 
     def open(self, now: float) -> tuple[IncidentView, ...]:
         """Return the open incidents, most severe first and then newest first."""
@@ -812,13 +802,10 @@ class Incidents:
         Operators must be notified of such an incident even if it was very short. The incident must therefore be saved,
         so that it survives a restart.
         """
-        return frozenset(
-            incident.cause for incident in self._correlation.live.values() if incident.acted and not incident.record.id
-        )
+        return frozenset(each.cause for each in self._correlation.live.values() if each.acted and not each.record.id)
 
     def dump_state(self, now: float) -> bytes:
-        incidents = [*self._correlation.live.values(), *self._past.by_id.values()]
-        return msgspec.json.encode([to_saved(incident, now) for incident in incidents])
+        return msgspec.json.encode([to_saved(incident, now) for incident in self._all()])
 
     def restore(self, saved: bytes, now: float) -> str:
         """Restore the incidents that `dump_state` encoded in a previous run. Restore `occurrences` first.
@@ -878,7 +865,7 @@ class Incidents:
         """Make the restored incidents older by the time that passed between saving and restoring them."""
         self.occurrences.add_downtime(downtime_s)
         self._unwatched = (self._restored_at - downtime_s, self._restored_at)
-        for incident in (*self._correlation.live.values(), *self._past.by_id.values()):
+        for incident in self._all():
             restored = [trouble for trouble in incident.troubles.values() if trouble.detected_at <= self._restored_at]
             for trouble in restored:
                 trouble.started_at -= downtime_s

@@ -1,4 +1,4 @@
-"""Text for the notifications about a machine's faults."""
+"""Text for the notifications about a machine's faults and its checks."""
 
 from __future__ import annotations
 
@@ -10,13 +10,15 @@ from vagus_controller.core.detect.machine.fault import MachineFault, parse_fault
 from vagus_controller.core.detect.machine.schedule_text import suggest_window
 from vagus_controller.core.detect.verdict import awaiting_restart
 from vagus_controller.core.incidents.report import IncidentChanges, IncidentReport
-from vagus_controller.core.notifications import service_text
 from vagus_controller.core.notifications.repeats_text import ONLY_IF_WORSE, last_time
 from vagus_controller.models.phrases import count, join_limited, printable
 from vagus_controller.models.records import TroubleView
 from vagus_protocol.durations import seconds
-from vagus_protocol.machine.check_results import FAILING_CHECK
+from vagus_protocol.machine.check_names import CHECK_PREFIX, check_name
+from vagus_protocol.machine.check_results import FAILING_CHECK, FailingCheck
 from vagus_protocol.machine.specs.memory import OUT_OF_MEMORY
+from vagus_protocol.messages import CheckFailure
+from vagus_protocol.phrases import join_names
 
 # A summary gives details and advice for this many faults, and only names the others.
 _MAX_DETAILED: Final = 4
@@ -26,7 +28,7 @@ def describe(view: IncidentReport, changes: IncidentChanges, url: str, note: str
     """Return the body of a notification about an open incident."""
     first, *others = _ongoing(view)
     ended = (parse_fault(key.partition(":")[2]) for key in changes.recovered if key.startswith("machine:"))
-    ended_titles = (service_text.name_of(name) or fault_text.title_of(code, node, name) for node, code, name in ended)
+    ended_titles = (check_label(name) or fault_text.title_of(code, node, name) for node, code, name in ended)
     is_repairing = any(awaiting_restart(each.facts) for each in view.faults.values())
     lines = [
         _labelled("Repair", " ".join(f"{each.text} {each.advice}".rstrip() for each in changes.restarts)),
@@ -47,7 +49,7 @@ def describe(view: IncidentReport, changes: IncidentChanges, url: str, note: str
 
 def summarise(views: Sequence[IncidentReport], url: str, *, is_over: bool) -> tuple[str, str]:
     """Return the end of the title, and the body, of one notification about several incidents of the same node."""
-    likewise = service_text.likewise(views)
+    likewise = _likewise(views)
     lines = ["These faults are gone for now, but keep coming back."] * views[0].is_between_occurrences
     for view in views[:_MAX_DETAILED]:
         if is_over or not (ongoing := _ongoing(view)):
@@ -56,7 +58,7 @@ def summarise(views: Sequence[IncidentReport], url: str, *, is_over: bool) -> tu
             effects = _labelled(" Probably as a result", _effects(ongoing[1:], ongoing[0].title))
             lines.append(_line(ongoing[0]) + effects)
     rest = (
-        service_text.name_of(trouble.name) or printable(trouble.name)
+        check_label(trouble.name) or printable(trouble.name)
         if trouble.state == views[0].cause.state
         else trouble.title or trouble.reason
         for view in views[_MAX_DETAILED:]
@@ -74,6 +76,30 @@ def summarise(views: Sequence[IncidentReport], url: str, *, is_over: bool) -> tu
     ]
     names = fault_text.short_names(each.name for view in views[1:] for each in view.troubles[:1])
     return likewise or f", and {count(len(views) - 1, 'more fault')}{names}", "\n".join(filter(None, lines))
+
+
+def check_label(subject: str) -> str:
+    """Return the present name of the check that a fault is about, or "" for any other fault."""
+    return printable(check_name(subject.removeprefix(CHECK_PREFIX))) if subject.startswith(CHECK_PREFIX) else ""
+
+
+def _likewise(views: Sequence[IncidentReport]) -> str:
+    """Continue the title "X is down" or "X is up again" of the first incident. Return "" if not all say just that."""
+    if not all(map(_is_down_or_up, views)):
+        return ""
+    is_over = not views[0].faults
+    names = [check_label(each.name) for view in views[1:] for each in view.troubles if is_over or not each.over]
+    return f", and so {'is' if len(names) == 1 else 'are'} {join_names(sorted(names, key=str.casefold))}"
+
+
+def _is_down_or_up(view: IncidentReport) -> bool:
+    if view.recurring or view.state == "resolved" or not view.recovered:
+        return False
+    checks = (each.facts for each in _faults(view) if isinstance(each.facts, FailingCheck))
+    has_other_title = any(
+        each.failure == CheckFailure.CHANGED_CERTIFICATE or each.note.passes_second for each in checks
+    )
+    return not has_other_title and all(each.state == FAILING_CHECK for each in view.troubles)
 
 
 def _faults(view: IncidentReport) -> list[MachineFault]:

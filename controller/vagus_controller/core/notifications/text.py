@@ -41,7 +41,7 @@ from vagus_controller.core.incidents.incident_text import (
 )
 from vagus_controller.core.incidents.report import IncidentChanges, IncidentFault, IncidentReport, NotificationKind
 from vagus_controller.core.incidents.scopes import EXPIRED_KEYS, own_cause
-from vagus_controller.core.notifications import machine_text, repeats_text, service_text
+from vagus_controller.core.notifications import machine_text, repeats_text
 from vagus_controller.core.notifications.impact_text import effects, etcd_facts, link_facts, subjects, unproven_ends
 from vagus_controller.core.notifications.sent import UNSTABLE
 from vagus_controller.models.labels import node_label, node_labels, site_label, split_sentences
@@ -100,10 +100,10 @@ def describe(
     """
     if is_absence(view):
         parts = {"To do": view.advice, "Still open": list_open(still_open)}
-        return _join(view.title, [view.why, *_labelled(parts), _reference(view, url)])
+        return as_message(view.title, [view.why, *labelled(parts), _reference(view, url)])
     if kind == "over":
         title, lines = _recovery(view, changes, still_open)
-        return _join(title, [*lines, _reference(view, url)])
+        return as_message(title, [*lines, _reference(view, url)])
     label, suffix = LABEL.get(kind, ""), repeats_text.worsening(changes) * (kind != "lasts")
     if kind == "worse" and not changes.more_severe:
         label = "worse, still " if suffix else "new problem, still "
@@ -112,8 +112,8 @@ def describe(
         news = f"{view.ending or 'recovered for now'}; " * (kind == "update" and bool(changes.recovered))
         has_other_kinds = any(not key.startswith(f"{view.cause.kind}:") for key in changes.recovered)
         has_more = has_other_kinds or bool(changes.recovered_earlier)
-        lines = _labelled(_ended(view, changes)) * has_more
-        return _join(
+        lines = labelled(_ended(view, changes)) * has_more
+        return as_message(
             prefix + news + view.title + suffix, [*lines, *repeats_text.between(view, changes), _reference(view, url)]
         )
     note = repeats_text.note(view, changes)
@@ -123,7 +123,7 @@ def describe(
         prefix += "etcd has recovered; " * any(key.startswith("quorum:") for key in changes.recovered)
         return printable(prefix + view.title + suffix), machine_text.describe(view, changes, url, note)
     subject, lines = _alert(view, kind, changes, fixes)
-    lines += _labelled({"Note": note})
+    lines += labelled({"Note": note})
     if kind == "lasts" or (view.lasted_s or 0.0) >= _OLD_S:
         lines.append(f"Open for {length(view)}.")
     lines.append(_reference(view, url))
@@ -132,14 +132,14 @@ def describe(
             lines.append(f"Without Tailscale, on the controller's network: {tunnel.lan_url}/incidents/{view.id}")
         elif url:
             lines.append(f"Without Tailscale: run `{tunnel.command}`, then open {tunnel.url}/incidents/{view.id}")
-    return _join(prefix + subject + suffix, lines)
+    return as_message(prefix + subject + suffix, lines)
 
 
-def _join(title: str, lines: Iterable[str]) -> tuple[str, str]:
+def as_message(title: str, lines: Iterable[str]) -> tuple[str, str]:
     return printable(title), "\n".join(map(printable, lines))
 
 
-def _labelled(parts: Mapping[str, str]) -> list[str]:
+def labelled(parts: Mapping[str, str]) -> list[str]:
     return [f"{label}: {part}" for label, part in parts.items() if part]
 
 
@@ -183,7 +183,7 @@ def _recovery(
     checks = (each for each in view.troubles if (view.cause.kind, each.state) == ("controller", FAILING_CHECK))
     parts = {
         "Problem" if changes.missed else "Reported as": "" if is_repetition else _sentences(view, problem),
-        "Also down": join_limited(service_text.name_of(each.name) for each in checks),
+        "Also down": join_limited(machine_text.check_label(each.name) for each in checks),
         "Last occurrence": seconds(view.lasted_s or 0.0) * (view.has_returned and has_length),
         "Recovered": join_limited(map(_subject, changes.recovered_earlier)),
         "Repair": " ".join(each.text for each in changes.restarts),
@@ -192,7 +192,7 @@ def _recovery(
         "Still open": list_open(still_open),
     }
     after = f" after {length(view)}" * has_length
-    return f"{outcome}{after}: {what}", lines + _labelled(parts)
+    return f"{outcome}{after}: {what}", lines + labelled(parts)
 
 
 def not_recovered(view: IncidentReport) -> str:
@@ -235,7 +235,7 @@ def _alert(
         "Also": _sentences(view, *limit_lines(also, 3)),
         "Note": _RECURRING_SPIKE * (is_routine and kind in ("began", "back")),
     }
-    return subject, _labelled(parts)
+    return subject, labelled(parts)
 
 
 def _ended(view: IncidentReport, changes: IncidentChanges) -> dict[str, str]:
@@ -346,7 +346,7 @@ def summary(incidents: Sequence[IncidentReport], url: str) -> tuple[str, str]:
         f"Everything {'else ' * bool(incidents)}that was reported earlier is resolved or closed.",
         *[url] * bool(url),
     ]
-    return _join(f"summary: {count(len(incidents), 'open incident')}", lines)
+    return as_message(f"summary: {count(len(incidents), 'open incident')}", lines)
 
 
 def _sentences(view: IncidentReport, *clauses: str) -> str:

@@ -15,7 +15,7 @@ from vagus_controller.core.incidents.report import IncidentReport
 from vagus_controller.core.notifications import repeats_text, text
 from vagus_controller.core.notifications.waves import BLOCKED, SharedFault, SharedMessage, WaveMember
 from vagus_controller.models.labels import node_label, node_labels
-from vagus_controller.models.phrases import count, join_limited, path_name, printable
+from vagus_controller.models.phrases import count, join_limited, path_name
 from vagus_protocol.durations import seconds
 
 _MAX_NAMES: Final = 4
@@ -67,10 +67,8 @@ def describe(
             "Note": text.not_recovered(min(views, key=lambda each: each.idle_s)) * (message.phase == "closed"),
             "Still open": text.list_open(still_open),
         }
-    lines = [f"{label}: {part}" for label, part in parts.items() if part]
     example = next(iter(message.others), first.view.id)
-    lines.append(f"{url}/incidents?like={example}" if url else _LIST_COMMAND)
-    return printable(title), "\n".join(map(printable, lines))
+    return text.as_message(title, [*text.labelled(parts), f"{url}/incidents?like={example}" if url else _LIST_COMMAND])
 
 
 def _nodes(members: Iterable[WaveMember]) -> list[str]:
