@@ -298,13 +298,13 @@ class SimulatedFleet(Faults):
     def _record_ledger(self) -> None:
         assert self.controller.engine is not None
         incidents = self.controller.engine.incidents.tracker
-        acted = incidents.on_action
+        acted = incidents.responses.on_action
 
         def record(entry: LedgerEntry, now: float) -> None:
             self.ledger[entry.id] = replace(entry, at=self.ledger[entry.id].at if entry.id in self.ledger else self.at)
             acted(entry, now)
 
-        incidents.on_action = record
+        incidents.responses.on_action = record
 
     def _set_clock(self) -> None:
         self.controller.set_clock(self.at - self.controller.clocks[1])

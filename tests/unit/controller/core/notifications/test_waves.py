@@ -51,7 +51,7 @@ def test_recovery_of_the_whole_wave_is_one_recovery(recovery):
 
 def test_node_whose_incident_continued_another_outage_gets_a_recovery_that_names_both():
     fleet = three_down()
-    record = fleet.notifier._sent[fleet.sent[-1].channel, fleet.sent[-1].incident]
+    record = fleet.notifier._sent.get(fleet.sent[-1].channel, fleet.sent[-1].incident)
     record.faults["liveness:f"], record.inherited = "node down", {"liveness:f"}
     recover(fleet, "abc")
     assert sent(fleet, 300) == [("over", OK, "a"), ("over", OK, "bc")]
