@@ -1,12 +1,14 @@
-"""Watches which path the kernels at both ends of a pair use, whichever program writes the routes."""
+"""Watches which path the kernels use, whichever program writes the routes."""
 
 from __future__ import annotations
 
 import subprocess
+import tempfile
 import time
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 
+from vagus_agent.routing.layout import OVERRIDE_METRIC
 from vagus_lab.harness import Lab, LabError, LabHost
 from vagus_lab.harness.hosts import PathName
 
@@ -45,6 +47,35 @@ def watch_routes(lab: Lab, a: str, b: str) -> Iterator[RouteWatch]:
             )
             ends.append((stack.enter_context(ip), host, peer))
         yield RouteWatch(lab, ends)
+
+
+@contextmanager
+def record_moves(lab: Lab) -> Iterator[list[str]]:
+    """Yield a list that, after the block, has a line for each time that a kernel's route to a peer changed its path.
+
+    The kernels announce every change, so the list includes provisional moves, however brief they are.
+    """
+    moves: list[str] = []
+    with ExitStack() as stack:
+        monitors = []
+        for host in lab.hosts.values():
+            log = stack.enter_context(tempfile.TemporaryFile("w+"))
+            argv = ["nsenter", f"--net=/proc/{host.pid}/ns/net", "ip", "-4", "-tshort", "monitor", "route"]
+            ip = stack.enter_context(subprocess.Popen(argv, stdout=log))
+            stack.callback(ip.terminate)
+            monitors.append((host, ip, log))
+        yield moves
+        names = {str(host.service): host.name for host in lab.hosts.values()}
+        for host, ip, log in monitors:
+            if ip.poll() is not None:
+                raise LabError(f"{host.name}: `ip monitor` exited")
+            log.seek(0)
+            for line in log:
+                at, *words = line.split()
+                peer = names.get(words[words[0] == "Deleted"])
+                if peer and f" metric {OVERRIDE_METRIC} " in line:
+                    moves.append(f"{at} {host.name} to {peer}: {'back' if words[0] == 'Deleted' else 'to the backup'}")
+    moves.sort()
 
 
 def _look_up(ip: subprocess.Popen[str], host: LabHost, peer: LabHost) -> str:

@@ -4,6 +4,8 @@ The disturbances are 5 % random loss each way on both paths, 25 busy processes o
 comparison, the output shows how often a single end reported a link as down, and roughly how many single probes were
 missed. Simpler failover rules would have acted on those.
 
+The controller's ledger has no provisional moves, so the benchmark also counts the route changes in every kernel.
+
 With nine nodes, the disturbances begin once the idle pairs sleep, which takes about four minutes. With five, no pair
 sleeps.
 """
@@ -20,6 +22,7 @@ from typing import Any
 
 import table
 from priority import unit_priority
+from route_watch import record_moves
 from sleeping import sleeping_pairs, wait_for_sleep
 from vagus_lab.fleet import until
 from vagus_lab.harness import Lab, TcpStream
@@ -28,6 +31,15 @@ from vagus_lab.tailscale.reference import ReferenceLab
 _LOADED_HOST = "b1"
 # Pairs that are far enough apart for early bursts. Their lost packets make the kernel report missing answers.
 _STREAMS = (("a1", "c1"), ("a2", "b1"))
+_COLUMNS = {
+    "minutes": "minutes",
+    "load1": "worst load1",
+    "moves": "automatic moves",
+    "route_changes": "route changes",
+    "downs": "down by one end",
+    "links": "pairs × paths",
+    "suspicions": "suspicions, est.",
+}
 
 
 def main() -> None:
@@ -46,6 +58,7 @@ def main() -> None:
             streams.enter_context(TcpStream(lab, sender, receiver, interval_s=0.1))
         time.sleep(10)
         asleep = wait_for_sleep(lab) if options.nodes > 5 else set()
+        route_changes = streams.enter_context(record_moves(lab))
         started_at, started_wall = time.monotonic(), time.time()
         for path in ("overlay", "backup"):
             lab.loss(path, 0.05)
@@ -64,13 +77,12 @@ def main() -> None:
             loads.append(float(Path("/proc/loadavg").read_text().split()[0]))
         figures = _collect_figures(lab, started_wall, seconds, max(loads))
         figures |= {"asleep_before": len(asleep), "asleep_after": len(sleeping_pairs(lab))}
-    columns = ["minutes", "worst load1", "automatic moves", "down by one end", "pairs × paths", "suspicions, est."]
-    keys = ["minutes", "load1", "moves", "downs", "links", "suspicions"]
-    table.show("disturbances that should cause no move", columns, [[figures[key] for key in keys]])
+    figures |= {"route_changes": len(route_changes), "why": figures["why"] + route_changes}
+    table.show("disturbances that should cause no move", list(_COLUMNS.values()), [[figures[key] for key in _COLUMNS]])
     sleepers = [[pairs, figures["asleep_before"], figures["asleep_after"]]]
     table.show("sleeping pairs", ["all pairs", "asleep before the disturbances", "asleep at their end"], sleepers)
     table.write(options.json, figures)
-    if figures["moves"]:
+    if figures["why"]:
         raise SystemExit("moves:\n" + "\n".join(figures["why"]))
 
 
