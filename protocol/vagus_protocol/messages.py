@@ -1319,8 +1319,9 @@ class Observed(Payload, frozen=True, kw_only=True):
     paths: dict[Name, str] = {}
     # The moves that the agent made by itself, without waiting for the controller. Maps each peer to the chosen path.
     reflex: dict[Name, str] = {}
-    # Maps each peer to the result of its last provisional move (trial). An entry is removed when a newer decision
-    # replaces the move.
+    # The peers whose entry in `paths` is a backup only until the primary path answers. Nobody has decided on that move.
+    provisional: tuple[Name, ...] = ()
+    # Maps each peer to the result of its last trial. An entry is removed when a newer decision replaces the move.
     verifications: dict[Name, Verification] = {}
     reason: Text = ""
     drift: tuple[Text, ...] = ()

@@ -42,6 +42,10 @@ class Fleet(storms.StormFleet):
     def moved(self):
         return {pair for pair in self.pairs if self._route(*pair) == self._route(*pair[::-1]) == "backup"}
 
+    def on_backup(self):
+        """Return the pairs of which at least one end uses the backup."""
+        return {pair for pair in self.pairs if "backup" in (self._route(*pair), self._route(*pair[::-1]))}
+
     def cut(self, pairs):
         for a, b in pairs:
             self.network.change((a, b, "overlay"), cut=True)

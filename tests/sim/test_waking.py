@@ -91,6 +91,65 @@ def test_provisional_move_becomes_a_failover_without_a_gap(has_controller):
         assert all(fleet.agents[node].selector.state.reflex for node in pair)
 
 
+def move_provisionally(fleet):
+    """Return a pair whose traffic takes the backup, because its handshakes stall for about 10 s."""
+    pair = fleet.cold_pair()
+    fleet.links.sessions[frozenset(pair)].stalls = 4
+    first_connection_s(fleet, pair)
+    fleet.run(0.2)
+    assert fleet.moved() == {pair}
+    return pair
+
+
+def assert_returns_with_the_first_answers(fleet, pair):
+    fleet.run(30, lambda: not connects(fleet, pair) or fleet.links._is_open(*pair))
+    assert fleet.run(30, lambda: not connects(fleet, pair) or not fleet.on_backup()) < 2
+    assert connects(fleet, pair)
+    assert fleet.run(100, fleet.on_backup) == pytest.approx(100)
+
+
+@pytest.mark.parametrize("stored", ["kept", "lost"])
+def test_controller_that_takes_over_does_not_adopt_a_provisional_move(stored):
+    fleet = Fleet()
+    pair = move_provisionally(fleet)
+    fleet.controller.crash()
+    fleet.broker_stops()
+    fleet.broker_starts(stored)
+    fleet.controller.start(stored)
+    fleet.run(30, lambda: fleet.controller.leads)
+    assert (fleet.moved(), fleet.links._is_open(*pair)) == ({pair}, False)
+    assert_returns_with_the_first_answers(fleet, pair)
+    assert_nothing_was_counted(fleet)
+
+
+@pytest.mark.parametrize("has_controller", [True, False])
+@pytest.mark.parametrize("end", [0, 1])
+def test_provisional_move_stays_provisional_when_an_agent_restarts(end, has_controller):
+    fleet = Fleet()
+    if not has_controller:
+        stop_controller(fleet)
+    pair = move_provisionally(fleet)
+    fleet.agents[pair[end]].crash()
+    fleet.agents[pair[end]].start()
+    assert_returns_with_the_first_answers(fleet, pair)
+    if has_controller:
+        assert_nothing_was_counted(fleet)
+
+
+@pytest.mark.parametrize("has_controller", [True, False])
+def test_provisional_move_becomes_a_failover_although_an_agent_restarts(has_controller):
+    fleet = Fleet()
+    if not has_controller:
+        stop_controller(fleet)
+    fleet.cut([fleet.cold_pair()])
+    pair = move_provisionally(fleet)
+    fleet.agents[pair[0]].crash()
+    fleet.agents[pair[0]].start()
+    fleet.run(100, lambda: not connects(fleet, pair))
+    assert (connects(fleet, pair), fleet.moved()) == (True, {pair})
+    assert not any(fleet.agents[node].selector.state.provisional for node in pair)
+
+
 @pytest.mark.parametrize("end", [0, 1])
 @pytest.mark.parametrize("obstacle", ["bound server", "masquerading", "pause"])
 def test_neither_end_moves_early_if_a_move_could_do_harm_at_one_of_them(obstacle, end):

@@ -43,7 +43,8 @@ class SelectorState(Struct, frozen=True):
 
     `assignments` maps each peer to its last confirmed path. `trials` holds the moves that are not confirmed yet.
     `reflex` holds the moves that the agent made on its own, as {peer: path}. `pinned` lists the peers whose assigned
-    path an operator has chosen, or has forbidden vagus to change.
+    path an operator has chosen, or has forbidden vagus to change. `provisional` lists the peers that use a standby path
+    only until the primary path answers.
     """
 
     epoch: int = 0
@@ -53,6 +54,7 @@ class SelectorState(Struct, frozen=True):
     reflex: dict[str, str] = {}
     trials: dict[str, SavedTrial] = {}
     pinned: tuple[str, ...] = ()
+    provisional: tuple[str, ...] = ()
 
 
 class SelectorEvent(NamedTuple):
@@ -170,6 +172,7 @@ class PathSelector:
             reflex=dict(self._reflex_paths),
             trials={peer: trial.to_saved() for peer, trial in self._trials.items()},
             pinned=self._pinned,
+            provisional=tuple(self._provisional_paths),
         )
 
     @property
@@ -189,6 +192,7 @@ class PathSelector:
             state=state,
             paths=dict(self._paths),
             reflex=dict(self._reflex_paths),
+            provisional=tuple(self._provisional_paths),
             verifications={peer: trial.to_message() for peer, trial in self._trials.items()},
             reason=refusal[2] if refusal is not None else self._kernel_error,
             drift=self._drift,
@@ -276,7 +280,9 @@ class PathSelector:
                 trial = self._trials.get(peer)
                 if trial is not None and trial.running and current_path != trial.path:
                     trial.revert(f"{peer} was no longer routed via {path_label(trial.path)} when the agent started")
-                if current_path != self._assigned_path(peer) and (
+                if peer in state.provisional and self._assigned_path(peer) == self._primary_path(peer) != current_path:
+                    self._provisional_paths[peer] = current_path
+                elif current_path != self._assigned_path(peer) and (
                     peer in installed or state.reflex.get(peer) == current_path
                 ):
                     self._reflex_paths[peer] = current_path
@@ -567,8 +573,8 @@ class PathSelector:
                 self._provisional_paths[peer] = path
                 self._reasons[peer] = f"the pair was asleep, and {primary} has not answered yet"
             elif peer in before:
-                has_answered = links[0].wait is None
-                self._reasons[peer] = f"{primary} has answered" if has_answered else f"{path_name(before[peer])} failed"
+                self._reasons[peer] = provisional.describe_end(links[0], before[peer])
+        self._dirty |= before != self._provisional_paths
 
     def _may_return_early(self, peer: str) -> bool:
         if self._config.reflex == "off" or peer in self.on_trial:

@@ -357,7 +357,8 @@ class FailoverPolicy:
             for node, peer in (pair, pair[::-1]):
                 state = fleet.nodes.get(node)
                 if state is not None and state.observed is not None:
-                    path = used[node] = state.observed.paths.get(peer, "")
+                    is_provisional = peer in state.observed.provisional
+                    path = used[node] = "" if is_provisional else state.observed.paths.get(peer, "")
                     by_reflex = by_reflex or (path in paths[1:] and state.observed.reflex.get(peer) == path)
             if by_reflex and not self.settings.adopt_reflex:
                 continue
