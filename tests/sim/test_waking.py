@@ -6,6 +6,7 @@ import re
 
 import pytest
 
+import wording
 from seed_share import sixth
 from sim import previous_agent
 from sim.sleeping_fleet import Fleet
@@ -16,6 +17,7 @@ from vagus_lab.soak.schedule import TimedFault
 
 # TCP repeats its first SYN after this many seconds.
 _SYN_S = 1.0
+_OLD_NODES = {"pi2", "pi4", "pi6", "pi8"}
 
 
 def connects(fleet, pair):
@@ -228,11 +230,8 @@ def test_node_whose_tailscale_flaps_lets_the_other_pairs_sleep():
     assert min(samples[10:]) >= before - 3
 
 
-def wake_with_loss(fleet, wakings, old_nodes):
-    """Wake cold pairs in rounds, and return how long each connection waited.
-
-    The loss pauses between the rounds. Lasting loss is a fault of its own, and pairs that measure it do not sleep.
-    """
+def wake_with_loss(fleet, wakings, old_nodes, loss_between=0.0):
+    """Wake cold pairs in rounds, and return how long each connection waited."""
     waits_s, open_pairs = [], []
 
     def are_connected():
@@ -243,6 +242,7 @@ def wake_with_loss(fleet, wakings, old_nodes):
             fleet.network.change(wire, loss=share)
 
     for _ in range(wakings // 10):
+        set_loss(loss_between)
         fleet.run(300)
         set_loss(0.05)
         cold = [pair for pair in fleet.asleep() if not (fleet.links._is_open(*pair) or set(pair) <= old_nodes)]
@@ -257,16 +257,15 @@ def wake_with_loss(fleet, wakings, old_nodes):
                 open_pairs.append(pair)
             fleet.links.busy &= set(map(frozenset, [*started, *open_pairs[-4:]]))
         assert not started
-        set_loss(0.0)
         fleet.links.busy.clear()
         open_pairs.clear()
         if len(waits_s) >= wakings:
             break
+    set_loss(loss_between)
     return waits_s
 
 
-@pytest.mark.parametrize("old_nodes", [set(), {"pi2", "pi4", "pi6", "pi8"}])
-def test_fleet_with_loss_wakes_its_pairs_a_hundred_times_without_an_incident(old_nodes, tmp_path):
+def mixed_fleet(old_nodes, tmp_path):
     fleet = Fleet(is_fast=True)
     if old_nodes:
         modules = previous_agent.load(tmp_path)
@@ -274,8 +273,24 @@ def test_fleet_with_loss_wakes_its_pairs_a_hundred_times_without_an_incident(old
             previous_agent.restart(fleet.agents[node], modules)
             fleet.run(10)
         fleet.run(200)
+    return fleet
+
+
+@pytest.mark.parametrize("old_nodes", [set(), _OLD_NODES])
+def test_fleet_with_loss_wakes_its_pairs_a_hundred_times_without_an_incident(old_nodes, tmp_path):
+    fleet = mixed_fleet(old_nodes, tmp_path)
     waits_s = wake_with_loss(fleet, 100, old_nodes)
     fleet.run(100)
     assert len(waits_s) >= 100
     assert old_nodes or max(waits_s) < 2 * _SYN_S
     assert_nothing_was_counted(fleet)
+
+
+def test_hundred_wakings_under_lasting_loss_report_nothing_but_the_loss(tmp_path):
+    """Idle pairs still fall asleep. A pair with traffic measures the loss, which is a fault of its own."""
+    fleet = mixed_fleet(_OLD_NODES, tmp_path)
+    assert len(wake_with_loss(fleet, 100, _OLD_NODES, loss_between=0.05)) >= 100
+    saved = fleet.controller.engine.failover.snapshot(fleet.controller.process.now)
+    assert (saved.damped, saved.moves_s, fleet.downs()) == ([], [], [])
+    assert [title for title in fleet.titles() if "loses packets" not in title and wording.RECOVERED not in title] == []
+    assert 0 not in fleet.incidents.latest

@@ -247,7 +247,8 @@ class Incidents:
         self._past.prune(now)
         self._ticked_at = now
         changed, self._changed = self._changed, {}
-        return [self._report(incident, now) for incident in changed.values()]
+        # An incident that has just passed its ID to another one no longer exists.
+        return [self._report(incident, now) for incident in changed.values() if incident.record.id]
 
     def _report(self, incident: Incident, now: float) -> IncidentReport:
         etcd = self._correlation.active_trouble(("quorum", self._fleet.config.fleet))
