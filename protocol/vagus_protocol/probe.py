@@ -25,8 +25,8 @@ While its Tailscale link to the receiver is down, the sender adds a view of the 
 if the sender's tailscaled is connected and lists the receiver, "down" if it is not connected, and otherwise "unknown".
 Release 0.9 ignores this view, like that of any path which it does not have.
 
-While traffic waits for a link that has slept, the sender adds `MOVE_OFFER` to the views if it would move that traffic
-to the backup provisionally.
+While traffic waits for a link that has slept or is in doubt, the sender adds `MOVE_OFFER` to the views if it would move
+that traffic to the backup provisionally.
 
 An echo repeats the probe's `seq` and `sent_us`. In an echo, `hold_us` is the time that the peer took to reply. The
 agent subtracts this time from the round trip, so that a busy peer is not mistaken for a slow path. An echo never has

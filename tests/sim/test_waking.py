@@ -294,3 +294,21 @@ def test_hundred_wakings_under_lasting_loss_report_nothing_but_the_loss(tmp_path
     assert (saved.damped, saved.moves_s, fleet.downs()) == ([], [], [])
     assert [title for title in fleet.titles() if "loses packets" not in title and wording.RECOVERED not in title] == []
     assert 0 not in fleet.incidents.latest
+
+
+@pytest.mark.parametrize("obstacle", ["", "bound server", "previous release"])
+def test_awake_pair_moves_before_the_verdict_only_if_both_ends_can(obstacle, tmp_path):
+    fleet = Fleet()
+    pair = fleet.cold_pair()
+    if obstacle == "previous release":
+        previous_agent.restart(fleet.agents[pair[1]], previous_agent.load(tmp_path))
+    elif obstacle:
+        fleet.agents[pair[1]].bound = pair[1]
+    fleet.links.start_traffic(*pair)
+    fleet.run(60)
+    fleet.cut([pair])
+    fleet.run(5, fleet.on_backup)
+    assert (fleet.on_backup(), bool(fleet.downs())) == ({pair}, bool(obstacle))
+    fleet.run(1)
+    assert fleet.run(30, lambda: not connects(fleet, pair)) == pytest.approx(30)
+    assert fleet.controller.engine.failover.intents[pair].path == "backup"

@@ -1,4 +1,4 @@
-"""Decides when traffic takes a standby path while the primary link of a waking pair is overdue.
+"""Decides when traffic takes a standby path while the primary link is overdue.
 
 Such a *provisional* move is no verdict on the link, so the controller does not count it. It ends in one of two ways:
 
@@ -14,6 +14,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from vagus_agent.links.link import LinkMonitor
+from vagus_agent.links.sleep import SleepState
 from vagus_protocol.path_names import path_name
 from vagus_protocol.usability import ALIVE, Usability
 
@@ -25,10 +26,16 @@ def choose_path(links: Sequence[LinkMonitor], held: str | None) -> str | None:
         return None
     if held is not None:
         return next((held for link in standbys if link.path == held and not link.usability.unusable), None)
-    if (wait := primary.wait) is None or not (wait.is_overdue and wait.offers_move and primary.sleep.has_slept):
+    if (wait := primary.wait) is None or not (wait.is_overdue and wait.offers_move and primary.awaits_first_answer):
         return None
     offered = (link for link in standbys if link.path in wait.offered_on)
     return next((link.path for link in offered if link.usability is Usability.PROVEN), None)
+
+
+def describe_start(primary: LinkMonitor) -> str:
+    if primary.sleep.state is SleepState.AWAKE:
+        return f"{path_name(primary.path)} does not answer"
+    return f"the pair was asleep, and {path_name(primary.path)} has not answered yet"
 
 
 def describe_end(primary: LinkMonitor, held: str) -> str:

@@ -6,7 +6,7 @@ Four things can change a peer's path:
 - A trial: the controller has asked for a move, but has not confirmed it yet. The agent verifies the new path. If no
   confirmation arrives in time, the agent rolls the move back.
 - A reflex: the agent fails over on its own; see `reflex.py`.
-- A provisional move: traffic avoids a primary link that is slow to wake up; see `provisional.py`.
+- A provisional move: traffic avoids a primary link whose answers are overdue; see `provisional.py`.
 
 A reflex takes precedence over a running trial, and a running trial takes precedence over the last assignment. Without
 any of the three, the peer uses its primary path or its provisional one. Restarting the agent moves no traffic.
@@ -568,10 +568,9 @@ class PathSelector:
         for peer, links in self._links.items():
             if (links[0].wait is None and peer not in before) or self._decided_path(peer) != links[0].path:
                 continue
-            primary = path_name(links[0].path)
             if path := provisional.choose_path(links, before.get(peer)):
                 self._provisional_paths[peer] = path
-                self._reasons[peer] = f"the pair was asleep, and {primary} has not answered yet"
+                self._reasons[peer] = provisional.describe_start(links[0])
             elif peer in before:
                 self._reasons[peer] = provisional.describe_end(links[0], before[peer])
         self._dirty |= before != self._provisional_paths

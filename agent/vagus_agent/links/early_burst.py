@@ -3,7 +3,8 @@
 Normally a burst starts only after a probe has timed out. When the kernel first reports a missing answer, both ends
 send an *early burst* instead of that one probe. It does not change the link's state, because the report is often a
 false alarm, and any reply ends it. If its first probe times out, the link becomes suspect as usual. The link then goes
-down two round trips after the report, provided that another path has answered in the meantime.
+down two round trips after the report, provided that another path has answered in the meantime. The traffic may
+move provisionally before that; see `traffic_wait.py`.
 """
 
 from __future__ import annotations
@@ -15,7 +16,7 @@ from typing import Final
 from vagus_agent.links.budget import TokenBucket
 
 # On a link with a shorter round trip, in seconds, the time saved is not worth the probes.
-MIN_RTT_S: Final = 0.05
+MIN_RTT_S: Final = 0.03
 # A report counts as the first one after this many seconds without any. The kernel repeats it twice a second.
 _FIRST_REPORT_AFTER_S: Final = 2.0
 # A link may have this many early bursts that turn out to be needless, and then one in `_NEEDLESS_EVERY_S` seconds.

@@ -89,6 +89,8 @@ _REPROBE_WITHIN_S: Final = 0.25
 _STEADY_AFTER_S: Final = 8.0
 # A report of unanswered traffic is recent for this many seconds.
 _DOUBT_S: Final = 2.0
+# If an agent runs more than this many seconds late, its tunnel may stall for longer than a provisional move would wait.
+_CALM_LAG_S: Final = 0.1
 
 
 class LinkChange(Struct, frozen=True):
@@ -115,7 +117,7 @@ class LinkMonitor:
         self.wide = WideProbes(start, start, start)
         self.pings = PingRecord()
         self.sleep = Sleep()
-        # Set from when traffic begins to wait for the cold link until the link works.
+        # Set from when traffic begins to wait for the link until the link works.
         self.wait: TrafficWait | None = None
         self.state, self.since, self.reason = UNKNOWN, start, "not probed yet"
         self._previous_state, self._previous_reason = UP, ""
@@ -144,6 +146,7 @@ class LinkMonitor:
         # number of the newest one received.
         self.sent = self.heard = self.reordered = 0
         self.heard_seq: int | None = None
+        self.heard_at = -inf
         # True if the peer's last probe arrived out of order.
         self._overtaken = False
         # The TCP ports on the peer that this node needs but cannot connect to over this path.
@@ -338,6 +341,8 @@ class LinkMonitor:
             self.losses.on_answered(sent)
             if self.survey is not None:
                 self.survey.on_result(self.state, sent, lost=False)
+        if self.burst.early.running:
+            self.wait = None
         self.burst.early.end(now, needless=True)
         if not self._streak:
             self._streak_from = sent
@@ -594,6 +599,25 @@ class LinkMonitor:
         """Return whether the link has been up for a while, and has not lost a probe recently."""
         settled = self.state is UP and now - self.since >= _STEADY_AFTER_S
         return settled and not self.losses.is_recent(now) and not self.wide.lost
+
+    def is_calm(self, now: float) -> bool:
+        """Return whether a brief silence is unusual, because the link loses nothing and neither machine is busy."""
+        return self.state is UP and not self.losses.is_recent(now) and self.round_trip.lag_allowance <= _CALM_LAG_S
+
+    @property
+    def awaits_first_answer(self) -> bool:
+        """Return whether the link has neither answered nor gone down since it slept, or since its early burst began."""
+        return self.sleep.has_slept or self.burst.early.running
+
+    def burst_window(self, other: LinkMonitor, now: float) -> tuple[float, float]:
+        """Return when the peer's early burst arrives on a healthy link, if its notice has just arrived over `other`.
+
+        The burst may have overtaken the notice, or have been ended by the echo of an earlier probe.
+        """
+        shorter_s, longer_s = sorted(link.round_trip.smoothed or 0.0 for link in (self, other))
+        # This is the jitter, plus the whole difference of the round trips, because one direction may cause all of it.
+        later_s = self.round_trip.timeout - shorter_s + self.round_trip.lag_allowance
+        return now - longer_s, now + later_s + self._settings.burst * self._settings.burst_interval_s
 
     def is_troubled(self, now: float) -> bool:
         """Return whether the link has a worse problem than slight loss, or has only just come up."""

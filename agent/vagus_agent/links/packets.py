@@ -75,7 +75,7 @@ class PacketWriter:
         for link in peer.links.values():
             if link.has_listing and link.state is LinkState.DOWN:
                 states += ((TAILNET_VIEW, _TAILNET_STATES.get(link.listing, LinkState.UNKNOWN)),)
-            if link.wait is not None and link.wait.offers_move and link.sleep.has_slept:
+            if link.wait is not None and link.wait.offers_move and link.awaits_first_answer:
                 states += (MOVE_OFFER,)
         states = states[:views]
         lag_ms, interval_ms = int(self._lag.allowance_s * 1000), min(round(interval * 1000), 0xFFFF)

@@ -35,6 +35,10 @@ class ProbedPeer(Struct):
     answers_wide: bool = False
     delay: AnswerDelay = msgspec.field(default_factory=AnswerDelay)
 
+    @property
+    def primary(self) -> LinkMonitor:
+        return next(iter(self.links.values()))
+
     def set_boot(self, boot: int) -> None:
         self.boot, self.last_seq = boot, None
         for link in self.links.values():
@@ -46,6 +50,7 @@ class ProbedPeer(Struct):
         same_boot = packet.boot == self.boot
         late = same_boot and not is_newer(packet.seq, link.heard_seq)
         link.on_peer_probe(late=late, seq=packet.seq if same_boot else link.heard_seq)
+        link.heard_at = now
         if same_boot and not late:
             link.schedule.peer_every_s = packet.interval_ms / 1000
         if link.state in (DOWN, UNKNOWN):

@@ -292,8 +292,11 @@ class Prober:
         rationing.hurry_failover(link, self._peers[link.peer].links.values(), self._intervals.base, now)
 
     def _start_early_burst(self, link: LinkMonitor, now: float, *, asked: bool) -> None:
-        if link.carries and self._intervals.is_cheap(link) and self.budget.allows(Priority.NORMAL, now):
-            self.stale |= link.start_early_burst(now, asked=asked)
+        is_affordable = link.carries and self._intervals.is_cheap(link) and self.budget.allows(Priority.NORMAL, now)
+        if is_affordable and link.start_early_burst(now, asked=asked):
+            self.stale = True
+            if link is self._peers[link.peer].primary and not link.sleep.has_slept and link.is_calm(now):
+                link.wait = TrafficWait(now, asked, self.offers_move(link.peer))
 
     def _has_link(self, link: LinkMonitor) -> bool:
         return self._has_path(link.peer, link.path)
@@ -421,7 +424,7 @@ class Prober:
         self.stale = True
 
     def _poll_wait(self, link: LinkMonitor, wait: TrafficWait, now: float) -> list[ProbeDatagram]:
-        if link.wait is not wait or not link.sleep.has_slept or (link.last_reply or 0.0) >= wait.since:
+        if link.wait is not wait or not link.awaits_first_answer or (link.last_reply or 0.0) >= wait.since:
             wait.cancel_steps()
         sends = []
         for step in wait.pop_due(now + COALESCE_S):
@@ -431,6 +434,9 @@ class Prober:
                 self.searches.append(link)
             elif step in (WaitStep.OVERDUE, WaitStep.OVERDUE_IF_UNHEARD):
                 if not wait.is_overdue and (step is WaitStep.OVERDUE or now - link.sleep.heard_at > HEARD_S):
+                    wait.is_overdue = self.peer_changed = True
+            elif step is WaitStep.OVERDUE_WITHOUT_BURST:
+                if link.heard_at < wait.burst_from:
                     wait.is_overdue = self.peer_changed = True
             elif step is WaitStep.NOTIFY_PEER or not wait.offered_on:
                 sends += self._probe_other_paths(link, ANSWERS_WIDE if wait.is_asked else ASKS_FOR_BURST, now)
@@ -446,9 +452,12 @@ class Prober:
             self._intervals.retune(link, now)
             link.schedule.send_at(now + SEARCH_S + AFTER_SEARCH_S)
 
-    def _note_move_offer(self, peer: ProbedPeer, path: str, packet: Packet) -> None:
-        wait = next(iter(peer.links.values())).wait
-        if wait is not None and MOVE_OFFER in packet.views and path not in wait.offered_on:
+    def _note_move_offer(self, peer: ProbedPeer, path: str, packet: Packet, now: float) -> None:
+        link = peer.primary
+        if (wait := link.wait) is not None and MOVE_OFFER in packet.views and path not in wait.offered_on:
+            if not (wait.offered_on or link.sleep.has_slept):
+                wait.expect_burst(*link.burst_window(peer.links[path], now))
+                self._waits[link], self.stale = wait, True
             wait.offered_on.add(path)
             self.peer_changed |= wait.is_overdue
 
@@ -598,7 +607,7 @@ class Prober:
             peer.last_seq = packet.seq
             self._apply_peer_views(peer, packet, now)
             self._on_fresh_probe(peer, peer.links[path], packet, now)
-            self._note_move_offer(peer, path, packet)
+            self._note_move_offer(peer, path, packet, now)
 
     def _on_fresh_probe(self, peer: ProbedPeer, link: LinkMonitor, packet: Packet, now: float) -> None:
         """Act on a probe from the peer that cannot be a replay."""
@@ -675,7 +684,8 @@ class Prober:
         if probe.is_cold and not self._on_cold_echo(peer, probe.link, rtt, probe.sent, now):
             self._apply_peer_views(peer, packet, now)
             return
-        self._note_move_offer(peer, path, packet)
+        self._note_move_offer(peer, path, packet, now)
+        self.peer_changed |= probe.link.wait is not None and probe.link.wait.is_overdue
         self._stalls.on_echo(probe.link, peer.links.values(), rtt, packet.lag_ms / 1000, now)
         probe.link.schedule.peer_wants_s = packet.interval_ms / 1000
         probe.link.on_reply(rtt, probe.sent, now, idle=probe.idle or probe.is_cold)

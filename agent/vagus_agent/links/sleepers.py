@@ -124,4 +124,4 @@ class Sleepers:
         return any(other is not link and other.state in ALIVE for other in self._peers[link.peer].links.values())
 
     def _primary(self, peer: str) -> LinkMonitor:
-        return next(iter(self._peers[peer].links.values()))
+        return self._peers[peer].primary

@@ -1,6 +1,6 @@
-"""Times what the two agents of a pair do while traffic waits for a cold link. See `sleep.py` for the terms.
+"""Times what the two agents of a pair do while traffic waits for a link. See `sleep.py` for the terms.
 
-A healthy link answers after two round trips: one for the handshake, and one for the probe. If it does not:
+A cold link that is healthy answers after two round trips: one for the handshake, and one for the probe. If it does not:
 
   1. The end with the traffic asks the peer over the backup to open the link from its side. Both probe their witnesses.
   2. The peer's Tailscale looks for a direct way, then this end's does, and then the peer starts a handshake. Tailscale
@@ -8,6 +8,10 @@ A healthy link answers after two round trips: one for the handshake, and one for
   3. The link is *overdue*. If both ends offer it, they move the traffic provisionally; see `failover/provisional.py`.
 
 None of this changes the link's state, because one lost packet can stall a handshake for 5 s.
+
+For an awake link, traffic waits during an early burst (`early_burst.py`). Each end sends its offer over the backup
+together with that burst. The link is overdue if the peer's offer arrives and its burst does not. That takes only the
+one-way delay, whereas the verdict needs several round trips.
 """
 
 from __future__ import annotations
@@ -38,6 +42,7 @@ class WaitStep(Enum):
     SEARCH = auto()
     OVERDUE_IF_UNHEARD = auto()
     OVERDUE = auto()
+    OVERDUE_WITHOUT_BURST = auto()
 
 
 @dataclass(slots=True)
@@ -52,6 +57,8 @@ class TrafficWait:
     is_overdue: bool = False
     # When the traffic left the link.
     moved_at: float = inf
+    # Any probe of the peer from this time on counts as its early burst.
+    burst_from: float = -inf
     _steps: list[tuple[float, WaitStep]] = field(default_factory=list)
 
     def plan(self, rtt_s: float) -> None:
@@ -67,6 +74,9 @@ class TrafficWait:
         steps += [(overdue_at + HEARD_S, WaitStep.OVERDUE)]
         steps += [(asks_at + delay_s, WaitStep.NOTIFY_AGAIN) for delay_s in _REPEATS_S if self.offers_move]
         self._steps = sorted(steps, key=lambda step: step[0])
+
+    def expect_burst(self, start: float, end: float) -> None:
+        self.burst_from, self._steps = start, [(end, WaitStep.OVERDUE_WITHOUT_BURST)]
 
     @property
     def deadline(self) -> float:
