@@ -113,10 +113,11 @@ def assert_returns_with_the_first_answers(fleet, pair):
 @pytest.mark.parametrize("stored", ["kept", "lost"])
 def test_controller_that_takes_over_does_not_adopt_a_provisional_move(stored):
     fleet = Fleet()
-    pair = move_provisionally(fleet)
     fleet.controller.crash()
     fleet.broker_stops()
     fleet.broker_starts(stored)
+    fleet.run(30)
+    pair = move_provisionally(fleet)
     fleet.controller.start(stored)
     fleet.run(30, lambda: fleet.controller.leads)
     assert (fleet.moved(), fleet.links._is_open(*pair)) == ({pair}, False)
