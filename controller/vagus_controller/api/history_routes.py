@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import math
 from collections.abc import Callable
+from contextlib import nullcontext
 from typing import Annotated, Final, Literal, TypeVar, cast
 
 import msgspec
@@ -68,6 +69,9 @@ def history_routes(
     clock: Callable[[], float],
     checks: CheckListing | None,
 ) -> tuple[HTTPRouteHandler, ...]:
+    # With all links, a node's history can need tens of megabytes, so such requests are answered one at a time.
+    large_reads = asyncio.Lock()
+
     def resolve_period(
         range: str | None, since: float | None, until: float | None, step: int | None
     ) -> tuple[int, int, int]:
@@ -123,9 +127,9 @@ def history_routes(
         links: WithLinks = False,
         peer: Peers = None,
     ) -> Response[NodeHistory]:
-        return await _json_response(
-            await load_node_history(name, resolve_period(range, since, until, step), links, peer)
-        )
+        period = resolve_period(range, since, until, step)
+        async with large_reads if links else nullcontext():
+            return await _json_response(await load_node_history(name, period, links, peer))
 
     @get("/nodes/{name:str}/history.csv", media_type=CSV_MEDIA_TYPE, summary="The same data as CSV")
     async def node_table(
@@ -137,8 +141,9 @@ def history_routes(
         links: WithLinks = False,
         peer: Peers = None,
     ) -> str:
-        history = await load_node_history(name, resolve_period(range, since, until, step), links, peer)
-        return await asyncio.to_thread(chart_csv.node_csv, history)
+        period = resolve_period(range, since, until, step)
+        async with large_reads if links else nullcontext():
+            return await asyncio.to_thread(chart_csv.node_csv, await load_node_history(name, period, links, peer))
 
     @get(
         "/links/{pair:str}/history", summary="A pair's paths over time, from both ends, and which path carried traffic"

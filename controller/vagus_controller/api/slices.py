@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator, Callable, Iterable
+from functools import lru_cache
 from typing import TypeVar, cast
 
 import msgspec
@@ -23,12 +24,23 @@ def as_json(view: _V) -> _V:
     return cast("_V", msgspec.Raw(msgspec.json.encode(view)))
 
 
+@lru_cache(maxsize=1)
+def _queue(_loop: asyncio.AbstractEventLoop) -> asyncio.Lock:
+    return asyncio.Lock()
+
+
+async def _take_turn() -> None:
+    """Wait until no other read has run in this turn of the event loop."""
+    async with _queue(asyncio.get_running_loop()):
+        await asyncio.sleep(0)
+
+
 async def in_slices(pairs: Iterable[Pair]) -> AsyncIterator[list[Pair]]:
     """Yield `pairs` slice by slice. If there are several slices, the event loop has a turn before each."""
     wanted = list(pairs)
     for first in range(0, len(wanted), PAIRS_PER_SLICE):
         if len(wanted) > PAIRS_PER_SLICE:
-            await asyncio.sleep(0)
+            await _take_turn()
         yield wanted[first : first + PAIRS_PER_SLICE]
 
 
@@ -49,6 +61,9 @@ async def read_pairs(
 async def read_fleet(get_snapshot: Callable[[], Snapshot], *, encoded: bool = False) -> FleetView:
     """Return the view of the whole fleet. `encoded` applies `as_json` to its nodes and pairs."""
     snapshot = get_snapshot()
+    if len(snapshot.pairs) > PAIRS_PER_SLICE:
+        await _take_turn()
+        snapshot = get_snapshot()
     head, nodes = snapshot.head, tuple(map(snapshot.node, snapshot.names))
     pairs = await read_pairs(get_snapshot, snapshot.pairs, encoded=encoded)
     return replace(head, nodes=tuple(map(as_json, nodes)) if encoded else nodes, pairs=pairs)

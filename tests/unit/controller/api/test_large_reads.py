@@ -65,6 +65,16 @@ def test_large_fleet_is_read_whole_but_in_slices(encoded: bool) -> None:
     assert most == PAIRS_PER_SLICE < source.count == len(LARGE.pairs)
 
 
+def test_reads_at_the_same_time_take_turns() -> None:
+    source = CountingSource(LARGE)
+
+    async def read() -> list[FleetView]:
+        return await asyncio.gather(*(read_fleet(source) for _ in range(5)))
+
+    views, most = asyncio.run(with_work_per_turn(read(), lambda: source.count))
+    assert (views, most) == ([LARGE] * 5, PAIRS_PER_SLICE)
+
+
 @pytest.mark.parametrize(("view", "left_out"), [(LARGE, 1), (samples.healthy(), 0)], ids=["large", "small"])
 def test_pair_that_leaves_during_a_read_is_left_out_unless_the_fleet_is_small(view: FleetView, left_out: int) -> None:
     async def read() -> FleetView:
