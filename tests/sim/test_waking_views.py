@@ -55,3 +55,19 @@ def test_move_before_the_controllers_start_adds_no_traffic_down():
         fleet.run(0.25)
     assert sum(sample.pairs_moved for sample in samples) == len(pairs)
     assert sum(sample.traffic_down_s for sample in samples) == 0
+
+
+def test_link_that_stays_down_after_a_late_move_is_reported(monkeypatch):
+    monkeypatch.setattr("sim.settings.PAUSE_S", 600.0)
+    fleet = Fleet(7)
+    pair = fleet.cold_pair()
+    fleet.controller.command("pause", "fleet")
+    fleet.run(5)
+    fleet.cut([pair])
+    fleet.links.start_traffic(*pair)
+    fleet.run(55)
+    fleet.controller.command("resume")
+    assert (fleet.moved(), fleet.titles()) == (set(), [])
+    fleet.run(50)
+    assert fleet.moved() == {pair}
+    assert fleet.titles() == [f"[sim] warning: the overlay between {pair[0]} and {pair[1]} is down"]

@@ -295,15 +295,28 @@ class Incidents:
         if has_changed and classify_verdict(verdict) == "bad":
             # The rating is for a state that is still held back.
             problem = msgspec.structs.replace(problem, is_rated=False)
-        if problem.is_rated and trouble.measured and was_outage and not problem.is_outage:
+        has_eased = problem.is_rated and trouble.measured and was_outage and not problem.is_outage
+        if has_eased:
             self._recurrences.on_eased(incident, trouble, trouble.rated_at, now)
         if problem.is_rated and problem.is_planned != trouble.rated.is_planned:
             trouble.is_due_to_reboot = problem.is_planned and now - trouble.began <= SHUTDOWN_S
+        rated_at = trouble.rated_at
         if trouble.rate(problem):
             incident.changed = True
             self._correlation.invalidate()
+        if has_eased and self._has_failed_alone(problem):
+            # Only the traffic has moved. Nothing has begun to recover, so the fault's wait goes on.
+            trouble.rated_at = rated_at
         # Lost traffic reopens an incident that an operator has resolved.
         incident.joined = incident.joined or (trouble.is_cut_off and trouble.rated.is_outage and not was_outage)
+
+    def _has_failed_alone(self, problem: FleetProblem) -> bool:
+        """Return whether the problem is that of a link whose traffic has moved to paths that never failed with it."""
+        if problem.key[0] != "link" or problem.in_use or problem.is_masked:
+            return False
+        pair, path = parse_link(problem.key[1])
+        others = (f"{'--'.join(pair)}/{each}" for each in self._fleet.paths_of(pair) if each != path)
+        return not any(self._correlation.incident_for(("link", each)) for each in others)
 
     def _new_trouble(self, problem: FleetProblem, now: float) -> Trouble:
         verdict = problem.verdict
