@@ -145,7 +145,7 @@ def _needs_no_permit(patch: pytest.MonkeyPatch) -> None:
 
 
 def _withdraws_no_permit(patch: pytest.MonkeyPatch) -> None:
-    patch.setattr(permits, "is_held", lambda *_: False)
+    patch.setattr(permits, "held_nodes", lambda _: frozenset())
 
 
 def _never_stops_copies(patch: pytest.MonkeyPatch) -> None:
