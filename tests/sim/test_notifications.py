@@ -88,6 +88,12 @@ CASES: dict[str, tuple[int, str] | tuple[int, str, str]] = {
 HOME = "pi1,pi2,pi3"
 # Each of these cases also has its layout.
 CASES |= {
+    "node of a dark home answers pings again without its agent": (
+        785262,
+        "uplink-down:pi2:90:90 agent-kill:pi1:100:20 overlay-cut:pi1:113:10 agent-stop:pi2:138:180 "
+        "overlay-cut:pi1:234:90",
+        "reference:named:pi1,pi2,pi3",
+    ),
     "Tailscale fails on a node while its peer is unreachable": (
         784261,
         "uplink-down:pi3:90:150 overlay-cut:pi1:224:240 power-cut:pi3:272:10",

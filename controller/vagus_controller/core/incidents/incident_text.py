@@ -294,7 +294,13 @@ def _describe_site(cause: IncidentCause, state: str, shown: list[Trouble], size:
     state = state if any(trouble.state == state for trouble in shown) else shown[0].state
     # A dead node stays "unknown" if all the nodes that probe it have died with it.
     states = (state, "unknown") if state == "node down" else (state,)
-    return absent_site(cause.target, state, sum(trouble.state in states for trouble in shown), size)
+    absent = [trouble for trouble in shown if trouble.state in states]
+    return absent_site(cause.target, "unknown" if _answer_pings(absent) else state, len(absent), size)
+
+
+def _answer_pings(nodes: list[Trouble]) -> bool:
+    """Return whether the machines of these dead nodes answer again, while their agents are still silent."""
+    return all((each.state, each.severity, each.ended_at) == ("node down", Severity.WARNING, None) for each in nodes)
 
 
 def recovered(cause: IncidentCause, first: Trouble | None = None) -> str:
@@ -437,7 +443,7 @@ def describe_cause(cause: IncidentCause, state: str, total: int, first: Trouble 
         return f"{cause.target}: {state.replace('-', ' ')}"
     if cause.kind == "liveness":
         place = node_label(cause.target) if cause.scope == "node" else site_label(cause.target)
-        if first is not None and first.ended_at is None and (state, first.severity) == ("node down", Severity.WARNING):
+        if first is not None and state == first.state and _answer_pings([first]):
             return f"{place} answers pings, but is not reporting"
         return f"{place} {absence(state, 1)}"
     if cause.kind == "load":
@@ -582,7 +588,8 @@ def _consequence(group: list[Trouble], state: str = "") -> str:
         case "load":
             return _load(group)
         case "liveness":
-            return f"{node_list(names)} {absence(state or first.state, len(names))}"
+            state = "unknown" if _answer_pings(group) else state or first.state
+            return f"{node_list(names)} {absence(state, len(names))}"
         case "machine":
             return join_limited(map(machine_fault, group))
         case "stuck" if first.state in ("stuck", "unfit"):
