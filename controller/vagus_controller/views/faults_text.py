@@ -22,7 +22,7 @@ from vagus_controller.core.fleet.unprotected import UnprotectedAt
 from vagus_controller.models import phrases
 from vagus_controller.models.labels import UNNAMED_HOME, node_label, node_labels, place_label, site_label
 from vagus_controller.models.phrases import count
-from vagus_controller.models.records import FaultScope, IncidentBrief
+from vagus_controller.models.records import FaultScope, IncidentBrief, Severity
 
 
 class FaultText(NamedTuple):
@@ -193,9 +193,11 @@ def liveness(
     """
     # One board's new card does not explain the other silent nodes.
     first, place = min(verdicts, key=lambda each: bool(successor_of(each.facts))), _place(scope, targets)
-    cause = f"{place} {absence(first.state, len(targets))}"
+    answer_pings = all((each.state, each.severity) == (LivenessState.DOWN, Severity.WARNING) for each in verdicts)
+    state = LivenessState.UNKNOWN if answer_pings else first.state
+    cause = f"{place} {absence(state, len(targets))}"
     if scope == "site" and len(targets) == 1:
-        cause = _capitalize(absent_site(targets[0], first.state, len(verdicts), site_size))
+        cause = _capitalize(absent_site(targets[0], state, len(verdicts), site_size))
     elif scope == "site":
         cause = f"{_capitalize(cause)} ({count(len(verdicts), 'node')})"
     if first.facts.remedy:
