@@ -30,7 +30,7 @@ def _queue(_loop: asyncio.AbstractEventLoop) -> asyncio.Lock:
 
 
 async def _take_turn() -> None:
-    """Wait until no other read has run in this turn of the event loop."""
+    """Wait behind the other large reads, so that the event loop runs between any two slices."""
     async with _queue(asyncio.get_running_loop()):
         await asyncio.sleep(0)
 

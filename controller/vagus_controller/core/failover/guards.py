@@ -170,7 +170,7 @@ def is_held(context: GuardContext, node: str) -> bool:
 
 
 def held_nodes(context: GuardContext) -> frozenset[str]:
-    """Return the nodes for which `is_held` is true."""
+    """Return the nodes whose pairs must not move automatically."""
     holds = is_held if context.situation.has_pauses or context.windows else _has_opted_out
     return frozenset(node for node in context.fleet.nodes if holds(context, node))
 

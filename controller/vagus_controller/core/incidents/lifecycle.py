@@ -311,7 +311,7 @@ class Incidents:
         incident.joined = incident.joined or (trouble.is_cut_off and trouble.rated.is_outage and not was_outage)
 
     def _has_failed_alone(self, problem: FleetProblem) -> bool:
-        """Return whether the problem is that of a link whose traffic has moved to paths that never failed with it."""
+        """Return whether traffic has left this failed link, and the pair's other paths had no recent problem."""
         if problem.key[0] != "link" or problem.in_use or problem.is_masked:
             return False
         pair, path = parse_link(problem.key[1])

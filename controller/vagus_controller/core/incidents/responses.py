@@ -90,7 +90,7 @@ class Responses:
         if not self._recounted or now < self._recount_at:
             return []
         recounted, self._recounted, self._recount_at = self._recounted, set(), now + _RECOUNT_S
-        # The tracker publishes an incident that has other changes, and may be holding it back.
+        # Skip incidents with other changes, because the tracker decides when to publish those.
         return [each for each in self._correlation.live.values() if each.record.id in recounted and not each.changed]
 
     def still_moved(self, incident: Incident) -> set[Pair]:

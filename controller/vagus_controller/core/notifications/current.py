@@ -36,7 +36,7 @@ class CurrentIncidents:
         # Maps each ongoing fault to the ID of the open incident that contains the fault.
         self.active_faults: dict[str, int] = {}
         self.assessment = Assessment()
-        # By incident ID and channel.
+        # What each channel has yet to be told, by incident ID and then by the channel's name.
         self.pending: dict[int, dict[str, PendingNews]] = defaultdict(lambda: defaultdict(PendingNews))
 
     def is_in_doubt(self, fault: str) -> bool:

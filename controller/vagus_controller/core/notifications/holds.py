@@ -53,7 +53,7 @@ class Holds:
         return self._is_unreported(channel, view) and bool(self._silences.reason(channel, view, now, wall))
 
     def explain(self, channel: Channel, view: IncidentReport, reason: HoldReason | None) -> None:
-        """Note why a channel does not know the incident, or that nothing holds it back any more."""
+        """Record why the channel was not notified of the incident. If `reason` is None, clear that record."""
         pending, line = self._incidents.pending[view.id], ""
         has_eased = view.severity is not view.worst and pending[channel.name].explanation is not None
         if reason is not None:
