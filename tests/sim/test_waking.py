@@ -6,7 +6,6 @@ import re
 
 import pytest
 
-import wording
 from seed_share import sixth
 from sim import previous_agent
 from sim.sleeping_fleet import Fleet
@@ -231,22 +230,26 @@ def test_node_whose_tailscale_flaps_lets_the_other_pairs_sleep():
     assert min(samples[10:]) >= before - 3
 
 
-def wake_with_loss(fleet, wakings, old_nodes, loss_between=0.0):
+def set_loss(fleet, share):
+    for wire in fleet.network.wires:
+        fleet.network.change(wire, loss=share)
+
+
+def cold_pairs(fleet, old_nodes):
+    return [pair for pair in fleet.asleep() if not (fleet.links._is_open(*pair) or set(pair) <= old_nodes)]
+
+
+def wake_with_loss(fleet, wakings, old_nodes):
     """Wake cold pairs in rounds, and return how long each connection waited."""
     waits_s, open_pairs = [], []
 
     def are_connected():
         return all(connects(fleet, pair) for pair in open_pairs)
 
-    def set_loss(share):
-        for wire in fleet.network.wires:
-            fleet.network.change(wire, loss=share)
-
     for _ in range(wakings // 10):
-        set_loss(loss_between)
         fleet.run(300)
-        set_loss(0.05)
-        cold = [pair for pair in fleet.asleep() if not (fleet.links._is_open(*pair) or set(pair) <= old_nodes)]
+        set_loss(fleet, 0.05)
+        cold = cold_pairs(fleet, old_nodes)
         started = {pair[:: (-1) ** number]: fleet.scheduler.now + number / 4 for number, pair in enumerate(cold)}
         for pair, at in started.items():
             fleet.scheduler.at(at, fleet.links.start_traffic, *pair)
@@ -258,11 +261,11 @@ def wake_with_loss(fleet, wakings, old_nodes, loss_between=0.0):
                 open_pairs.append(pair)
             fleet.links.busy &= set(map(frozenset, [*started, *open_pairs[-4:]]))
         assert not started
+        set_loss(fleet, 0)
         fleet.links.busy.clear()
         open_pairs.clear()
         if len(waits_s) >= wakings:
             break
-    set_loss(loss_between)
     return waits_s
 
 
@@ -287,14 +290,21 @@ def test_fleet_with_loss_wakes_its_pairs_a_hundred_times_without_an_incident(old
     assert_nothing_was_counted(fleet)
 
 
-def test_hundred_wakings_under_lasting_loss_report_nothing_but_the_loss(tmp_path):
-    """Idle pairs still fall asleep. A pair with traffic measures the loss, which is a fault of its own."""
-    fleet = mixed_fleet(_OLD_NODES, tmp_path)
-    assert len(wake_with_loss(fleet, 100, _OLD_NODES, loss_between=0.05)) >= 100
-    saved = fleet.controller.engine.failover.snapshot(fleet.controller.process.now)
-    assert (saved.damped, saved.moves_s, fleet.downs()) == ([], [], [])
-    assert [title for title in fleet.titles() if "loses packets" not in title and wording.RECOVERED not in title] == []
-    assert 0 not in fleet.incidents.latest
+def test_hundred_short_connections_under_lasting_loss_cause_no_incident(tmp_path):
+    """A pair with more traffic measures the loss, which is a fault of its own; see `test_lossy_pairs.py`."""
+    fleet, wakings = mixed_fleet(_OLD_NODES, tmp_path), 0
+    set_loss(fleet, 0.05)
+    for _ in range(10):
+        fleet.run(300)
+        cold = cold_pairs(fleet, _OLD_NODES)
+        for pair in cold:
+            fleet.links.send_slight_traffic(*pair)
+            assert fleet.run(30, lambda pair=pair: connects(fleet, pair)) < 30
+        if (wakings := wakings + len(cold)) >= 100:
+            break
+    fleet.run(100)
+    assert wakings >= 100
+    assert_nothing_was_counted(fleet)
 
 
 @pytest.mark.parametrize("obstacle", ["", "bound server", "previous release"])

@@ -9,7 +9,6 @@ from vagus_agent.config import IDLE_INTERVAL_S, Config
 from vagus_agent.links import pace, sleep
 from vagus_agent.links.budget import ProbeBudget
 from vagus_agent.links.link import DEGRADED, DOWN, SUSPECT, LinkMonitor
-from vagus_agent.links.loss import LossSurvey
 from vagus_agent.links.probed_peer import ProbedPeer
 from vagus_agent.links.sleepers import Sleepers
 
@@ -43,13 +42,11 @@ class IntervalTuner:
         link.in_use = watched is None or link.peer in watched or busy or doubted
         interval = calm = plain = self.base[link.path]
         link.schedule.wants_s, link.losses.slight_loss = None, False
-        if watched is None or link.peer not in self._monitored:
-            link.survey = None
+        link.survey.settings, link.survey.gap_s = self.settings, interval
+        link.is_monitored = watched is not None and link.peer in self._monitored
         if watched is not None and link.peer in self._monitored:
             link.in_use = False
             link.has_traffic = busy or (link.has_traffic and link.is_failing(now))
-            link.survey = link.survey or LossSurvey(self.settings, interval)
-            link.survey.settings, link.survey.gap_s = self.settings, interval
             interval = calm = plain = self._monitored_interval(link, busy or link.peer in watched, now)
         elif watched is not None:
             carrier = self._peers[link.peer].links.get(self._carriers.get(link.peer, ""), link)

@@ -25,7 +25,7 @@ from vagus_agent.config import ProbeConfig
 from vagus_agent.links.budget import Priority
 from vagus_agent.links.burst import Burst
 from vagus_agent.links.early_burst import MIN_RTT_S
-from vagus_agent.links.loss import WINDOW_S, LossRecord, LossSurvey
+from vagus_agent.links.loss import MIN_SAMPLES, WINDOW_S, LossRecord, LossSurvey
 from vagus_agent.links.pings import PingRecord
 from vagus_agent.links.probe_schedule import SETTLE_S, ProbeSchedule
 from vagus_agent.links.round_trip import FIRST_WAIT_S, RoundTrip
@@ -112,8 +112,9 @@ class LinkMonitor:
         self.schedule = ProbeSchedule(idle_interval, start)
         self.burst = Burst(self.round_trip, start)
         self.losses = LossRecord(start)
-        # Set only for a monitored pair, whose loss it judges instead of `losses`; see links/pace.py.
-        self.survey: LossSurvey | None = None
+        self.survey = LossSurvey(settings, idle_interval)
+        # True if the pair cannot fail over. The survey alone then judges its loss; see links/pace.py.
+        self.is_monitored = False
         self.wide = WideProbes(start, start, start)
         self.pings = PingRecord()
         self.sleep = Sleep()
@@ -194,15 +195,15 @@ class LinkMonitor:
             schedule.send_at(now + self._settings.burst_interval_s)
         if self.state is UNKNOWN:
             schedule.send_by(now + FIRST_PROBE_WITHIN_S)
-        elif self.state is SUSPECT and self.survey is not None:
+        elif self.state is SUSPECT and self.is_monitored:
             # Keep probing until the verdict, so that a radio's short pause does not count as an outage.
             schedule.send_by(now + self.survey.gap_s)
         self._continue_survey(now)
         return True
 
     def _continue_survey(self, now: float) -> None:
-        if self.survey is not None and self.state in ALIVE:
-            due = self.schedule.after_gap(self.survey.gap_s, now)
+        if self.state is DEGRADED or (self.state is UP and self.is_monitored):
+            due = max(self.schedule.after_gap(self.survey.gap_s, now), self.survey.waits_until(self.state))
             if due < self.schedule.next_send and self.survey.claim_probe(self.state, now):
                 self.schedule.send_by(due)
 
@@ -327,6 +328,8 @@ class LinkMonitor:
             schedule.resume(now)
         elif not self.burst.left and not self.sleep.has_slept:
             schedule.send_by(schedule.after_gap(idle_interval, now))
+        if self.state is DEGRADED:
+            self._continue_survey(now)
         if self.state in ALIVE:
             self.schedule.settle(self.round_trip.variation, now)
 
@@ -339,8 +342,7 @@ class LinkMonitor:
         self._sendable, self.sleep.confirmed_at = True, now
         if idle:
             self.losses.on_answered(sent)
-            if self.survey is not None:
-                self.survey.on_result(self.state, sent, lost=False)
+            self.survey.on_result(self.state, sent, lost=False)
         if self.burst.early.running:
             self.wait = None
         self.burst.early.end(now, needless=True)
@@ -445,13 +447,13 @@ class LinkMonitor:
     def on_lost(self, sent: float, now: float) -> None:
         """Record that a routine probe was never answered."""
         self.losses.on_lost(sent, self.state)
-        if self.survey is not None and sent >= self.losses.up_since:
+        if sent >= self.losses.up_since:
             self.survey.on_result(self.state, sent, lost=True)
             self._continue_survey(now)
 
     def on_retransmission(self, now: float) -> bool:
         """Record that TCP has retransmitted over this link, and return whether the link is probed for that reason."""
-        if self.survey is None or self.state not in ALIVE or not self.survey.on_retransmission(now):
+        if not self.is_monitored or self.state not in ALIVE or not self.survey.on_retransmission(now):
             return False
         self.schedule.send_by(self.schedule.after_gap(self.survey.gap_s, now))
         return True
@@ -475,13 +477,16 @@ class LinkMonitor:
             self._apply(LinkSignal.UNSENDABLE, now, reason)
 
     def evaluate_loss(self, now: float) -> None:
-        """Enter or leave the `degraded` state according to the packet loss in the last minute."""
-        survey = self.survey
-        probes = "the last minute's probes" if survey is None else "the latest probes"
-        match self.losses.judge(self.state, self._settings, now) if survey is None else survey.judge(self.state):
+        """Enter or leave the `degraded` state according to the recent packet loss."""
+        if self.is_monitored:
+            probes, verdict = "the latest probes", self.survey.judge(self.state)
+        else:
+            probes, verdict = "the last minute's probes", self.losses.judge(self.state, self._settings, now)
+        match verdict:
             case True, share:
                 self._apply(LinkSignal.LOSSY, now, f"{share:.0%} of {probes} lost")
-            case False, share:
+            case False, share if self.state is DEGRADED and self.survey.has_recovered:
+                self.survey.restart()
                 self._apply(LinkSignal.CLEAN, now, f"{share:.1%} of {probes} lost")
 
     def on_peer_probe(self, *, late: bool, seq: int | None) -> None:
@@ -577,11 +582,6 @@ class LinkMonitor:
         return is_unheard and self.misses > 0
 
     @property
-    def is_monitored(self) -> bool:
-        """Return whether the link is probed as one of a pair that cannot fail over."""
-        return self.survey is not None
-
-    @property
     def is_recovering(self) -> bool:
         return self.state is DOWN and self._streak > 0
 
@@ -628,11 +628,11 @@ class LinkMonitor:
         """Return the share of routine probes lost in the last `window` seconds, or None if there were no probes.
 
         If the link works now, ignore the probes from before it came up. A past outage then does not appear as loss.
-        A degraded link of a monitored pair has too few probes in a minute, so its survey stands in for that window.
+        If a degraded link has too few probes in a minute, its survey stands in for that window.
         """
-        if self.survey is not None and self.state is DEGRADED and window == WINDOW_S:
-            return self.survey.share
         total, lost = self.losses.counts(self.state, now, window)
+        if self.state is DEGRADED and window == WINDOW_S and (self.is_monitored or total < MIN_SAMPLES):
+            return self.survey.share
         return lost / total if total else None
 
     @property
@@ -691,8 +691,7 @@ class LinkMonitor:
         if old in (DOWN, UNKNOWN):
             self.losses.up_since = now
             self.wide.restart(now)
-            if self.survey is not None:
-                self.survey.restart()
+            self.survey.restart()
         if new is DOWN:
             self.burst.early.end(now, needless=False)
         self._has_been_up |= new is UP

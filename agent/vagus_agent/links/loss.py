@@ -11,7 +11,7 @@ from vagus_agent.links.budget import TokenBucket
 from vagus_protocol.messages import LinkState
 
 # The minimum number of probes needed to judge packet loss.
-_MIN_LOSS_SAMPLES: Final = 50
+MIN_SAMPLES: Final = 50
 # While the budget rations a link's probes, fewer losses than this in the small sample can be chance.
 _MIN_RATIONED_LOSSES: Final = 6
 WINDOW_S: Final = 60
@@ -30,8 +30,9 @@ _PROBES_AFTER_RETRANSMISSION, _PROBES_AFTER_LOSS = 3, 8
 _RETRANSMISSION_GAP_S: Final = 6.0
 # The excess above which the loss is measured, and from which the link is lossy. They take two and six lost probes.
 _SUSPICIOUS_EXCESS, _LOSSY_EXCESS = 1.0, 5.0
-# A lossy link has recovered after this many answers in a row. A link that loses 5 % passes one such test in 170.
-_RECOVERED_STREAK: Final = 100
+# A lossy link has recovered after so many answers in a row that `degraded_enter_loss` would have cost this many. By
+# default, that takes 100 answers, and a link that loses 5 % passes one such test in 170.
+_AVOIDED_LOSSES: Final = 4
 # A lossy link is tested again after this many seconds without loss. This many answers in a row make recovery likely.
 _RETEST_AFTER_S, _PROMISING_STREAK = 30.0, 16
 # The bucket holds this many probes, and gains this many a second, which cost at most 0.8 MB a day.
@@ -86,8 +87,8 @@ class LossRecord:
         if clean and state is not LinkState.DEGRADED:
             return None
         total, lost = self.counts(state, now, WINDOW_S)
-        # A rarely probed link never has enough samples, but must not stay degraded for good.
-        if total < (1 if clean else _MIN_LOSS_SAMPLES):
+        # A rarely probed link never has enough samples. `LossSurvey` proves its recovery.
+        if total < (1 if clean else MIN_SAMPLES):
             return None
         share = lost / total
         by_chance = lost < _MIN_RATIONED_LOSSES and now - self.rationed_at < 2 * WINDOW_S
@@ -122,11 +123,11 @@ class LossRecord:
 
 
 class LossSurvey:
-    """Measures the packet loss of a pair that cannot fail over, with as few probes as possible.
+    """Measures the packet loss of a link whose routine probes are too rare for that, with as few probes as possible.
 
-    Such a pair's routine probes are too rare to measure loss. So it gets extra probes, but only while they can settle
-    whether the link is lossy. The method is a cumulative sum: the *excess* is the number of probes that were lost
-    beyond `degraded_enter_loss`. It grows on a lossy link, and soon returns to zero on any other.
+    The link gets extra probes, but only while they can settle whether it is lossy. The method is a cumulative sum: the
+    *excess* is the number of probes that were lost beyond `degraded_enter_loss`. It grows on a lossy link, and soon
+    returns to zero on any other. A pair that can fail over uses only the last row, because its traffic may have ended.
 
     | sign | extra probes |
     | --- | --- |
@@ -146,7 +147,7 @@ class LossSurvey:
         self.restart()
 
     def restart(self) -> None:
-        """Forget the probes so far. Call this when the link comes up, so that an outage does not count as loss."""
+        """Forget the probes so far. Call this when the link comes up or recovers, so that past loss does not count."""
         self._excess = self._probes = self._lost = 0.0
         self._streak = self._wanted = 0
 
@@ -172,11 +173,16 @@ class LossSurvey:
         self._retransmitted_at, self._wanted = now, max(self._wanted, _PROBES_AFTER_RETRANSMISSION)
         return True
 
+    def waits_until(self, state: LinkState) -> float:
+        """Return the earliest time for an extra probe."""
+        is_lossy = state is LinkState.DEGRADED and self._streak < _PROMISING_STREAK
+        return self._lost_at + _RETEST_AFTER_S if is_lossy else -inf
+
     def claim_probe(self, state: LinkState, now: float) -> bool:
         """Return whether the link should send an extra probe, and pay for that probe."""
         if state is LinkState.DEGRADED:
-            is_strong = self._streak >= _PROMISING_STREAK
-            is_weak = now - self._lost_at >= _RETEST_AFTER_S
+            is_weak = not self.has_recovered
+            is_strong = is_weak and self._streak >= _PROMISING_STREAK
         else:
             is_strong, is_weak = self._excess > _SUSPICIOUS_EXCESS, self._wanted > 0
         self._wanted = max(self._wanted - 1, 0)
@@ -185,11 +191,12 @@ class LossSurvey:
         self._tokens.add(-1, now)
         return True
 
+    @property
+    def has_recovered(self) -> bool:
+        return self._streak * self.settings.degraded_enter_loss >= _AVOIDED_LOSSES
+
     def judge(self, state: LinkState) -> tuple[bool, float] | None:
         """Return whether the link is lossy and its loss, as `LossRecord.judge` does. None means no change."""
         if state is LinkState.UP and self._excess >= _LOSSY_EXCESS:
             return True, self.share
-        if state is LinkState.DEGRADED and self._streak >= _RECOVERED_STREAK:
-            self.restart()
-            return False, 0.0
-        return None
+        return (False, 0.0) if state is LinkState.DEGRADED and self.has_recovered else None

@@ -212,7 +212,8 @@ class CauseView(View, frozen=True, kw_only=True):
 
     `target` names the pair, node or site, and is "" for the fleet. The scope "sites" means the links between two sites,
     with a target such as "x--y". The scope "apart" means groups of nodes that cannot reach each other, with a target
-    such as "a--b,c". With the kind "liveness", it means nodes of one home that failed together, such as "a,b".
+    such as "a--b,c". With the kind "liveness", it means nodes of one home that failed together, such as "a,b". With
+    the kind "link" and the scope "fleet", the target "loss" means several pairs that lose packets.
 
     `path` is the affected path, or "" for all paths. `state` is the state that gives the incident its title.
     """
@@ -222,6 +223,10 @@ class CauseView(View, frozen=True, kw_only=True):
     target: str
     path: str
     state: str = ""
+
+    @property
+    def is_lossy_pairs(self) -> bool:
+        return (self.kind, self.scope, self.target) == ("link", "fleet", "loss")
 
 
 class TroubleView(View, frozen=True, kw_only=True):

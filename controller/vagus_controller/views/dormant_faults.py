@@ -32,6 +32,8 @@ def dormant_faults(engine: Engine, incidents: Iterable[IncidentBrief], now: floa
 
 
 def place_of(cause: CauseView) -> tuple[FaultScope, tuple[str, ...]]:
+    if cause.is_lossy_pairs:
+        return "fleet", ()
     if cause.scope != "apart":
         return cause.scope, (cause.target,) if cause.target else ()
     return ("node", tuple(cause.target.split(","))) if cause.kind == "liveness" else ("fleet", ())

@@ -27,6 +27,7 @@ from vagus_controller.core.fleet import monitoring
 from vagus_controller.core.fleet.access import locking_ends
 from vagus_controller.core.fleet.fleet import Pair
 from vagus_controller.core.fleet.unprotected import lost_in_a_move, unproven_ends
+from vagus_controller.core.incidents.scopes import LOSSY_PAIRS
 from vagus_controller.models.phrases import sentence
 from vagus_controller.models.views import FaultKind
 from vagus_controller.views import faults_text as text
@@ -169,7 +170,7 @@ class LinkFaults:
         if unreported := [node for node in pair if node not in self._engine.fleet.nodes]:
             return "node", unreported[0]
         cause = self._engine.incidents.tracker.cause_of(("link", f"{pair[0]}--{pair[1]}/{path}"))
-        if cause is None or cause.scope == "pair" or cause.scope == "apart":
+        if cause is None or cause.scope == "pair" or cause.scope == "apart" or cause == LOSSY_PAIRS:
             return None
         if cause.is_expired_keys:
             verdict = self._engine.links.verdicts.get((pair, path))

@@ -3,7 +3,7 @@
 One failure often causes many troubles. When a node dies, its links fail and etcd may lose a member. A trouble is either
 a *consequence* of another trouble (`dependencies.py`), or a *root*. Roots that began together and cover a place, such
 as a node or a site, share that place as their cause (`blame.py`), and so do some nodes of one home
-(`neighbours.py`). Any other root is a cause of its own.
+(`neighbours.py`). Pairs that lose packets share a cause too (`lossy_pairs.py`). Any other root is a cause of its own.
 
 The causes are derived afresh from the present troubles, so the order in which the troubles arrived does not matter. The
 past enters only as the standing blames, which can keep a cause but never start one:
@@ -25,8 +25,15 @@ from vagus_controller.core.assessment.problem import Key, nodes_of
 from vagus_controller.core.assessment.reboots import STARTUP_S
 from vagus_controller.core.detect.verdict import QuorumFacts
 from vagus_controller.core.incidents import blame as places
-from vagus_controller.core.incidents import dependencies, lost_contact, machine_causes, neighbours, service_causes
-from vagus_controller.core.incidents.scopes import Because, IncidentCause, Trouble, own_cause
+from vagus_controller.core.incidents import (
+    dependencies,
+    lossy_pairs,
+    lost_contact,
+    machine_causes,
+    neighbours,
+    service_causes,
+)
+from vagus_controller.core.incidents.scopes import LOSSY_PAIRS, Because, IncidentCause, Trouble, own_cause
 from vagus_controller.core.incidents.situation import Blame, FaultSituation
 from vagus_protocol.machine.check_results import FAILING_CHECK
 from vagus_protocol.machine.oom import EPISODE_S
@@ -80,6 +87,8 @@ class _Derivation:
             if link.key[0] == "link" and (found := self._found.get(link.key)) and found.is_root:
                 self._follow(link, dependencies.failing_end(self._situation, link, found.cause))
         self._explain(each for each in checked if each.key[0] != "link")
+        roots = ((each, found.cause) for each in checked if (found := self._found.get(each.key)) and found.is_root)
+        self._found |= {each.key: Explanation(LOSSY_PAIRS) for each in lossy_pairs.find(self._situation, roots)}
         return {each.key: self._resolve(each) for each in troubles}
 
     def _follows_lost_contact(self, trouble: Trouble) -> bool:

@@ -27,7 +27,7 @@ from vagus_controller.core.detect.link.status import UNUSABLE
 from vagus_controller.core.detect.liveness.facts import LivenessState
 from vagus_controller.core.detect.verdict import LoadFacts, QuorumFacts, awaiting_restart
 from vagus_controller.core.incidents import machine_causes
-from vagus_controller.core.incidents.scopes import SIMULTANEOUS_S, Because, IncidentCause, Trouble
+from vagus_controller.core.incidents.scopes import LOSSY_PAIRS, SIMULTANEOUS_S, Because, IncidentCause, Trouble
 from vagus_controller.core.incidents.situation import FaultSituation
 from vagus_protocol.machine.specs.tailscale import BROKEN_TAILSCALE
 
@@ -124,6 +124,8 @@ def _has_outlived_blame(situation: FaultSituation, link: Trouble, node: Trouble)
     """Return whether the link's place has begun to recover, and the link stays dead because its other end has died."""
     blame = situation.blame_of.get(link.key)
     is_place = blame is not None and blame.cause.kind == "link" and blame.cause.scope != "pair"
+    if blame is not None and blame.cause == LOSSY_PAIRS:
+        return False
     if blame is None or not is_place or situation.scopes.contains(blame.cause, node.subject):
         return False
     return blame.cause in situation.relapsed or any(each.ending is None for each in blame.recovered)

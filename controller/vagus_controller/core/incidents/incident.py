@@ -21,7 +21,15 @@ from vagus_controller.core.incidents import machine_causes, recurrence_text, spi
 from vagus_controller.core.incidents import timeline_text as timeline
 from vagus_controller.core.incidents.occurrences import BLIP_S, NO_SERIES, Occurrence, OccurrenceSeries, Repeat
 from vagus_controller.core.incidents.report import Ending, IncidentFault, IncidentReport, RestartNote, project
-from vagus_controller.core.incidents.scopes import IncidentCause, Scopes, Trouble, grade, own_cause, without_witnesses
+from vagus_controller.core.incidents.scopes import (
+    LOSSY_PAIRS,
+    IncidentCause,
+    Scopes,
+    Trouble,
+    grade,
+    own_cause,
+    without_witnesses,
+)
 from vagus_controller.core.incidents.timeline_text import IncidentEvent
 from vagus_controller.models.records import (
     IncidentBrief,
@@ -247,6 +255,8 @@ class Incident:
         if self.cause.scope == "apart":
             is_neighbour = trouble.key[0] == "liveness" and trouble.subject in self.cause.neighbours
             return is_neighbour or self.cause.separates(trouble.key)
+        if self.cause == LOSSY_PAIRS:
+            return trouble.key[0] == "link"
         if self.cause.is_expired_keys:
             return trouble.key[0] == "link" and parse_link(trouble.key[1])[1] == self.cause.path
         if self.cause.kind == "machine" and self.cause[1:] == ("node", trouble.subject, ""):

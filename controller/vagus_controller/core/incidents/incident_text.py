@@ -36,6 +36,7 @@ from vagus_controller.core.incidents.report import Ending
 from vagus_controller.core.incidents.scopes import (
     CERTIFICATES,
     KIND_ORDER,
+    LOSSY_PAIRS,
     IncidentCause,
     Trouble,
     grade,
@@ -58,6 +59,7 @@ from vagus_protocol.machine.check_names import CHECK_PREFIX, check_name
 from vagus_protocol.machine.check_results import EXPIRING_CERTIFICATE, FAILING_CHECK
 from vagus_protocol.machine.specs.memory import OUT_OF_MEMORY
 from vagus_protocol.messages import Relay
+from vagus_protocol.path_names import OVERLAY
 from vagus_protocol.phrases import join_names, printable
 
 # An explanation names etcd right after the links.
@@ -142,6 +144,8 @@ def title(
         text = f"{location(cause)} had a fault, and cannot be checked now"
     elif shown and cause.is_expired_keys:
         text = _describe_keys(cause, shown)
+    elif shown and cause == LOSSY_PAIRS:
+        text = _describe_loss(causes if whole else shown)
     elif shown and (cause.kind, cause.path) == ("link", ""):
         text = ", and ".join(_describe_paths(cause, state, shown, causes, size))
     elif shown and (cause.kind, cause.scope) == ("liveness", "site"):
@@ -247,6 +251,16 @@ def _describe_keys(cause: IncidentCause, links: list[Trouble]) -> str:
     if not (nodes := expired_keys(each.facts for each in links)):
         return f"{location(cause)} is still down"
     return f"{path_of(cause.path, join_limited(node_labels(nodes)), 'node')} is down, because {keys_expired(nodes)}"
+
+
+def _describe_loss(links: list[Trouble]) -> str:
+    pairs = _pairs(links)
+    paths = sorted({parse_link(each.key[1])[1] for each in links}, key=lambda path: (path != OVERLAY, path))
+    named = join_limited(map(pair_name, pairs))
+    if len(pairs) > _MAX_NAMED:
+        shared = set(pairs[0]).intersection(*pairs)
+        named = count(len(pairs), "pair") + "".join(f" that include {node_label(node)}" for node in shared)
+    return f"{' or '.join(map(path_name, paths))} {link_problem(Condition.DEGRADED)} for {named}"
 
 
 def _describe_paths(
@@ -355,7 +369,11 @@ def ending(cause: IncidentCause, causes: list[Trouble]) -> str:
     if {trouble.state for trouble in causes} == {"needs-approval"}:
         return f"no move of {_pair(cause.target)} is waiting for approval"
     removed = [trouble for trouble in causes if trouble.ending is Ending.UNCONFIGURED]
-    if cause.kind == "link" and len(paths := {parse_link(trouble.key[1])[1] for trouble in causes}) == 1:
+    if (
+        cause.kind == "link"
+        and cause != LOSSY_PAIRS
+        and len(paths := {parse_link(trouble.key[1])[1] for trouble in causes}) == 1
+    ):
         # The links of the other path may still be down, in another incident.
         cause = cause._replace(path=paths.pop())
     if not removed:
@@ -396,6 +414,8 @@ def closing(ended: str) -> str:
 
 
 def location(cause: IncidentCause) -> str:
+    if cause == LOSSY_PAIRS:
+        return "every link that lost packets"
     path = path_name(cause.path) if cause.path else "every path"
     if cause.scope == "pair":
         return f"{path} between {' and '.join(node_labels(cause.target.split('--')))}"
@@ -429,6 +449,8 @@ def describe_cause(cause: IncidentCause, state: str, total: int, first: Trouble 
     `total` is the number of problems that make up the cause. `first` is one of those problems, or None if no problem is
     known.
     """
+    if cause == LOSSY_PAIRS:
+        return "several pairs lose packets"
     if cause.kind == "link":
         lockouts = lockouts_of(first.facts) if first is not None else ()
         own = [each for each in lockouts if cause.scope != "node" or each.node == cause.target]
@@ -544,6 +566,8 @@ def _describe_root(cause: IncidentCause, roots: list[Trouble], size: int) -> tup
     match cause.kind:
         case "link":
             worst = max(roots, key=lambda item: condition_rank(item.state))
+            if cause == LOSSY_PAIRS:
+                return _describe_loss(roots), ""
             if cause.is_expired_keys:
                 clauses = [_describe_keys(cause, roots)]
             elif cause.path:

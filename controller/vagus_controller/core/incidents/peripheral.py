@@ -23,6 +23,8 @@ def is_peripheral(report: IncidentReport, fleet: Fleet) -> bool:
     match report.cause.scope:
         case "pair":
             return True
+        case "fleet":
+            return report.cause.is_lossy_pairs
         case "node":
             return is_monitored(report.cause.target)
         case "site":

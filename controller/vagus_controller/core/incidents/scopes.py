@@ -75,7 +75,7 @@ class IncidentCause(NamedTuple):
     @property
     def subject(self) -> str:
         """The name of what failed, such as "austin" or "austin--tokyo/backup"; "" means the whole fleet."""
-        if self.scope in ("sites", "apart") or self.is_expired_keys:
+        if self.scope in ("sites", "apart") or self.is_expired_keys or self == LOSSY_PAIRS:
             return ""
         return f"{self.target}/{self.path}" if self.scope == "pair" and self.path else self.target
 
@@ -98,6 +98,7 @@ class IncidentCause(NamedTuple):
         return len(ends) == 2 and self.path in ("", path)
 
 
+LOSSY_PAIRS: Final = IncidentCause("link", "fleet", "loss")
 CERTIFICATES: Final = IncidentCause("machine", "fleet", "certificates")
 # For each of these kinds of verdict, all nodes share one incident. The API has no cause kinds for them, so the target
 # tells them apart.

@@ -49,6 +49,8 @@ _NEW_FAULT_DELAY_S: Final = 30.0
 _RECOVERY_DELAY_S: Final = 120.0
 _MAX_RELAPSE_DELAY_S: Final = 4 * 3600.0
 _HARMLESS_DELAY_S: Final = 900.0
+# Lossy links are found, and seen to recover, one by one. An update collects them for this many seconds.
+_LOSS_DELAY_S: Final = 3600.0
 _CONFIRM_S: Final = 300.0
 # `differs_since` records when each fault changed. This extra key records when the incident as a whole became less
 # severe than in its last notification.
@@ -161,6 +163,8 @@ class ChannelNews:
             slow = _RECOVERY_DELAY_S if sent_grade is None else relapsing.get(key, _RECOVERY_DELAY_S)
             waits[key] = _NEW_FAULT_DELAY_S if is_new_fault or (urgent and not fault.lingers) else slow
             waits[key] = max(waits[key], wait.full_wait_s(wait.wait_s(channel, view)) * fault.can_be_blip)
+        if view.cause.is_lossy_pairs:
+            waits |= {key: _LOSS_DELAY_S for key in waits if key.startswith("link:")}
         if wanted:
             waits |= dict.fromkeys(advice_keys(view) - sent.advice, _NEW_FAULT_DELAY_S)
         if not reported.keys().isdisjoint(view.unstable):

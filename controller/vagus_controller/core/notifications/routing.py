@@ -47,6 +47,10 @@ def affected_nodes(incident: IncidentReport) -> list[str]:
     if scope in ("sites", "apart") and incident.cause.kind == "link":
         # Unlike `troubles`, `faults` leaves out the links of mere witnesses.
         causes = [(fault.kind, fault.subject) for fault in incident.faults.values() if fault.is_cause] or causes
-    if scope in ("sites", "apart") or any(kind in NODE_CONDITIONS for kind, _ in causes):
+    if (
+        scope in ("sites", "apart")
+        or incident.cause.is_lossy_pairs
+        or any(kind in NODE_CONDITIONS for kind, _ in causes)
+    ):
         return sorted({node for key in causes for node in nodes_of(key)})
     return target.split("--") if scope == "pair" else [target] if scope == "node" else []

@@ -52,6 +52,8 @@ class Silences:
         silent = [each.subject for each in view.troubles if site and each.is_cause and each.kind == "liveness"]
         if silent and all(map(covers, silent)):
             return True
+        if view.cause.is_lossy_pairs:
+            return _all_causes_involve(view, covers)
         ends = [(_concerned(view, node), self._site_of(node)) for node in affected_nodes(view)]
         if (view.cause.kind, view.cause.scope) == ("liveness", "apart"):
             return all(self._windows.covering(*end, wall) for end in ends)
@@ -72,9 +74,7 @@ class Silences:
         # A node's own failure is not excused because its links lead to a muted peer.
         if _harms_others(channel, view, covers, now) or (view.cause.scope == "node" and not covers(view.cause.target)):
             return False
-        ongoing = [(fault.kind, fault.subject) for fault in view.faults.values() if fault.is_cause]
-        causes = ongoing or [(trouble.kind, trouble.subject) for trouble in view.troubles if trouble.is_cause]
-        return bool(causes) and all(any(map(covers, nodes_of(cause))) for cause in causes)
+        return _all_causes_involve(view, covers)
 
 
 def active_mutes(mutes: Iterable[Mute], wall: float | None) -> tuple[Mute, ...]:
@@ -87,6 +87,12 @@ def is_muted(mutes: Iterable[Mute], node: str = "", site: str = "") -> bool:
     return any(
         mute.scope == "fleet" or same_name(mute.target, site if mute.scope == "site" else node) for mute in mutes
     )
+
+
+def _all_causes_involve(view: IncidentReport, covers: Callable[[str], bool]) -> bool:
+    ongoing = [(fault.kind, fault.subject) for fault in view.faults.values() if fault.is_cause]
+    causes = ongoing or [(trouble.kind, trouble.subject) for trouble in view.troubles if trouble.is_cause]
+    return bool(causes) and all(any(map(covers, nodes_of(cause))) for cause in causes)
 
 
 def _has_only_checks(incident: IncidentReport, checks: Collection[str]) -> bool:

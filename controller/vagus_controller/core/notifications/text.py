@@ -253,6 +253,8 @@ def _news_first(view: IncidentReport, kind: NotificationKind, changes: IncidentC
     is_about_keys = (view.cause.scope, view.cause.target) == ("fleet", EXPIRED_KEYS)
     if is_about_keys and any(key.startswith(LockoutKind.EXPIRED) for key in changes.advice):
         return view.title
+    if view.cause.is_lossy_pairs and changes.new and all(fault.is_cause for fault in changes.new):
+        return view.title
     if new and not (kind == "update" and changes.restarts):
         rest = changes.last_title if view.title == f"{changes.last_title}, and {new[0]}" else view.title
         return f"{new[0]}; {rest}" if _unstated(new[:1], rest) else view.title

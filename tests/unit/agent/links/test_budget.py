@@ -16,7 +16,7 @@ WORKERS = tuple(f"n{number:02}" for number in range(17))
 
 
 @pytest.mark.slow
-def test_server_with_heavy_loss_stays_under_its_ceiling_and_is_calm_a_minute_later() -> None:
+def test_server_with_heavy_loss_stays_under_its_ceiling_and_is_calm_once_its_links_have_recovered() -> None:
     network = ProbeNetwork(("server", *WORKERS), delay=lambda *_: 0.04)
     for name, prober in network.probers.items():
         peers = WORKERS if name == "server" else ("server",)
@@ -32,9 +32,12 @@ def test_server_with_heavy_loss_stays_under_its_ceiling_and_is_calm_a_minute_lat
     network.run(60)
     calm = probes_in(54)
     network.lost = lambda *_: network.random.random() < 0.2
-    assert probes_in(60) <= DEPTH + 60 * (tokens_per_s(len(WORKERS)) + len(links) / PROTECTED_S)
+    per_minute = 60 * (tokens_per_s(len(WORKERS)) + len(links) / PROTECTED_S)
+    assert probes_in(60) <= DEPTH + per_minute
     network.lost = lambda *_: False
-    network.run(60)
+    # Each degraded link needs a hundred answers.
+    assert probes_in(120) <= 2 * per_minute
+    assert {link.state for link in links} == {"up"}
     assert probes_in(54) <= 1.1 * calm
     assert {link.state for link in links} == {UP}
 

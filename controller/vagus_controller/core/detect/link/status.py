@@ -52,6 +52,7 @@ _RANK: Final[dict[str, int]] = {condition: rank for rank, condition in enumerate
 DEAD: Final = frozenset(each for each in _RANK if _RANK[each] >= _RANK[Condition.ONE_WAY])
 # Link conditions in which some or all of the pair's traffic does not get through.
 UNUSABLE: Final = frozenset(each for each in _RANK if _RANK[each] >= _RANK[Condition.BLOCKED])
+LOSSY: Final = frozenset((Condition.DEGRADED, Condition.ONE_WAY_LOSS))
 # Link conditions in which probes get through.
 ANSWERING: Final = frozenset(_RANK) - DEAD - {Condition.UNKNOWN, Condition.UNPROVEN, Condition.HIDDEN}
 
