@@ -71,3 +71,15 @@ def test_link_that_stays_down_after_a_late_move_is_reported(monkeypatch):
     fleet.run(50)
     assert fleet.moved() == {pair}
     assert fleet.titles() == [f"[sim] warning: the overlay between {pair[0]} and {pair[1]} is down"]
+
+
+def test_links_of_a_rebooted_node_are_not_slow_because_their_first_replies_were():
+    fleet = Fleet(5)
+    fault = TimedFault("power-cut", ("pi5",), 0, 9999)
+    fleet._inject(fault)
+    fleet.run(200)
+    fleet._repair(fault)
+    fleet.run(10)
+    for _ in range(20):
+        assert snapshot(fleet).head.summary.startswith("All is well")
+        fleet.run(2)

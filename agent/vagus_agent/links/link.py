@@ -29,7 +29,7 @@ from vagus_agent.links.loss import MIN_SAMPLES, WINDOW_S, LossRecord, LossSurvey
 from vagus_agent.links.pings import PingRecord
 from vagus_agent.links.probe_schedule import SETTLE_S, ProbeSchedule
 from vagus_agent.links.round_trip import FIRST_WAIT_S, RoundTrip
-from vagus_agent.links.sleep import Sleep, SleepState
+from vagus_agent.links.sleep import DETOUR_S, Sleep, SleepState
 from vagus_agent.links.traffic_wait import TrafficWait
 from vagus_agent.links.wide import WideProbes
 from vagus_agent.overlay.peer_list import Listing
@@ -359,8 +359,12 @@ class LinkMonitor:
             if self._streak >= (_FIRST_STREAK if self._is_starting else self._settings.up_after):
                 self._end_burst()
                 self._apply(LinkSignal.STREAK, now, f"{self._streak} replies in a row, the last in {_format_ms(rtt)}")
+                # The first replies may have taken a relay. An idle link would report their round trip for long.
+                self.round_trip.relearn(now + DETOUR_S)
             self.schedule.send_by(now + _REPROBE_WITHIN_S)
         if self.state in ALIVE:
+            if self.round_trip.relearn_from > sent:
+                self.schedule.send_by(max(self.round_trip.relearn_from, now + DETOUR_S / 3))
             self.schedule.settle(self.round_trip.variation, now)
 
     def set_transport(self, transport: tuple[str, str], now: float) -> bool:

@@ -39,30 +39,30 @@ class RoundTrip:
     # How the tunnel reaches the peer (for example over the LAN or through a relay), and the name of the relay.
     _transport: tuple[str, str] = ("", "")
     # When the transport changed. The first reply to a later probe replaces the estimate.
-    _relearn_from: float = inf
+    relearn_from: float = inf
 
     def record(self, rtt: float, sent: float) -> None:
         if self.smoothed is None or rtt < self.smoothed / 2:
             # Start a new estimate, as RFC 6298 does for the first sample. Do the same when the round trip time drops
             # sharply, because the old estimate may have included a wait for a handshake.
             self.smoothed, self.variation = rtt, rtt / 2
-        elif sent >= self._relearn_from:
+        elif sent >= self.relearn_from:
             self.smoothed, self.variation = rtt, min(self.variation, rtt / 2)
         else:
             self.variation += _BETA * (abs(self.smoothed - rtt) - self.variation)
             self.smoothed += _ALPHA * (rtt - self.smoothed)
-        if sent >= self._relearn_from:
-            self._relearn_from = self.floor = inf
+        if sent >= self.relearn_from:
+            self.relearn_from = self.floor = inf
         self.floor = min(rtt, (1 - _FLOOR_ALPHA) * self.floor + _FLOOR_ALPHA * rtt)
 
     def relearn(self, now: float) -> None:
         """Let the reply to the first probe from `now` on replace the estimate."""
-        self._relearn_from = now
+        self.relearn_from = now
 
     def set_transport(self, transport: tuple[str, str], now: float) -> bool:
         if not transport[0] or transport == self._transport:
             return False
-        self._transport, self._relearn_from = transport, now
+        self._transport, self.relearn_from = transport, now
         return True
 
     @property

@@ -37,7 +37,7 @@ _WARM_S: Final = 40.0
 # vagus's other tests of a sleeping pair run only for this many seconds after a check, while Tailscale is active anyway.
 _TESTS_S: Final = 12.0
 # After the first answer, Tailscale gets this many seconds to leave its relay. A slow answer then counts.
-_DETOUR_S: Final = 3.0
+DETOUR_S: Final = 3.0
 # Tailscale's status describes a sleeping pair only in this span of seconds after a check. It is "idle" or shows the
 # relay before and afterwards.
 _STATUS_FROM_S, _STATUS_UNTIL_S = 5.0, 38.0
@@ -149,7 +149,7 @@ class Sleep:
         self._apply(SleepSignal.LINK_WORKS if works else SleepSignal.LINK_FAILS)
 
     def on_peer_probe(self, now: float, *, is_awake: bool) -> None:
-        if is_awake and _DETOUR_S < now - self.heard_at <= _WARM_S:
+        if is_awake and DETOUR_S < now - self.heard_at <= _WARM_S:
             self._kept_open_at = now
         self.heard_at = now
 
@@ -183,7 +183,7 @@ class Sleep:
         if not self.is_connecting:
             return False
         self._answered_at = min(self._answered_at, now)
-        if is_slow and sent < self._answered_at + _DETOUR_S:
+        if is_slow and sent < self._answered_at + DETOUR_S:
             return False
         self._checked_at = now
         return self._apply(SleepSignal.ANSWER)
@@ -195,7 +195,7 @@ class Sleep:
         if self._answered_at < inf:
             # A new session can break, and only a sleeping pair can afford to wait for the next one.
             repeats_s = retries * FIRST_WAIT_S if self.asleep else 0.0
-            return self._answered_at + _DETOUR_S + 2 * COLD_PROBE_S + rtt_s + repeats_s
+            return self._answered_at + DETOUR_S + 2 * COLD_PROBE_S + rtt_s + repeats_s
         return self.connecting_since + _HANDSHAKE_S + 2 * rtt_s + retries * FIRST_WAIT_S
 
     def _apply(self, signal: SleepSignal) -> bool:
