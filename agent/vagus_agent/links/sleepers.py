@@ -106,7 +106,8 @@ class Sleepers:
         """Return when a cold link becomes suspect if no probe is answered."""
         is_silent = not self._answers_elsewhere(link)
         # Witnesses that are silent on every path may just have lost power, which says nothing about other peers.
-        if self.have_witnesses_failed() and (is_silent or any(map(self._answers_elsewhere, self.witness_links()))):
+        is_likely_down = self.have_witnesses_failed() and self._do_witnesses_speak_for(link.peer)
+        if is_likely_down and (is_silent or any(map(self._answers_elsewhere, self.witness_links()))):
             retries = 0
         elif (link.in_use and link.carries) or (is_silent and not link.sleep.asleep):
             retries = _URGENT_RETRIES
@@ -115,6 +116,11 @@ class Sleepers:
             is_in_doubt = any(self._has_just_failed(other, since) for other in self._links_to_home_of(link.peer))
             retries = _URGENT_RETRIES if is_in_doubt else _RETRIES
         return link.sleep.patience(link.round_trip.smoothed or 0.0, retries)
+
+    def _do_witnesses_speak_for(self, peer: str) -> bool:
+        """Return False if all witnesses are in one other home, which may be all that this node has lost."""
+        homes = set(map(self.homes.get, self.witnesses))
+        return len(homes) > 1 or self.homes.get(peer) in homes
 
     def is_peer_gone(self, link: LinkMonitor) -> bool:
         """Return whether all other paths to the peer of a cold link are down."""
