@@ -226,7 +226,8 @@ def test_node_that_loses_the_home_of_both_witnesses_waits_for_a_slow_handshake_e
     lost = {pair for pair in fleet.leaving([node]) if home in map(sites.get, pair)}
     fleet.cut(lost)
     fleet.run(30)
-    assert others and all(fleet.links._is_open(*pair) for pair in others)
+    assert others
+    assert all(fleet.links._is_open(*pair) for pair in others)
     assert {change.link for change in fleet.changes if change.new == "down"} == {
         end for pair in lost for end in fleet.ends(pair)
     }

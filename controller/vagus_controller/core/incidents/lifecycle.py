@@ -66,7 +66,7 @@ from vagus_controller.core.incidents.recurrence import Recurrences, has_open_cau
 from vagus_controller.core.incidents.report import Ending, IncidentReport
 from vagus_controller.core.incidents.responses import Responses
 from vagus_controller.core.incidents.saved import SavedIncident, from_saved, to_saved
-from vagus_controller.core.incidents.scopes import LOSSY_PAIRS, IncidentCause, Trouble, grade, own_cause
+from vagus_controller.core.incidents.scopes import IncidentCause, Trouble, grade, own_cause
 from vagus_controller.core.incidents.timeline_text import IncidentEvent
 from vagus_controller.models.records import (
     IncidentBrief,
@@ -267,17 +267,14 @@ class Incidents:
         return msgspec.structs.replace(report, is_peripheral=peripheral, monitored=monitored, unrecovered=unrecovered)
 
     def _has_links_left(self, cause: IncidentCause) -> bool:
-        """Return whether a cause that covers several nodes or all paths has links that another fault keeps down."""
+        """Return whether a cause that covers several nodes or all paths has links with another fault."""
         if cause.kind != "link" or cause.scope == "pair" or (cause.path and cause.scope == "node"):
-            return False
-        if cause == LOSSY_PAIRS:
             return False
         others = self._correlation.active_troubles()
         if cause.is_expired_keys:
             return any(each.grade == "down" and parse_link(each.key[1])[1] == cause.path for each in others)
         return any(
-            (each.grade == "down" and (cause in each.scopes or cause.separates(each.key)))
-            or (cause.scope, each.state) == ("fleet", "node down")
+            cause in each.scopes or cause.separates(each.key) or (cause.scope, each.state) == ("fleet", "node down")
             for each in others
         )
 
