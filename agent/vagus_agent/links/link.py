@@ -292,7 +292,8 @@ class LinkMonitor:
         only_refines = (
             self.state in ALIVE and self.schedule.idle_interval == self.schedule.calm_interval and now < self.wide.due
         )
-        return Priority.LOW if only_refines and not self.schedule.hurried else Priority.NORMAL
+        tests_recovery = self.state is DEGRADED and not self.losses.is_recent(now)
+        return Priority.LOW if (only_refines or tests_recovery) and not self.schedule.hurried else Priority.NORMAL
 
     def may_retry(self, now: float) -> bool:
         """Return whether a missed routine probe can be repeated before a burst, without delaying a failover."""

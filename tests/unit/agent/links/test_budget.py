@@ -35,8 +35,10 @@ def test_server_with_heavy_loss_stays_under_its_ceiling_and_is_calm_once_its_lin
     per_minute = 60 * (tokens_per_s(len(WORKERS)) + len(links) / PROTECTED_S)
     assert probes_in(60) <= DEPTH + per_minute
     network.lost = lambda *_: False
-    # Each degraded link needs a hundred answers.
-    assert probes_in(120) <= 2 * per_minute
+    # Each degraded link needs a hundred answers, which get only the tokens that nothing else needs.
+    assert probes_in(90) <= 1.5 * per_minute
+    assert network.probers["server"].budget.allows(Priority.NORMAL, network.now)
+    network.run(90)
     assert {link.state for link in links} == {"up"}
     assert probes_in(54) <= 1.1 * calm
     assert {link.state for link in links} == {UP}
