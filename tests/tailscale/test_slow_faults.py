@@ -9,10 +9,12 @@ import os
 import subprocess
 import sys
 import time
+import tomllib
 from contextlib import ExitStack
 from pathlib import Path
 
 from notified import alerts, mention, recoveries
+from toml_text import to_toml
 from vagus_demo import settings
 from vagus_lab.harness.hosts import HERE
 from vagus_lab.harness.services import command
@@ -37,11 +39,12 @@ def test_busy_cpu_and_filling_disk(tmp_path):
             stack.callback(process.kill)
             return process
 
-        # The demo's settings ignore every machine fault ("*"). This test needs them, except for the root disk's.
-        controller = settings.controller_toml(tmp_path, ["pi"], broker.port, free_port()).replace('"*"', '"/"')
+        controller = tomllib.loads(settings.controller_toml(tmp_path, ["pi"], broker.port, free_port()))
+        # The demo's settings ignore every machine fault. This test needs them, except for the root disk's.
+        controller["health"] = [{"name": "/"}]
         agent = settings.single_agent_toml(tmp_path, "pi", broker.port)
         files = {
-            "controller.toml": controller + CHANNEL.format(hook),
+            "controller.toml": to_toml(controller) + CHANNEL.format(hook),
             "agent.toml": f'{agent}[report]\nmounts = ["{disk}"]\n[probe]\nport = {free_port()}\n',
             "fleet.key": os.urandom(32).hex(),
             "password": os.urandom(16).hex(),
