@@ -54,8 +54,8 @@ CONTROLLER: Settings = {
 until = partial(polling.until, every_s=0.15, ignoring=(urllib.error.URLError, ConnectionError, TimeoutError))
 
 
-def start_operation(lab: Lab, resource: str, body: object) -> None:
-    """POST `body` to /api/v1/`resource`, retrying while the controller refuses the request.
+def start_operation(lab: Lab, resource: str, body: object, *, is_needless: Callable[[], bool] = lambda: False) -> None:
+    """POST `body` to /api/v1/`resource`, retrying while the controller refuses the request, unless `is_needless()`.
 
     Retries are needed on a busy machine. There, a standby path sometimes fails its checks for a moment, and the
     controller then refuses to move traffic to that path.
@@ -71,7 +71,7 @@ def start_operation(lab: Lab, resource: str, body: object) -> None:
         except urllib.error.HTTPError as error:
             with error:
                 refusals.append(str(json.loads(error.read())["detail"]))
-            return False
+            return is_needless()
         except (OSError, http.client.HTTPException):
             return True
         return True
@@ -298,7 +298,12 @@ def failback(lab: Lab, a: str, b: str) -> None:
         lambda: next(entry["proven"] for entry in pair(lab, a, b)["paths"] if entry["path"] == "overlay"),
         "overlay proven",
     )
-    start_operation(lab, "failback", {"pair": name})
+
+    def has_returned_by_itself() -> bool:
+        entry = pair(lab, a, b)
+        return bool(entry["assigned"] == "overlay" and entry["origin"] != "operator")
+
+    start_operation(lab, "failback", {"pair": name}, is_needless=has_returned_by_itself)
     until_settled(lab, "overlay", [(a, b)])
 
 

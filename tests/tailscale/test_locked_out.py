@@ -208,7 +208,7 @@ def test_node_whose_key_was_expired_early_is_locked_out(lab: JoinedLab) -> None:
     expiry = lab.dir / "pi1.expiry"
     expiry.write_text("2019-01-01T00:00:00Z")
     try:
-        assert_is_locked_out_and_named(lab, "the Tailscale key of pi1 has expired ahead of its date")
+        assert_is_locked_out_and_named(lab, "Tailscale key of pi1 has expired ahead of its date")
     finally:
         expiry.unlink()
     until(lambda: connects(lab["pi1"], lab["vps"].backup), "the lockout ends")
