@@ -7,10 +7,11 @@ service will need a restart. If the run is interrupted before that restart, the 
 from __future__ import annotations
 
 import os
+import signal
 import stat
 import tempfile
 from collections.abc import Callable, Collection, Iterator
-from contextlib import contextmanager, nullcontext
+from contextlib import ExitStack, contextmanager, nullcontext
 from pathlib import Path
 from typing import Final, Literal, NamedTuple
 
@@ -149,15 +150,18 @@ class InstallRun:
 
     @contextmanager
     def stopped(self, unit: str) -> Iterator[None]:
-        """Stop a running unit for the length of a block, and start it again even if the block fails."""
+        """Stop a running unit for the length of a block, and start it again even if the block fails.
+
+        Ctrl-C, a lost terminal and SIGTERM take effect only afterwards. The block's commands inherit that protection.
+        """
         pauses = self._unit_state(unit)[0] and not self.check
-        try:
+        with ExitStack() as undo:
             if pauses:
+                mask = signal.pthread_sigmask(signal.SIG_BLOCK, (signal.SIGINT, signal.SIGHUP, signal.SIGTERM))
+                undo.callback(signal.pthread_sigmask, signal.SIG_SETMASK, mask)
+                undo.callback(self.system.call, "systemctl", "start", unit)
                 self.system.run("systemctl", "stop", unit)
             yield
-        finally:
-            if pauses:
-                self.system.call("systemctl", "start", unit)
 
     def is_enabled(self, unit: str) -> bool:
         return self._unit_state(unit)[1]

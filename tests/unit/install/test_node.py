@@ -5,6 +5,7 @@ from __future__ import annotations
 import ast
 import json
 import os
+import signal
 import subprocess
 import sys
 import tomllib
@@ -410,6 +411,19 @@ def test_unit_that_was_stopped_for_a_failing_step_gets_its_state_back(machine, w
     with pytest.raises(InstallError):
         restart_broker()
     assert ("vagus-controller" in machine.active) is was_running
+
+
+@pytest.mark.parametrize("interruption", [signal.SIGINT, signal.SIGHUP, signal.SIGTERM])
+def test_interruption_waits_until_the_stopped_unit_runs_again(machine, interruption):
+    machine.active.add("vagus-controller")
+    was_running = []
+    previous = signal.signal(interruption, lambda *_: was_running.append("vagus-controller" in machine.active))
+    try:
+        with InstallRun(machine).stopped("vagus-controller"):
+            signal.raise_signal(interruption)
+    finally:
+        signal.signal(interruption, previous)
+    assert was_running == [True]
 
 
 def test_installer_bundle_needs_only_the_standard_library():
