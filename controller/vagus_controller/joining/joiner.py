@@ -62,7 +62,7 @@ _PLACE_HELD_S: Final = 900.0
 _SCRIPT: Final = """\
 # Makes this machine a node of a vagus fleet. Nothing runs before all of this has arrived.
 vagus_join() {{
-  for python in python3 python3.14 python3.13 python3.12 python3.11 ""; do
+  for python in python3 /usr/bin/python3 python3.14 python3.13 python3.12 python3.11 ""; do
     "$python" -Ic 'import sys; v = sys.version_info[:2]
 sys.exit(not (3, 11) <= v <= (3, 14) or sys.base_prefix.startswith(("/home/", "/root/")))' 2>/dev/null && break
   done
@@ -248,7 +248,8 @@ class Joiner(TableStore):
         secret = secrets.token_urlsafe(24)
         obstacles = "Tailscale and firewalls" if tailnet_only.applies(self.settings) else "all firewalls"
         advice = f"Check that the controller runs, and that {obstacles} allow TCP {self.settings.port}."
-        download = f"curl -fsSk --pinnedpubkey '{pin}' {self._url(secret)}"
+        # Without a timeout, curl waits silently for over two minutes at a firewall that drops packets.
+        download = f"curl -fsSk --connect-timeout 30 --pinnedpubkey '{pin}' {self._url(secret)}"
         # If curl fails, `sh` would get empty input and succeed, so feed it "exit 1" instead.
         return secret, f"({download} || (echo '{advice}' >&2; echo exit 1)) | sudo sh"
 

@@ -35,7 +35,7 @@ from vagus_controller.api import join_site
 from vagus_controller.api.join_site import MAX_DOWNLOADS_PER_ADDRESS, serve_joining
 from vagus_controller.config import Config, HttpConfig, JoinConfig, MqttConfig
 from vagus_controller.joining import provision
-from vagus_controller.joining.joiner import FleetHooks, Joiner
+from vagus_controller.joining.joiner import _SCRIPT, FleetHooks, Joiner
 from vagus_controller.joining.membership import FleetMembership
 from vagus_controller.joining.progress import JoinProgress
 from vagus_controller.joining.registry import LINE_LIFETIME_S
@@ -289,12 +289,22 @@ def test_expired_install_command_downloads_a_script_that_prints_the_error(join_s
     assert result.stderr.startswith(b"vagus: nothing was changed: this line has expired: it is valid for an hour; ")
 
 
+def test_script_finds_the_python_of_the_system_behind_an_unsuitable_one(tmp_path: Path) -> None:
+    (tmp_path / "python3").symlink_to("/bin/false")
+    script = _SCRIPT.format(program="import sys; print(sys.executable)")
+    result = subprocess.run(
+        ["/bin/sh"], input=script, env={"PATH": str(tmp_path)}, capture_output=True, text=True, check=False
+    )
+    assert result.stdout == "/usr/bin/python3\n"
+
+
 def test_install_command_fails_when_the_controller_is_unreachable(join_server: JoinServer) -> None:
     line = join_server.create_line("tokyo")
     join_server.stop()
     result = subprocess.run(line.replace("sudo ", ""), shell=True, capture_output=True, check=False)
     assert (result.returncode, result.stdout) == (1, b"")
     assert b"curl: (7)" in result.stderr
+    assert "--connect-timeout" in line, "a firewall that drops packets would keep the owner waiting for minutes"
     assert re.search(
         rb"port (\d+) .*\nCheck that the controller runs, and that all firewalls allow TCP \1\.\n", result.stderr
     )
