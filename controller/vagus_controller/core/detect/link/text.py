@@ -6,6 +6,7 @@ between releases, so it appears only in the evidence.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable, Iterator
 from typing import Final
 
@@ -93,6 +94,8 @@ CONDITIONS: Final[dict[str, str]] = {
     Condition.DIRECT_BUT_DEAD: FAILURE[Usability.DEAD],
     Condition.DOWN: FAILURE[Usability.DEAD],
 }
+# A path or a host name is one word.
+_COMMAND_OR_WORD: Final = re.compile(r"`[^`]*`|\w+(?:[-./@]\w+)*")
 
 
 def headline(link: LinkStatus) -> str:
@@ -302,13 +305,27 @@ def obstacles(link: LinkStatus, only: str = "", without: Iterable[str] = ()) -> 
     skipped = set(map(node_label, without))
     ends = ((node, seen.link.obstacle) for node, _, seen in _reporting_ends(link) if node_label(only) in ("", node))
     quoted = [(node, obstacle) for node, obstacle in ends if obstacle and node not in skipped]
-    return ". ".join(f"{node} reports{_aliases(link, obstacle)}: {obstacle}" for node, obstacle in quoted)
+    return ". ".join(_quote(link, node, obstacle) for node, obstacle in quoted)
 
 
-def _aliases(link: LinkStatus, quote: str) -> str:
-    """Say which nodes an agent means. It knows no labels, and its remedies need the names in its settings."""
-    aliases = [f"{name} is {node_label(name)}" for name in link.pair if name in quote and node_label(name) != name]
-    return f" ({join_and(aliases)})" * bool(aliases)
+def _quote(link: LinkStatus, reporter: str, diagnosis: str) -> str:
+    """Quote an agent, which knows no labels. Its commands keep the nodes' names.
+
+    A name such as "backup" or "k3s" may also be a word of the diagnosis, so it is explained instead of replaced.
+    """
+    aliases: dict[str, None] = {}
+
+    def relabel(match: re.Match[str]) -> str:
+        word = match[0]
+        if word not in link.pair or node_label(word) == word:
+            return word
+        if word.isalpha() or word == "k3s":
+            aliases[f"{word} is {node_label(word)}"] = None
+            return word
+        return node_label(word)
+
+    labelled = _COMMAND_OR_WORD.sub(relabel, diagnosis)
+    return f"{reporter} reports{f' ({join_and(aliases)})' * bool(aliases)}: {labelled}"
 
 
 def _names(link: LinkStatus, end: int) -> tuple[str, str]:

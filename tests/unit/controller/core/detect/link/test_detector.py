@@ -7,11 +7,12 @@ from typing import Any
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
+from msgspec.structs import replace
 
 import wording
 from vagus_controller.core.detect.link.detector import LinkDetector
 from vagus_controller.core.detect.link.status import Confirmation, LinkStatus, Outage, ProofGap
-from vagus_controller.core.detect.link.text import unproven
+from vagus_controller.core.detect.link.text import obstacles, unproven
 from vagus_controller.core.detect.verdict import Verdict
 from vagus_controller.models.labels import use_labels
 from vagus_controller.models.records import Severity
@@ -385,13 +386,21 @@ def test_explanation_of_a_dead_link_includes_the_host_problems_of_both_ends() ->
     assert harness.proven()[1].endswith(f". austin-1 reports: {DROP}. tokyo-1 reports: {strict}")
 
 
-def test_quoted_diagnosis_says_which_labelled_node_it_names() -> None:
+def test_quoted_diagnosis_has_labels_except_in_commands_and_paths() -> None:
     use_labels({"austin-1": "Attic", "tokyo-1": "Garage"})
     harness = LinkVerdictHarness()
+    diagnosis = "{0} does not answer: run `ping tokyo-1`, and see /etc/tokyo-1.conf on {0}. tokyo-10 answers"
     harness.report_both(
-        overlay_link(B, "down", since_s=9.0, obstacle="tokyo-1 does not answer"), overlay_link(A, "down", since_s=9.0)
+        overlay_link(B, "down", since_s=9.0, obstacle=diagnosis.format("tokyo-1")), overlay_link(A, "down", since_s=9.0)
     )
-    assert harness.verdict().reason.endswith(". Attic reports (tokyo-1 is Garage): tokyo-1 does not answer")
+    assert harness.verdict().reason.endswith(f". Attic reports: {diagnosis.format('Garage')}")
+
+
+def test_quoted_diagnosis_explains_a_name_that_may_be_an_ordinary_word() -> None:
+    use_labels({"backup": "NAS"})
+    harness, diagnosis = LinkVerdictHarness(), "backup does not answer over the backup"
+    harness.report_both(overlay_link(B, "down", obstacle=diagnosis), overlay_link(A, "down"))
+    assert obstacles(replace(harness.status(), pair=(A, "backup"))) == f"{A} reports (backup is NAS): {diagnosis}"
 
 
 def test_host_problem_is_only_a_warning_while_the_link_works() -> None:
