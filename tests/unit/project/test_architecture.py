@@ -558,7 +558,7 @@ def find_prose(code: ast.AST, known_codes: set[str]) -> list[ast.Constant]:
 def test_controller_core_contains_no_human_readable_text() -> None:
     """Text for people belongs in the modules named `text` or `*_text`.
 
-    The table of machine checks is exempt, so that a new check is one row.
+    The table of machine faults is exempt, so that a new fault is one row.
     """
     core = {
         module: tree

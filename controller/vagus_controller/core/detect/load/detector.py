@@ -20,7 +20,7 @@ controller. A new node has no baseline, and may already be in a spike. Its basel
 kernel's three load averages.
 
 A stall (see `stall.py`) is reported once. If a spike begins with the stall and names its cause, that spike lasts as
-long as the stall. Otherwise the machine's checks report the stall, and its waiting tasks do not count towards a spike.
+long as the stall. Otherwise it is reported as a machine fault, and its waiting tasks do not count towards a spike.
 """
 
 from __future__ import annotations
@@ -596,7 +596,7 @@ def _context(series: _NodeLoad, system: System, started_at: float) -> SpikeConte
 
 
 def _stalled_tasks(series: _NodeLoad, system: System, tasks: float) -> float:
-    """Return how many of the `tasks` wait because of a stall that the machine's checks report."""
+    """Return how many of the `tasks` wait because of a stall that is reported as a machine fault."""
     confirmed = {kind for kind, each in series.stalls.items() if each.is_confirmed}
     if "steal" in confirmed:
         return tasks
