@@ -101,8 +101,8 @@ def parse(at: str, *, needs_days: bool = False) -> TimeSpans:
 
 
 def with_zone(at: str) -> str:
-    """Format a schedule, such as "* 22:00-06:00", for display. Append "UTC" if it names no time zone."""
-    return at if "/" in at else f"{at} UTC"
+    """Format a schedule, such as "* 22:00-06:00", for display: "daily 22:00-06:00 UTC"."""
+    return at.replace("*", "daily") + ("" if "/" in at else " UTC")
 
 
 @cache

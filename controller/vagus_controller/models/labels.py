@@ -24,6 +24,11 @@ def place_label(scope: str, target: str) -> str:
     return node_label(target) if scope == "node" else target
 
 
+def scope_label(scope: str, target: str) -> str:
+    """Return "the fleet", "site tokyo" or "node Front door"."""
+    return "the fleet" if scope == "fleet" else f"{scope} {place_label(scope, target)}"
+
+
 def subject_label(subject: str) -> str:
     """Return a subject such as "a", "a--b" or "a--b/path", with labels if any of its nodes has one."""
     pair, slash, path = subject.partition("/")

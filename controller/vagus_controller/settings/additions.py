@@ -19,6 +19,7 @@ from msgspec.structs import replace
 from vagus_controller.config import Channel, Config, HealthRule, HeartbeatConfig, NotifyConfig, Threshold, Window
 from vagus_controller.core.failover.windows_text import covered
 from vagus_controller.models.hours import parse
+from vagus_controller.models.labels import scope_label
 from vagus_controller.models.names import name_key
 from vagus_controller.models.records import Refused
 from vagus_controller.models.row_facts import SettingsFacts
@@ -230,10 +231,7 @@ def remove_threshold(scope: str, target: str) -> SettingsChange:
             threshold for threshold in current.thresholds if scope_key(threshold) != (scope, name_key(target))
         )
         if others == current.thresholds:
-            raise Refused(
-                f"{f'{scope} {target}' if target else 'the fleet'} has no thresholds to remove: specify a value to "
-                "set one"
-            )
+            raise Refused(f"{scope_label(scope, target)} has no thresholds to remove: specify a value to set one")
         return replace(current, thresholds=others)
 
     return change

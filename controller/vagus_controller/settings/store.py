@@ -24,6 +24,7 @@ from vagus_controller.config import Channel, CheckConfig, Config, HealthRule, He
 from vagus_controller.core.failover.windows import Windows
 from vagus_controller.core.failover.windows_text import covered
 from vagus_controller.models.hours import parse, with_zone
+from vagus_controller.models.labels import scope_label
 from vagus_controller.models.names import name_key
 from vagus_controller.models.records import Refused
 from vagus_controller.models.row_facts import SettingsFacts
@@ -405,7 +406,7 @@ class SettingsStore:
 
     async def remove_threshold(self, scope: str, target: str, *, who: str) -> None:
         self._require_editable(scope, target)
-        description = f"thresholds for {f'{scope} {target}' if target else 'the fleet'} removed"
+        description = f"thresholds for {scope_label(scope, target)} removed"
         await self._commit(remove_threshold(scope, target), description, target or "fleet", who)
 
     def _require_editable(self, scope: str, target: str) -> None:
@@ -494,7 +495,7 @@ class SettingsStore:
             mute, others = self._find_mute(scope, target)
             if mute is None:
                 muted = ", ".join(map(covered, others)) or "nothing"
-                raise Refused(f"{f'{scope} {target}' if target else f'the {scope}'} has no mute; muted now: {muted}")
+                raise Refused(f"{scope_label(scope, target)} has no mute; muted now: {muted}")
             await self._save_mutes(others)
         self._audit(who, "settings", mute.target or "fleet", f"{covered(mute)} unmuted")
 

@@ -7,7 +7,7 @@ from typing import Final
 
 from vagus_controller.core.detect.link.status import Condition
 from vagus_controller.core.detect.link.text import CONDITIONS
-from vagus_controller.models.labels import node_label, node_labels
+from vagus_controller.models.labels import node_label, node_labels, scope_label
 from vagus_controller.models.phrases import join_and, path_name, sentence
 from vagus_controller.models.records import LedgerEntry, Severity
 from vagus_controller.models.views import EventEntry
@@ -90,7 +90,9 @@ def decision(row: LedgerEntry) -> str:
     if row.action in ("recommend", "refuse"):
         return row.reason
     if row.action == "pause":
-        return f"{row.who} paused automatic moves for {row.subject}. Reason: {row.reason}"
+        scope, _, target = row.subject.partition(" ")
+        place = scope_label(scope, target) if scope == "node" else row.subject
+        return f"{row.who} paused automatic moves for {place}. Reason: {row.reason}"
     if row.action == "resume":
         return "automatic moves resumed" if row.who == "vagus" else f"{row.who} resumed automatic moves"
     if row.action == "settings":

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
+from vagus_controller.models.labels import scope_label
 from vagus_controller.models.records import MIN_PAUSE_S
 from vagus_protocol.durations import seconds
 
@@ -15,11 +16,12 @@ EXPIRED: Final = "the pause expired"
 
 
 def scope_name(pause: Pause) -> str:
+    """Return the subject of the pause's ledger entries, which has the node's name and not its label."""
     return "the fleet" if pause.scope == "fleet" else f"{pause.scope} {pause.target}"
 
 
 def describe(pause: Pause) -> str:
-    return f"{pause.who} paused automatic moves for {scope_name(pause)}{_note(pause)}"
+    return stops_drill(pause) + _note(pause)
 
 
 def _note(pause: Pause) -> str:
@@ -35,7 +37,7 @@ def ended(pause: Pause) -> str:
 
 
 def stops_drill(pause: Pause) -> str:
-    return f"{pause.who} paused automatic moves for {scope_name(pause)}"
+    return f"{pause.who} paused automatic moves for {scope_label(pause.scope, pause.target)}"
 
 
 def stops_plan(pause: Pause, *, inherited: bool = False) -> str:
@@ -55,7 +57,7 @@ def bad_scope(scope: str, target: str) -> str:
 
 def covered_already(existing: Pause, now: float) -> str:
     return (
-        f"pause {existing.id} by {existing.who} already covers {scope_name(existing)} "
+        f"pause {existing.id} by {existing.who} already covers {scope_label(existing.scope, existing.target)} "
         f"for {seconds(existing.until - now)}: to shorten it, end that pause first"
     )
 

@@ -4,11 +4,12 @@ from __future__ import annotations
 
 from vagus_controller.config import HealthRule, Threshold, Window
 from vagus_controller.models.hours import with_zone
+from vagus_controller.models.labels import scope_label
 from vagus_protocol.messages import Mute
 
 
 def covered(setting: Window | Threshold | HealthRule | Mute) -> str:
-    return "the fleet" if setting.scope == "fleet" else f"{setting.scope} {setting.target}"
+    return scope_label(setting.scope, setting.target)
 
 
 def maintenance(window: Window) -> str:
