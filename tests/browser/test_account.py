@@ -83,7 +83,7 @@ def test_viewer_can_change_password_but_not_manage_users(context: BrowserContext
     password.get_by_label("Current password").fill("not it")
     password.get_by_label("New password").fill("something else")
     password.get_by_role("button").click()
-    expect(password.get_by_role("status")).to_have_text("wrong password")
+    expect(password.get_by_role("status")).to_have_text("Wrong password.")
     password.get_by_label("Current password").fill(VIEWER_PASSWORD)
     password.get_by_role("button").click()
     expect(password.get_by_role("status")).to_contain_text("Changed")

@@ -68,7 +68,7 @@ def test_add_node_dialog_shows_an_install_command_that_can_be_copied(
     dialog = page.get_by_role("dialog")
     dialog.get_by_label("Name").fill("berlin")
     dialog.get_by_role("button", name="Create line").click()
-    expect(dialog.get_by_role("alert")).to_have_text("berlin already exists")
+    expect(dialog.get_by_role("alert")).to_have_text("Berlin already exists.", ignore_case=True)
     expect(dialog.get_by_role("button", name="Monitor it instead")).to_be_hidden()
     # Ignore the console error from the request that was refused on purpose.
     browser_errors.clear()

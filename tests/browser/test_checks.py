@@ -219,6 +219,8 @@ def test_check_has_a_page_and_commands_with_its_outages_and_its_mute(
     expect(page.locator("#charts")).to_contain_text("20")
     page.get_by_role("button", name="Mute for an hour").click()
     expect(page.locator("#state")).to_contain_text("muted until")
+    # This is the second click of a slow double click. It must not end the mute.
+    page.get_by_role("button", name="Unmute").dispatch_event("click", {"detail": 2})
     page.get_by_role("button", name="Make it critical").click()
     expect(page.locator("#state")).to_contain_text("critical")
     assert serious_violations(page) == []

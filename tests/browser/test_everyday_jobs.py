@@ -1,4 +1,7 @@
-"""Does the everyday jobs on a phone, with the real engine, settings and history of a simulated fleet."""
+"""Does the everyday jobs on a phone, with the real engine, settings and history of a simulated fleet.
+
+A test taps only its first button, because the page ignores a tap that closely follows another.
+"""
 
 from __future__ import annotations
 
@@ -59,7 +62,7 @@ def test_muted_node_fails_over_and_is_reported_when_the_mute_ends(home: GalleryS
     home.stream()
     phone.goto(f"/nodes/{NODE}")
     phone.get_by_role("button", name="Mute…").tap()
-    phone.get_by_role("dialog").get_by_role("button", name="Mute").tap()
+    phone.get_by_role("dialog").get_by_role("button", name="Mute").click()
     expect(phone.locator("#pauses time")).to_contain_text(local_time(int(home.fleet.at) + 3600, "%H:%M:%S"))
     home.fleet.set_path("overlay", [NODE], cut=True)
     home.advance(40)
@@ -72,12 +75,12 @@ def test_muted_node_fails_over_and_is_reported_when_the_mute_ends(home: GalleryS
     phone.get_by_role("link", name="Incident 1").tap()
     expect(phone.locator("#standing")).to_contain_text("because of a mute")
     expect(phone.locator("#cause-chart canvas")).to_have_count(2)
-    phone.get_by_role("button", name="Unmute").tap()
+    phone.get_by_role("button", name="Unmute").click()
     expect(phone.get_by_role("button", name="Unmute")).to_be_hidden()
-    phone.get_by_role("button", name="Mute…").tap()
+    phone.get_by_role("button", name="Mute…").click()
     dialog = phone.get_by_role("dialog", name=f"Mute node {NODE}")
     dialog.get_by_role("combobox").select_option(label="15 minutes")
-    dialog.get_by_role("button", name="Mute").tap()
+    dialog.get_by_role("button", name="Mute").click()
     expect(dialog).to_be_hidden()
     expect(phone.get_by_role("button", name="Unmute")).to_be_visible()
     assert_usable(phone)
@@ -101,7 +104,7 @@ def test_threshold_from_the_node_page_keeps_the_others_and_causes_a_warning(home
     expect(form.get_by_role("alert")).to_have_text("Memory in use, %: must be between 1 and 100.")
     form.get_by_label("Memory in use").fill("5")
     form.get_by_label("Load above usual").clear()
-    form.get_by_role("button", name="Save").tap()
+    form.get_by_role("button", name="Save").click()
     expect(phone.locator("#toasts")).to_contain_text("saved")
     assert home.settings.config.thresholds[1].limits == {"disk_used": 0.97, "memory_used": 0.05}
     assert_usable(phone)

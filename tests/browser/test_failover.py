@@ -119,7 +119,7 @@ def test_page_shows_why_a_move_of_many_pairs_was_refused(
     site.open(page, "/failover")
     form = page.get_by_role("region", name="Move many pairs")
     form.get_by_role("button", name="Dry run").click()
-    expect(form.get_by_role("alert")).to_have_text(operator.refusal, ignore_case=True)
+    expect(form.get_by_role("alert")).to_have_text(f"{operator.refusal}.", ignore_case=True)
     # the browser logs every 4xx response as an error
     assert all("Failed to load resource" in line for line in browser_errors)
     browser_errors.clear()

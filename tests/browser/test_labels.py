@@ -19,6 +19,7 @@ from browser.reference_fleet import THREE
 from profiles_under_test import ProfileParts
 from vagus_controller.api import operator
 from vagus_controller.api.app import create_app
+from vagus_lab.chromium import bounding_box
 
 LABELS = {"austin-1": "Küche", "berlin-1": "<i>St. Mary</i>", "tokyo-1": "Front door"}
 
@@ -57,6 +58,37 @@ def test_only_commands_and_links_have_names(name: str, tmp_path: Path) -> None:
     assert LABELS["tokyo-1"] in text
     assert lines_with_names(text) == []
     assert not re.search("|".join(LABELS.values()), " ".join(re.findall("`.*?`", text)))
+
+
+def test_long_label_fits_a_small_phone_and_finds_its_pairs(context: BrowserContext, tmp_path: Path) -> None:
+    label = "Kitchen on the ground floor at the back"
+
+    def story(site: GallerySite) -> None:
+        site.type(f"nodes label tokyo-1 '{label}'")
+        site.type("thresholds change --node tokyo-1 --memory 5")
+        site.type("pause --node tokyo-1 --for 1h --reason cable")
+        site.fleet.set_path("overlay", ["tokyo-1"], cut=True)
+        site.fleet.run(70)
+
+    context.set_extra_http_headers({"Authorization": f"Bearer {TOKEN}"})
+    with labelled(Situation(story), tmp_path) as (site, _), context.new_page() as page:
+        site.stream()
+        page.set_viewport_size({"width": 320, "height": 600})
+        page.goto(site.url)
+        expect(page.get_by_role("button", name="Add node")).to_be_visible()
+        heading = bounding_box(page.locator("#nodes-title"))
+        assert heading["width"] > heading["height"]
+        page.goto(f"{site.url}/incidents/1")
+        expect(page.locator(".chart-head").first).to_contain_text(label)
+        assert page.evaluate("document.documentElement.scrollWidth") <= 320
+        page.goto(f"{site.url}/settings")
+        expect(page.locator("#versions")).to_contain_text(f"Thresholds for node {label} changed")
+
+        page.goto(f"{site.url}/events")
+        expect(page.locator("#timeline")).to_contain_text(f"paused automatic moves for node {label}")
+        page.get_by_label("Node or pair").fill(f"küche ↔ {label}")
+        with page.expect_request(re.compile("subject=austin-1--tokyo-1")):
+            page.keyboard.press("Enter")
 
 
 def test_owner_labels_moves_replaces_and_adds_a_node(context: BrowserContext, tmp_path: Path) -> None:

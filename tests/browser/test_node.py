@@ -272,7 +272,7 @@ def test_charts_show_an_error_when_history_cannot_be_loaded_and_recover_later(
 
     page.route("**/history?**", handle)
     site.open(page, f"/nodes/{OSAKA}")
-    expect(page.locator("#charts-trouble")).to_have_text("a bug in the controller. Retrying in 15 s.")
+    expect(page.locator("#charts-trouble")).to_have_text("A bug in the controller. Retrying in 15 s.")
     expect(page.locator("#standing")).to_contain_text("This node is healthy")
     broken = False
     page.get_by_text("1 h", exact=True).click()

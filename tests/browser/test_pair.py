@@ -118,7 +118,7 @@ def test_refused_switchover_shows_the_reason_in_the_dialog(
     page.get_by_role("button", name="Switch over to backup").click()
     dialog = page.get_by_role("dialog")
     dialog.get_by_role("button", name="Switch over").click()
-    expect(dialog.get_by_role("alert")).to_contain_text(operator.refusal)
+    expect(dialog.get_by_role("alert")).to_contain_text(operator.refusal, ignore_case=True)
     expect(dialog).to_be_visible()
     assert all("Failed to load resource" in line for line in browser_errors)  # The browser logs every 4xx response.
     browser_errors.clear()

@@ -206,6 +206,56 @@ def test_undo_and_thresholds_keep_what_a_colleague_has_changed_meanwhile(
     assert site.settings.config.failover.windows == (FILE_WINDOW,)
 
 
+def test_form_keeps_its_chosen_site_while_the_fleet_changes(page: Page, site: SiteHarness) -> None:
+    def move_site(old: str, new: str) -> None:
+        fleet = site.operator.view
+        nodes = tuple(replace(node, site=new) if node.site == old else node for node in fleet.nodes)
+        site.publish("fleet", replace(fleet, nodes=nodes))
+        expect(name.get_by_role("option", name=new)).to_have_count(1)
+
+    site.open(page, "/settings")
+    form = page.locator("#threshold-form")
+    name = form.get_by_label("Name")
+    form.get_by_label("Covers").select_option("site")
+    name.select_option("osaka")
+    for old, new in (("berlin", "aachen"), ("osaka", "kyoto")):
+        move_site(old, new)
+        assert name.input_value() == "osaka"
+
+
+def test_window_that_has_already_ended_is_refused(page: Page, site: SiteHarness) -> None:
+    site.open(page, "/settings")
+    form = page.locator("#window-form")
+    form.get_by_label("Date").fill("2020-01-01")
+    form.get_by_label("Reason").fill("new disk")
+    form.get_by_role("button", name="Add window").click()
+    expect(form.get_by_role("alert")).to_contain_text("already passed")
+    assert site.settings.config.failover.windows == ()
+
+
+def test_page_says_that_a_colleague_has_removed_the_window_or_changed_the_role(
+    page: Page, site: SiteHarness, browser_errors: list[str]
+) -> None:
+    as_colleague(site, "POST", "/windows", at="* 02:00-04:00", reason="firmware")
+    site.open(page, "/settings")
+    expect(page.locator("#versions")).to_contain_text("window daily 02:00-04:00 UTC")
+    page.locator("#windows").get_by_role("button", name="Remove").click()
+    as_colleague(site, "DELETE", "/windows/1")
+    dialog = page.get_by_role("dialog")
+    dialog.get_by_role("button", name="Remove").click()
+    expect(dialog.get_by_role("alert")).to_contain_text("That no longer exists")
+    dialog.get_by_role("button", name="Cancel").click()
+
+    as_colleague(site, "POST", "/users", name="bob", role="operator", password="bobs own password")
+    as_colleague(site, "PUT", "/users/operator", role="viewer")
+    page.locator("#window-form").get_by_label("Reason").fill("new disk")
+    page.get_by_role("button", name="Add window").click()
+    expect(page.locator("#toasts")).to_contain_text("you are now a viewer")
+    expect(page.get_by_role("button", name="Add channel")).to_be_hidden()
+    assert [error.rpartition("status of ")[2] for error in browser_errors] == ["404 (Not Found)", "403 (Forbidden)"]
+    browser_errors.clear()
+
+
 def test_thresholds_can_be_set_changed_and_exported(page: Page, site: SiteHarness) -> None:
     site.open(page, "/settings")
     form = page.locator("#threshold-form")

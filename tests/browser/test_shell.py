@@ -65,7 +65,7 @@ def test_page_shows_why_the_controller_refuses_live_data(
     second = page.context.new_page()
     second.goto(site.url + "/")
     refused = second.get_by_role("alert").filter(has_text="The controller refuses to send live data.")
-    expect(refused).to_contain_text("too many streams are open; close some pages or `vagusctl watch`.")
+    expect(refused).to_contain_text("Too many streams are open; close some pages or `vagusctl watch`.")
     expect(page.get_by_role("alert")).to_have_count(0)
     monkeypatch.undo()
     expect(refused).to_have_count(0)

@@ -192,7 +192,9 @@ def account_routes(access: AccessManager) -> tuple[HTTPRouteHandler, ...]:
         try:
             await access.revoke_token(require_manager(request), token_id)
         except KeyError:
-            raise NotFoundException(detail=f"you have no token {token_id[:32]!r}; see GET /tokens") from None
+            raise NotFoundException(
+                detail=f"you have no token {token_id[:32]!r}; `sudo vagusctl tokens` lists them"
+            ) from None
 
     @get("/users", sync_to_thread=False, summary="All users (operators only)", tags=["accounts"])
     def users(request: ApiRequest) -> list[UserView]:
@@ -236,7 +238,7 @@ def _require_account(request: ApiRequest) -> Identity:
 
 
 def _user_not_found(name: str) -> NotFoundException:
-    return NotFoundException(detail=f"no user {name[:32]!r}; see GET /users")
+    return NotFoundException(detail=f"no user {name[:32]!r}; `sudo vagusctl users` lists them")
 
 
 def _user_view(user: User) -> UserView:

@@ -1,6 +1,23 @@
 // The REST API, for the page: errors come back as words.
 
+import { closed, sentence } from './format.js';
+
+// Its message is a whole sentence.
 export class ApiError extends Error {}
+
+/** @type {Record<string, string>} */
+const FIELD_NAMES = { at: 'days and hours', quiet: 'quiet hours', url: 'URL' };
+
+/** Replace the API's keys at the start of each error, such as `quiet[1]`, with words. @param {string} errors */
+const withFieldNames = (errors) => errors.replace(/(?<=^|; )([a-z][a-z_]*?)(?:_s)?(?:\[\d+\])?(?=: )/g, (_key, name) => FIELD_NAMES[name] ?? name.replaceAll('_', ' '));
+
+/** @param {string} method @param {Response} answer */
+async function describeFailure(method, answer) {
+  // The page changes only what it has listed, and the API's own error names IDs that the page never shows.
+  if (answer.status === 404 && ['PUT', 'PATCH', 'DELETE'].includes(method)) return 'That no longer exists under this name. Reload the page to see what has changed.';
+  const detail = (await answer.json().catch(() => null))?.detail;
+  return detail ? closed(sentence(withFieldNames(detail))) : `The controller answered ${answer.status}.`;
+}
 
 // A request can be refused while the browser is still signing out. The session has then not expired.
 let isSigningOut = false;
@@ -29,7 +46,8 @@ async function send(method, path, body, signal) {
     location.assign(isSigningOut ? '/login' : `/login?${query}`);
     throw new ApiError('Signed out: sign in again.');
   }
-  if (!answer.ok) throw new ApiError((await answer.json().catch(() => null))?.detail || `The controller answered ${answer.status}.`);
+  if (answer.status === 403 && method !== 'GET') document.dispatchEvent(new Event('forbidden'));
+  if (!answer.ok) throw new ApiError(await describeFailure(method, answer));
   return answer;
 }
 

@@ -182,7 +182,7 @@ async function test(name) {
     if (delivered) toast(`${name}: test sent.`);
     else toast(`${name}: ${closed(detail)}`, 'critical');
   } catch (error) {
-    toast(closed(error.message), 'critical');
+    toast(error.message, 'critical');
   }
   saved();
 }

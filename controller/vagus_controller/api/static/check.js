@@ -42,7 +42,7 @@ async function load() {
     if (name !== subject()) history.replaceState(null, '', path() + location.search);
     if (isFirst) time.refresh();
   } catch (error) {
-    trouble = closed(/** @type {Error} */ (error).message);
+    trouble = /** @type {Error} */ (error).message;
   }
   drawSoon();
 }
@@ -53,7 +53,7 @@ async function change(fields, done) {
     await call('PATCH', path(), fields);
     toast(done);
   } catch (error) {
-    toast(closed(/** @type {Error} */ (error).message), 'warning');
+    toast(/** @type {Error} */ (error).message, 'warning');
   }
   load();
 }

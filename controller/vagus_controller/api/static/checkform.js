@@ -4,7 +4,7 @@ import { call } from './api.js';
 import { withAdvice, withCommands } from './commands.js';
 import { ask } from './dialog.js';
 import { h, icon } from './dom.js';
-import { closed, duration, sentence } from './format.js';
+import { closed, duration } from './format.js';
 import { changedFields } from './forms.js';
 import { labelOf } from './labels.js';
 import { store } from './store.js';
@@ -163,7 +163,7 @@ class CheckForm {
       if (!this.#dialog.open) return;
       if (!trial || !this.#hasFailed) return await this.#save(trial);
     } catch (error) {
-      this.#trouble.replaceChildren(...withAdvice(closed(sentence(/** @type {Error} */ (error).message))));
+      this.#trouble.replaceChildren(...withAdvice(/** @type {Error} */ (error).message));
       this.#trouble.hidden = false;
     }
     this.#submit.disabled = this.#fields.disabled = false;

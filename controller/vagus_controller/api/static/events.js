@@ -3,7 +3,7 @@
 import * as api from './api.js';
 import { replaceChildren } from './dom.js';
 import { emptyText, eventsList, ledgerList, merged } from './history.js';
-import { labelOf, nameOf } from './labels.js';
+import { nameOf, pairLabel } from './labels.js';
 import { Period } from './period.js';
 import { page } from './shell.js';
 import { drawNow, drawSoon, listen } from './store.js';
@@ -101,7 +101,7 @@ subject.addEventListener('search', search);
 function draw(fleet) {
   const names = [...fleet.nodes.map((node) => node.name), ...fleet.pairs.slice(0, 500).map((pair) => pair.name)];
   const options = place('subjects');
-  if (options.children.length !== names.length) options.replaceChildren(...names.map((name) => new Option(labelOf(name))));
+  if (options.children.length !== names.length) options.replaceChildren(...names.map((name) => new Option(pairLabel(name))));
   const wanted = subject.value.trim();
   timeline.draw(emptyText('events', wanted, period.suffix));
   place('timeline-older').hidden = timeline.length < limit || limit === MAX_ENTRIES;

@@ -90,7 +90,7 @@ export function plural(count, one, many = `${one}s`) {
 // A subject as people read it: "a--b/overlay" → "a ↔ b (Tailscale)".
 export function subjectWords(subject) {
   const [name, path] = subject.split('/');
-  return name.includes('--') ? `${pairLabel(name)}${path ? ` (${pathLabel(path)})` : ''}` : labelOf(subject);
+  return name.includes('--') ? `${pairLabel(name)}${path ? ` (${pathLabel(path)})` : ''}` : subject.replace(/(?<=^(?:node )?)\S+$/, labelOf);
 }
 
 // Words that keep their case at the start of a sentence.

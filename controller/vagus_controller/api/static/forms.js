@@ -1,6 +1,5 @@
 // Forms that ask for the fleet, a site or a node.
 
-import { sentence } from './format.js';
 import { placeLabel } from './labels.js';
 
 // Case and spacing do not tell sites or nodes apart.
@@ -9,12 +8,12 @@ export const sameName = (one, other) => nameKey(one) === nameKey(other);
 // Sorted, each in its first spelling.
 export const distinct = (names) => [...new Map(names.filter(Boolean).reverse().map((name) => [nameKey(name), name])).values()].sort();
 
-// `first`: which one is chosen at first.
+// The chosen option stays chosen if it is still offered. Otherwise the one at the index `first` is.
 export function choices(select, options, first = 0) {
-  const now = [...select.options].map((option) => option.value).join('\n');
-  if (options.map(([value]) => value).join('\n') === now) return;
+  if (JSON.stringify(options) === JSON.stringify([...select.options].map(({ value, textContent }) => [value, textContent]))) return;
+  const kept = options.findIndex(([value]) => value === select.selectedOptions[0]?.value);
   select.replaceChildren(...options.map(([value, words]) => new Option(words, value)));
-  select.selectedIndex = Math.min(first, options.length - 1);
+  select.selectedIndex = kept < 0 ? Math.min(first, options.length - 1) : kept;
 }
 
 export function drawTargets(form, fleet) {
@@ -25,7 +24,11 @@ export function drawTargets(form, fleet) {
     node: () => fleet.nodes.map((node) => node.name),
     pair: () => fleet.pairs.map((pair) => pair.name),
   }[scope]();
-  choices(form.elements.target, names.map((name) => [name, placeLabel(scope, name)]));
+  const { target } = form.elements;
+  // A chosen target that has left the fleet stays in the list. Otherwise the form would silently apply to another.
+  if (target.dataset.scope === scope && target.value && !names.includes(target.value)) names.push(target.value);
+  target.dataset.scope = scope;
+  choices(target, names.map((name) => [name, placeLabel(scope, name)]));
   form.querySelector('[data-target]').hidden = scope === 'fleet';
 }
 
@@ -42,12 +45,6 @@ export function complain(form, words) {
   line.hidden = words === '';
 }
 
-/** @type {Record<string, string>} */
-const FIELD_NAMES = { at: 'days and hours', quiet: 'quiet hours', url: 'URL' };
-
-/** Replace the API's keys at the start of each error, such as `quiet[1]`, with words. @param {string} errors */
-const withFieldNames = (errors) => errors.replace(/(?<=^|; )([a-z][a-z_]*?)(?:_s)?(?:\[\d+\])?(?=: )/g, (_key, name) => FIELD_NAMES[name] ?? name.replaceAll('_', ' '));
-
 /**
  * Run `save` when the form is submitted, and show its error in the form.
  * A second submission is ignored until the first has ended, and so is a viewer's.
@@ -63,7 +60,7 @@ export function onSubmit(form, save) {
     try {
       await save();
     } catch (error) {
-      complain(form, sentence(withFieldNames(/** @type {Error} */ (error).message)));
+      complain(form, /** @type {Error} */ (error).message);
     } finally {
       isSaving = false;
     }

@@ -55,7 +55,7 @@ async function test() {
     if (heartbeat.state === 'works') toast('Heartbeat delivered.');
     else toast(result(heartbeat), 'critical');
   } catch (error) {
-    toast(closed(error.message), 'critical');
+    toast(error.message, 'critical');
   }
   testButton.disabled = false;
   saved();

@@ -74,7 +74,7 @@ function say(where, words) {
 
 function draw(fleet) {
   place('number').textContent = `#${id}`;
-  say('trouble', trouble && closed(sentence(trouble)));
+  say('trouble', trouble);
   place('known').hidden = incident === null;
   if (!incident) return;
   replaceChildren(place('name'), h('span', {}, withCode(sentence(incident.title, incident.subject))));

@@ -2,7 +2,7 @@
 
 import * as api from './api.js';
 import { redraw } from './dom.js';
-import { closed, plural, rank, SMALL_FLEET } from './format.js';
+import { plural, rank, SMALL_FLEET } from './format.js';
 import { merged } from './history.js';
 import { faultKey, groupedList } from './incidentgroups.js';
 import { incidentList } from './incidentlines.js';
@@ -93,7 +93,7 @@ place('acknowledge-all').addEventListener('click', async () => {
   try {
     for (const { id } of unacknowledged()) await api.acknowledge(id);
   } catch (error) {
-    toast(closed(error.message), 'critical');
+    toast(error.message, 'critical');
   }
   await load();
   place('acknowledge-all').disabled = false;

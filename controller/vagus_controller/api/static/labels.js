@@ -27,5 +27,8 @@ export const pairLabel = (pair) => pair.split('--').map(labelOf).join(' ↔ ');
 /** A site may have the same name as a node. @param {string} scope @param {string} target */
 export const placeLabel = (scope, target) => (scope === 'node' || scope === 'pair' ? pairLabel(target) : target);
 
-/** Return the name of the node that has this label, or else the text itself. @param {string} typed */
-export const nameOf = (typed) => [...labels].find(([, label]) => label.toLowerCase() === typed.toLowerCase())?.[0] ?? typed;
+/** @param {string} typed */
+const findName = (typed) => [...labels].find(([, label]) => label.toLowerCase() === typed.toLowerCase())?.[0];
+
+/** Return a typed node or pair with names instead of labels. @param {string} typed */
+export const nameOf = (typed) => findName(typed) ?? typed.split(/\s*(?:↔|--)\s*/).map((part) => findName(part) ?? part).join('--');

@@ -9,7 +9,7 @@ import { withAdvice } from './commands.js';
 import { h, icon, replaceChildren } from './dom.js';
 import { adviceFor, faultList, nodeRows } from './faultlist.js';
 import { covers, isLinkFault, machineOf } from './faults.js';
-import { bytes, closed, duration, known, plural, text, worst } from './format.js';
+import { bytes, duration, known, plural, text, worst } from './format.js';
 import { frugalButton } from './frugal.js';
 import { healthBody, onRuleClick, runningServices } from './health.js';
 import { incidentList } from './incidentlines.js';
@@ -235,7 +235,7 @@ function who(node) {
 // --- over time -----------------------------------------------------------------------------------------------------------
 
 function drawTime(node, rows) {
-  say('charts-trouble', time.trouble && `${closed(time.trouble)} Retrying in 15 s.`);
+  say('charts-trouble', time.trouble && `${time.trouble} Retrying in 15 s.`);
   const empty = time.data && !time.data.at.length;
   place('charts-words').textContent = time.loading ? 'Loading…' : empty ? 'There is no data for this period. The controller was off, or the node had not joined yet.' : '';
   place('charts').classList.toggle('loading', time.loading);

@@ -2,7 +2,6 @@
 
 import { call, changeThresholds } from './api.js';
 import { h, replaceChildren } from './dom.js';
-import { sentence } from './format.js';
 import { complain, onSubmit } from './forms.js';
 import { labelOf } from './labels.js';
 import { editedLimits, fieldText, limitOf } from './limitfields.js';
@@ -33,7 +32,7 @@ export class NodeLimits {
         h('p.grow', {}, inFile ? 'These thresholds are in controller.toml. Change them there.' : h('button', { type: 'submit', 'data-command': true }, 'Save thresholds')),
       );
     } catch (error) {
-      complain(this.#form, sentence(/** @type {Error} */ (error).message));
+      complain(this.#form, /** @type {Error} */ (error).message);
     }
   }
 

@@ -183,7 +183,7 @@ function pathFacts(path) {
 }
 
 function drawTime(pair) {
-  place('charts-trouble').textContent = time.trouble && `${closed(time.trouble)} Retrying in 15 s.`;
+  place('charts-trouble').textContent = time.trouble && `${time.trouble} Retrying in 15 s.`;
   place('charts-trouble').hidden = time.trouble === '';
   const empty = time.data && !time.data.at.length;
   place('charts-words').textContent = time.loading ? 'Loading…' : empty ? 'There is no data for this period. The controller was off, or the pair did not exist yet.' : isAsleep(pair) ? IDLE_CHARTS : '';

@@ -149,6 +149,8 @@ onSubmit(form, async () => {
   const { repeats, date, from, to, zone, reason } = form.elements;
   const chosen = repeats.value === 'once' ? date.value : daysOf(days);
   if (!chosen) throw new Error('Choose a day.');
+  const end = Date.parse(`${date.value}T${to.value}Z`) / 60_000 + (to.value < from.value ? 1440 : 0);
+  if (repeats.value === 'once' && inUtc(end, zone.value) * 60 <= serverTime()) throw new Error('These hours have already passed. Choose a later date or time.');
   const made = await api.addWindow({ at: at(chosen, from.value, to.value, zone.value), reason: reason.value.trim(), ...asked(form) });
   reason.value = '';
   toast(`Window added: ${hours(made)}.`);
@@ -200,7 +202,7 @@ place('export').addEventListener('click', async () => {
     h('a', { href: url, download: 'vagus-settings.toml' }).click();
     URL.revokeObjectURL(url);
   } catch (error) {
-    toast(closed(error.message), 'critical');
+    toast(error.message, 'critical');
   }
 });
 

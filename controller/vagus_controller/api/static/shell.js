@@ -9,6 +9,7 @@ import './menu.js';
 import './notifier.js';
 import { newRelease } from './release.js';
 import { begin, drawNow, drawSoon, follow, store, stream } from './store.js';
+import { toast } from './toast.js';
 import './validation.js';
 
 export const MOODS = {
@@ -117,7 +118,7 @@ function identity(fleet) {
 function drawBanners() {
   const { fleet } = store;
   const banners = [];
-  if (refusal) banners.push(banner('refused', 'critical', 'The controller refuses to send live data.', closed(refusal)));
+  if (refusal) banners.push(banner('refused', 'critical', 'The controller refuses to send live data.', refusal));
   else if (stream.stale) {
     const lost = ['No connection to the controller', aside('for ', since(stream.silence, performance.now())), fleet ? ': this data is old.' : '.'];
     banners.push(banner('stale', 'warning', lost, ['Reconnecting. Agents and controller work without this page. ', tunnelAdvice()]));
@@ -184,6 +185,24 @@ async function drawMe() {
   }
 }
 drawMe();
+
+// A colleague may have changed the user's role. The refused form then disappears, together with its error.
+document.addEventListener('forbidden', async () => {
+  const before = document.body.dataset.role;
+  await drawMe();
+  if (document.body.dataset.role !== before) toast('Nothing was changed, because you are now a viewer.', 'warning');
+});
+
+// The second click of a double click would repeat the command, undo it, or hit the button that has taken its place.
+document.addEventListener(
+  'click',
+  (event) => {
+    if (event.detail < 2 || !(/** @type {Element} */ (event.target).closest('button')?.closest('[data-command], form'))) return;
+    event.preventDefault();
+    event.stopPropagation();
+  },
+  { capture: true },
+);
 
 // --- the menu ----------------------------------------------------------------------------------------------------------
 

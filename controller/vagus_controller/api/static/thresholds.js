@@ -75,7 +75,7 @@ async function remove({ scope, target }) {
     toast('Thresholds removed.');
     saved();
   } catch (error) {
-    complain(form, sentence(error.message));
+    complain(form, error.message);
   }
 }
 

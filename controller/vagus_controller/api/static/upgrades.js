@@ -96,5 +96,5 @@ place('roll-back').addEventListener('click', () =>
   }),
 );
 
-place('cancel-upgrades').addEventListener('click', () => api.cancelWaitingUpgrades().then(loadUpgrades, (error) => toast(closed(error.message), 'critical')));
-place('stop-rollout').addEventListener('click', () => api.stopRollout().then(loadUpgrades, (error) => toast(closed(error.message), 'critical')));
+place('cancel-upgrades').addEventListener('click', () => api.cancelWaitingUpgrades().then(loadUpgrades, (error) => toast(error.message, 'critical')));
+place('stop-rollout').addEventListener('click', () => api.stopRollout().then(loadUpgrades, (error) => toast(error.message, 'critical')));
