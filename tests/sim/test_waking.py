@@ -214,23 +214,13 @@ def test_cut_between_two_homes_moves_all_their_pairs(has_controller):
         assert has_controller or uninvolved <= set(fleet.asleep())
 
 
-def test_node_that_loses_the_home_of_both_witnesses_waits_for_a_slow_handshake_elsewhere():
-    fleet = Fleet()
-    stop_controller(fleet)
-    sites = fleet.layout.sites
-    homes = {node: {sites[peer] for peer in each.sleepers.witnesses} for node, each in fleet.links._probers.items()}
-    node, [home] = next((node, own) for node, own in homes.items() if len(own) == 1)
-    others = [pair for pair in cold_pairs(fleet, set()) if node in pair and home not in map(sites.get, pair)]
-    for pair in others:
-        fleet.links.sessions[frozenset(pair)].stalls = 1
-    lost = {pair for pair in fleet.leaving([node]) if home in map(sites.get, pair)}
-    fleet.cut(lost)
-    fleet.run(30)
-    assert others
-    assert all(fleet.links._is_open(*pair) for pair in others)
-    assert {change.link for change in fleet.changes if change.new == "down"} == {
-        end for pair in lost for end in fleet.ends(pair)
-    }
+def test_node_that_has_lost_its_witnesses_does_not_cross_the_handshake_of_a_healthy_peer():
+    fleet = Fleet(2)
+    between = {pair for pair in fleet.pairs if {fleet.layout.sites[node] for node in pair} == {"tokyo", "austin"}}
+    fleet.cut(between)
+    fleet.run(20)
+    failed = {change.link for change in fleet.changes if change.new == "down"}
+    assert failed == {end for pair in between for end in fleet.ends(pair)}
 
 
 def test_node_whose_tailscale_flaps_lets_the_other_pairs_sleep():

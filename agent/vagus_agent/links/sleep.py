@@ -24,6 +24,8 @@ CHECK_S: Final = 600.0
 OVERDUE_S: Final = 30.0
 # If the controller wakes both ends, the other end waits this long for the same reason.
 STAGGER_S: Final = 0.6
+# Both ends first wait this long, because a node whose witnesses have failed begins just before the controller wakes it.
+HEAD_START_S: Final = 0.3
 # The other end joins a check if its own last probe is this old. If only one end sleeps, that is also
 # the time between checks.
 JOIN_AFTER_S: Final = 60.0

@@ -49,7 +49,8 @@ class Sleepers:
         starts_checks = self._starts_checks(link)
         if link.sleep.asleep and not may_sleep:
             link.sleep.wake(now)
-            schedule.end_checks(now + (0.0 if starts_checks or not is_idle else sleep.STAGGER_S))
+            idle_wait_s = sleep.HEAD_START_S + (0.0 if starts_checks else sleep.STAGGER_S)
+            schedule.end_checks(now + idle_wait_s * is_idle)
             for other in peer.links.values():
                 if other is not link and link.sleep.has_slept:
                     other.probe_after(sleep.COLD_PROBE_S, now)
@@ -106,8 +107,7 @@ class Sleepers:
         """Return when a cold link becomes suspect if no probe is answered."""
         is_silent = not self._answers_elsewhere(link)
         # Witnesses that are silent on every path may just have lost power, which says nothing about other peers.
-        is_likely_down = self.have_witnesses_failed() and self._do_witnesses_speak_for(link.peer)
-        if is_likely_down and (is_silent or any(map(self._answers_elsewhere, self.witness_links()))):
+        if self.have_witnesses_failed() and (is_silent or any(map(self._answers_elsewhere, self.witness_links()))):
             retries = 0
         elif (link.in_use and link.carries) or (is_silent and not link.sleep.asleep):
             retries = _URGENT_RETRIES
@@ -116,11 +116,6 @@ class Sleepers:
             is_in_doubt = any(self._has_just_failed(other, since) for other in self._links_to_home_of(link.peer))
             retries = _URGENT_RETRIES if is_in_doubt else _RETRIES
         return link.sleep.patience(link.round_trip.smoothed or 0.0, retries)
-
-    def _do_witnesses_speak_for(self, peer: str) -> bool:
-        """Return False if all witnesses are in one other home, which may be all that this node has lost."""
-        homes = set(map(self.homes.get, self.witnesses))
-        return len(homes) > 1 or self.homes.get(peer) in homes
 
     def is_peer_gone(self, link: LinkMonitor) -> bool:
         """Return whether all other paths to the peer of a cold link are down."""
