@@ -12,6 +12,7 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import msgspec
+import pyroute2
 import pytest
 
 import tailscale_real
@@ -54,7 +55,7 @@ def hosts(booted: Callable[..., Hosts], tmp_path_factory: pytest.TempPathFactory
     archive = tmp_path_factory.mktemp("code") / "code.tar"
     with tarfile.open(archive, "w") as tar:
         ours = (REPOSITORY / part / f"vagus_{part}" for part in ("agent", "protocol", "runtime"))
-        for package in (*ours, Path(msgspec.__file__).parent):
+        for package in (*ours, *(Path(module.__file__).parent for module in (msgspec, pyroute2))):
             tar.add(package, package.name)
     hosts["pi"].copy(archive, "/root/code.tar")
     for unit in EXAMPLES.glob("vagus-repair*"):
