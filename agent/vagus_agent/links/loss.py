@@ -30,8 +30,8 @@ _PROBES_AFTER_RETRANSMISSION, _PROBES_AFTER_LOSS = 3, 8
 _RETRANSMISSION_GAP_S: Final = 6.0
 # The excess above which the loss is measured, and from which the link is lossy. They take two and six lost probes.
 _SUSPICIOUS_EXCESS, _LOSSY_EXCESS = 1.0, 5.0
-# A lossy link has recovered after so many answers in a row that `degraded_enter_loss` would have cost this many. By
-# default, that takes 100 answers, and a link that loses 5 % passes one such test in 170.
+# A lossy link has recovered after `_AVOIDED_LOSSES / degraded_enter_loss` answers in a row, which is 100 by default.
+# A link that still loses 5 % passes one such test in 170.
 _AVOIDED_LOSSES: Final = 4
 # A lossy link is tested again after this many seconds without loss. This many answers in a row make recovery likely.
 _RETEST_AFTER_S, _PROMISING_STREAK = 30.0, 16

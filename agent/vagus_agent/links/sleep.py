@@ -24,7 +24,8 @@ CHECK_S: Final = 600.0
 OVERDUE_S: Final = 30.0
 # If the controller wakes both ends, the other end waits this long for the same reason.
 STAGGER_S: Final = 0.6
-# Both ends first wait this long, because a node whose witnesses have failed begins just before the controller wakes it.
+# When the controller wakes an idle pair, both ends wait this many more seconds. A node whose witnesses have failed
+# may have just started a handshake, and a second one would cross it.
 HEAD_START_S: Final = 0.3
 # The other end joins a check if its own last probe is this old. If only one end sleeps, that is also
 # the time between checks.

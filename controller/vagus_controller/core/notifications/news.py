@@ -49,7 +49,7 @@ _NEW_FAULT_DELAY_S: Final = 30.0
 _RECOVERY_DELAY_S: Final = 120.0
 _MAX_RELAPSE_DELAY_S: Final = 4 * 3600.0
 _HARMLESS_DELAY_S: Final = 900.0
-# Lossy links are found, and seen to recover, one by one. An update collects them for this many seconds.
+# Lossy links join and leave their shared incident one by one. Wait this many seconds, and send one update for all.
 _LOSS_DELAY_S: Final = 3600.0
 _CONFIRM_S: Final = 300.0
 # `differs_since` records when each fault changed. This extra key records when the incident as a whole became less

@@ -94,7 +94,7 @@ CONDITIONS: Final[dict[str, str]] = {
     Condition.DIRECT_BUT_DEAD: FAILURE[Usability.DEAD],
     Condition.DOWN: FAILURE[Usability.DEAD],
 }
-# A path or a host name is one word.
+# Matches a command in backticks, or a word. A file path or a host name counts as one word.
 _COMMAND_OR_WORD: Final = re.compile(r"`[^`]*`|\w+(?:[-./@]\w+)*")
 
 
