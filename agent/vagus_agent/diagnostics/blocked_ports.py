@@ -33,6 +33,8 @@ def _parse(interface: str, source: str, destination: str, protocol: Any, port: s
 def _advice(block: InboundBlock, packets: Sequence[InboundPacket]) -> str:
     rule = block.rule
     place = f"the iptables chain {rule.chain}" if block.is_iptables else f"the nftables chain {rule.table} {rule.chain}"
+    if block.is_iptables and block.table_option:
+        place += f" in the table {rule.table.removeprefix('ip ')}"
     cause = f"{f'rule {rule.rule}' if rule.rule else 'the policy'} of {place}"
     traffic = " and ".join(dict.fromkeys(map(_traffic, packets)))
     commands = " && ".join(dict.fromkeys(open_command(block, packet) for packet in packets))

@@ -38,7 +38,13 @@ class InboundBlock(NamedTuple):
 
     @property
     def is_iptables(self) -> bool:
-        return self.rule.table.startswith("ip ") and self.chain == "INPUT"
+        return self.rule.table.startswith("ip ") and self.chain in ("PREROUTING", "INPUT")
+
+    @property
+    def table_option(self) -> str:
+        """Return the option that selects the rule's table in iptables, with a trailing space."""
+        table = self.rule.table.removeprefix("ip ")
+        return "" if table == "filter" else f"-t {table} "
 
 
 def find_blocks(hooks: Iterable[Hook], packets: Iterable[InboundPacket]) -> dict[InboundBlock, list[InboundPacket]]:
@@ -67,8 +73,7 @@ def open_command(block: InboundBlock, packet: InboundPacket) -> str:
     """Return the command that admits the packet, before all other rules of the base chain."""
     matches = " ".join(iptables if block.is_iptables else nftables for iptables, nftables in _matches(packet))
     if block.is_iptables:
-        table = block.rule.table.removeprefix("ip ")
-        return f"sudo iptables {'' if table == 'filter' else f'-t {table} '}-I INPUT {matches} -j ACCEPT"
+        return f"sudo iptables {block.table_option}-I {block.chain} {matches} -j ACCEPT"
     return f"sudo nft insert rule {block.rule.table} {block.chain} {matches} accept"
 
 

@@ -24,7 +24,7 @@ from vagus_agent.netfilter.trace import (
 )
 
 _GET_CHAIN, _GET_SET_ELEMENTS = 4, 13
-_INPUT, _FORWARD, _POSTROUTING = 1, 2, 4
+_PREROUTING, _INPUT, _FORWARD, _POSTROUTING = 0, 1, 2, 4
 _FAMILY_NAMES: Final = {nft.INET: "inet", nft.IPV4: "ip", nft.IPV6: "ip6"}
 # The maximum size of an nftables set that the agent reads. Larger sets are usually block lists, and reading one would
 # exceed the agent's memory limit. The contents of a larger set count as unknown.
@@ -48,6 +48,7 @@ _HEADER: Final = {
     6: ((Field.PROTOCOL, 6, 1), (Field.SOURCE, 8, 16), (Field.DESTINATION, 24, 16)),
 }
 _PORTS: Final = ((Field.SOURCE_PORT, 0, 2), (Field.DESTINATION_PORT, 2, 2))
+_TRANSPORT: Final = (*_PORTS, (Field.TCP_FLAGS, 13, 1))
 _VERDICTS: Final = {0: Action.DROP, 1: Action.ACCEPT, -3: Action.JUMP, -4: Action.GOTO, -5: Action.RETURN}
 _STATEMENTS: Final = {"masq": Action.MASQUERADE, "nat": Action.SNAT, "reject": Action.DROP}
 _IPTABLES_TARGETS: Final = {"MASQUERADE": Action.MASQUERADE, "SNAT": Action.SNAT, "REJECT": Action.DROP}
@@ -60,6 +61,9 @@ _CONNTRACK_MATCH: Final = struct.Struct("=146xHHH")
 _MATCH_STATE, _STATE_ALIAS, _PLAIN_STATES = 1, 1 << 13, 0x0F
 # struct xt_tcp and xt_udp start with the ranges of source and destination ports. Flags follow.
 _PORT_RANGES: Final = struct.Struct("=4H")
+# The rest of struct xt_tcp: an option, the flags to examine, their values, and the inversions.
+_TCP_MATCH: Final = struct.Struct("=8x4B")
+_INVERTED_FLAGS: Final = 4
 # struct xt_multiport_v1: which port to compare, the count, the ports, whether each starts a range, and the inversion.
 _MULTIPORT: Final = struct.Struct("=BB30s15sB")
 
@@ -103,7 +107,8 @@ def read(version: int) -> Ruleset:
 
 def read_input(version: int) -> tuple[Hook, ...]:
     """Read the chains that filter packets to this host, skipping vagus's own tables."""
-    return _read_hooks(version, (_INPUT, b"filter\0"))[0]
+    before_routing, after_routing = _read_hooks(version, (_PREROUTING, b"filter\0"), (_INPUT, b"filter\0"))
+    return before_routing + after_routing
 
 
 def _read_hooks(version: int, *types: tuple[int, bytes]) -> list[tuple[Hook, ...]]:
@@ -211,7 +216,7 @@ class _TableDecoder:
         if name == "ct" and _number(data, nfta.CT_KEY) == nft.CT_STATE:
             return _Register(Field.STATE, 4)
         if name == "payload":
-            headers = {nft.NETWORK_HEADER: _HEADER[self._version], nft.TRANSPORT_HEADER: _PORTS}
+            headers = {nft.NETWORK_HEADER: _HEADER[self._version], nft.TRANSPORT_HEADER: _TRANSPORT}
             offset, length = _number(data, nfta.PAYLOAD_OFFSET), _number(data, nfta.PAYLOAD_LEN)
             for field, start, size in headers.get(_number(data, nfta.PAYLOAD_BASE), ()):
                 if start <= offset and offset + length <= start + size:
@@ -312,9 +317,10 @@ def _iptables_match(name: str, revision: int, info: bytes) -> Condition | None:
     """
     if name in ("comment", "udp") or (name == "multiport" and revision == 1 and info[0] < len(_PORTS)):
         return None
-    # The next two bytes select a TCP option and TCP flags.
-    if name == "tcp" and not any(info[_PORT_RANGES.size : _PORT_RANGES.size + 2]):
-        return None
+    if name == "tcp":
+        option, mask, expected, inverted = _TCP_MATCH.unpack_from(info)
+        condition = Condition(Field.TCP_FLAGS, mask, ((expected, expected),), bool(inverted & _INVERTED_FLAGS))
+        return _UNKNOWN if option else condition if mask else None
     if name == "mark" and revision == 1:
         mark = int.from_bytes(info[:4])
         return Condition(Field.MARK, int.from_bytes(info[4:8]), ((mark, mark),), bool(info[8]))

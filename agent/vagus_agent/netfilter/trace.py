@@ -3,8 +3,8 @@
 The packet's source and destination can be address ranges, so one evaluation can cover a whole network.
 
 This module can evaluate only the packet fields listed in `Field`. A rule that also depends on something else, such as a
-rate, is skipped. So is a rule for a port, unless the packet has ports. The verdict then describes an ordinary
-connection, for which the firewall has no special rule. The skipped rules are listed in `Trace.exceptions`.
+rate, is skipped. So is a rule for a port or TCP flags, unless the packet has ports. The verdict then describes an
+ordinary connection, for which the firewall has no special rule. The skipped rules are listed in `Trace.exceptions`.
 """
 
 from __future__ import annotations
@@ -27,6 +27,7 @@ TCP, UDP = 6, 17
 _FAMILIES: Final = {4: 2, 6: 10}
 # The bits that nftables uses for the conntrack states "established" and "new".
 _ESTABLISHED, _NEW = 2, 8
+_SYN: Final = 0x02
 
 
 class Field(Enum):
@@ -40,6 +41,7 @@ class Field(Enum):
     PROTOCOL = auto()
     SOURCE_PORT = auto()
     DESTINATION_PORT = auto()
+    TCP_FLAGS = auto()
     STATE = auto()
     MARK = auto()
     UNKNOWN = auto()
@@ -105,7 +107,7 @@ class TracedPacket(NamedTuple):
     out_interface: FirewallInterface
     protocol: int = TCP
     is_reply: bool = False
-    # The source and destination port, or None for any.
+    # The source and destination port of a connection's first packet, or None for any packet.
     ports: tuple[int, int] | None = None
 
 
@@ -172,6 +174,7 @@ class _Tracer:
             exact[Field.IN_INDEX] = host_order(packet.in_interface.number)
         if packet.ports is not None:
             exact[Field.SOURCE_PORT], exact[Field.DESTINATION_PORT] = packet.ports
+            exact[Field.TCP_FLAGS] = _SYN
         self._values = {name: (value, value) for name, value in exact.items()}
         self._values |= {Field.SOURCE: packet.source, Field.DESTINATION: packet.destination}
 

@@ -78,8 +78,14 @@ def machine() -> Iterator[Machine]:
             nftables("tcp dport { 22, 443 } accept; reject with tcp reset"),
             "rule 2 of the nftables chain inet filter input",
         ),
+        (f"{REJECT} --syn", "rule 1 of the iptables chain INPUT"),
+        (nftables("tcp flags syn / fin,syn,rst,ack reject with tcp reset"), "rule 1 of the nftables chain"),
+        (
+            "iptables -t raw -A PREROUTING -p tcp --dport 8000:9000 -j DROP",
+            "rule 1 of the iptables chain PREROUTING in the table raw",
+        ),
     ],
-    ids=["oracle", "other-ports", "own-chain", "old-format", "lan-only", "nftables"],
+    ids=["oracle", "other-ports", "own-chain", "old-format", "lan-only", "nftables", "syn", "nftables-syn", "raw"],
 )
 def test_blocking_rule_is_named_and_the_command_opens_the_port(machine: Machine, rules: str, cause: str) -> None:
     machine.netns.run("sh", "-ec", rules)
@@ -99,8 +105,11 @@ def test_blocking_rule_is_named_and_the_command_opens_the_port(machine: Machine,
         f"iptables -A INPUT -p tcp -m multiport --dports 22,8000:8119 -j ACCEPT; {REJECT}",
         "iptables -A INPUT -p tcp ! --dport 8119 -j DROP",
         nftables("tcp dport { 22, 8100-8200 } accept", "drop"),
+        "iptables -t mangle -A PREROUTING -p tcp ! --syn -m conntrack --ctstate NEW -j DROP",
+        "iptables -t raw -A PREROUTING -p tcp --tcp-flags ALL NONE -j DROP",
+        nftables("tcp flags & (fin | syn) == fin | syn drop"),
     ],
-    ids=["no-rules", "multiport", "inverted", "nftables"],
+    ids=["no-rules", "multiport", "inverted", "nftables", "new-without-syn", "null-scan", "nftables-scan"],
 )
 def test_open_port_needs_no_step(machine: Machine, rules: str) -> None:
     machine.netns.run("sh", "-ec", rules)
