@@ -248,10 +248,14 @@ class Joiner(TableStore):
         secret = secrets.token_urlsafe(24)
         obstacles = "Tailscale and firewalls" if tailnet_only.applies(self.settings) else "all firewalls"
         advice = f"Check that the controller runs, and that {obstacles} allow TCP {self.settings.port}."
+        wrong_key = "That server has another certificate. Create a new join line."
+        # These are curl's exit codes for no connection, a timeout, a broken handshake, and a key that is not pinned.
+        # Its own message says enough about any other error.
+        explain = f"case $? in 7|28|35) echo '{advice}';; 90) echo '{wrong_key}';; esac >&2"
         # Without a timeout, curl waits silently for over two minutes at a firewall that drops packets.
         download = f"curl -fsSk --connect-timeout 30 --pinnedpubkey '{pin}' {self._url(secret)}"
         # If curl fails, `sh` would get empty input and succeed, so feed it "exit 1" instead.
-        return secret, f"({download} || (echo '{advice}' >&2; echo exit 1)) | sudo sh"
+        return secret, f"({download} || ({explain}; echo exit 1)) | sudo sh"
 
     def set_failover(self, name: str, *, enabled: bool, who: str) -> LineView:
         """Return the join line that turns a node's failover on or off. It is "" if the machine needs no change.

@@ -311,6 +311,19 @@ def test_install_command_fails_when_the_controller_is_unreachable(join_server: J
     join_server.start()
 
 
+@pytest.mark.parametrize(
+    ("old", "new", "last_words"),
+    [(r"sha256//[^']*", f"sha256//{'A' * 43}=", b"Create a new join line."), ("curl", "no-curl", b"not found")],
+)
+def test_install_command_blames_no_firewall_for_other_errors(
+    join_server: JoinServer, old: str, new: str, last_words: bytes
+) -> None:
+    line = re.sub(old, new, join_server.create_line("tokyo").replace("sudo ", ""))
+    result = subprocess.run(line, shell=True, capture_output=True, check=False)
+    assert (result.returncode, result.stdout) == (1, b"")
+    assert result.stderr.rstrip().endswith(last_words)
+
+
 def test_join_server_serves_only_release_files_and_requires_a_valid_secret(join_server: JoinServer) -> None:
     line = join_server.create_line("tokyo")
     assert curl(line, "/release/wheels/a.whl") == (0, b"wheel" * 200_000)
