@@ -55,7 +55,7 @@ def test_maintenance_window_can_be_added_removed_and_restored(page: Page, site: 
     page.get_by_role("dialog").get_by_role("button", name="Remove").click()
     expect(windows).to_have_count(1)
     page.get_by_role("button", name="Undo").click()
-    page.get_by_role("dialog").get_by_role("button", name="Restore").click()
+    page.get_by_role("dialog").get_by_role("button", name="Undo").click()
     expect(windows).to_have_count(2)
     assert window in site.settings.config.failover.windows
 
@@ -200,7 +200,7 @@ def test_undo_and_thresholds_keep_what_a_colleague_has_changed_meanwhile(
 
     page.get_by_role("button", name="Undo").click()
     as_colleague(site, "POST", "/windows", at="sun 02:00-04:00", reason="firmware")
-    page.get_by_role("dialog").get_by_role("button", name="Restore").click()
+    page.get_by_role("dialog").get_by_role("button", name="Undo").click()
     expect(page.get_by_role("dialog").get_by_role("alert")).to_contain_text("has changed the settings meanwhile")
     assert browser_errors.pop().endswith("409 (Conflict)")
     assert site.settings.config.failover.windows == (FILE_WINDOW,)
@@ -223,7 +223,7 @@ def test_form_keeps_its_chosen_site_while_the_fleet_changes(page: Page, site: Si
         assert name.input_value() == "osaka"
 
 
-def test_window_that_has_already_ended_is_refused(page: Page, site: SiteHarness) -> None:
+def test_window_that_has_already_ended_is_refused(page: Page, site: SiteHarness, browser_errors: list[str]) -> None:
     site.open(page, "/settings")
     form = page.locator("#window-form")
     form.get_by_label("Date").fill("2020-01-01")
@@ -231,6 +231,7 @@ def test_window_that_has_already_ended_is_refused(page: Page, site: SiteHarness)
     form.get_by_role("button", name="Add window").click()
     expect(form.get_by_role("alert")).to_contain_text("already passed")
     assert site.settings.config.failover.windows == ()
+    browser_errors.clear()
 
 
 def test_page_says_that_a_colleague_has_removed_the_window_or_changed_the_role(

@@ -7,7 +7,7 @@ every release can read. These are examples of the canonical form:
   - "mon-fri 22:00-06:00", which ends on the next day
   - "sat,sun 00:00-24:00"
   - "* 03:00-03:30", which means every day
-  - "2026-12-24 22:00-02:00", for a single date
+  - "2030-12-24 22:00-02:00", for a single date
 
 Times are in UTC unless a time zone follows, as in "sun 02:00-04:00 Europe/Berlin".
 """
@@ -41,7 +41,7 @@ _HOURS_PATTERN: Final = re.compile(
 _ZONE: Final = re.compile(r",? (?:in )?\(?([a-z]+/[a-z_/ -]*[a-z])\)?\.?$", re.ASCII)
 _DATE: Final = re.compile(r"([12]\d{3})-(\d\d?)-(\d\d?)", re.ASCII)
 _EXAMPLES: Final = (
-    '"sun 02:00-04:00", "mon-fri 10pm-6am", "daily 03:00-03:30" or "2026-12-24 22:00-02:00", '
+    '"sun 02:00-04:00", "mon-fri 10pm-6am", "daily 03:00-03:30" or "2030-12-24 22:00-02:00", '
     "in UTC or followed by a time zone such as Europe/Berlin"
 )
 _RANGE_ERROR: Final = "hours must be 00:00 to 24:00, or 1 to 12 with am or pm"
@@ -61,13 +61,20 @@ class TimeSpans(NamedTuple):
 
     def contains(self, minute: int) -> bool:
         """Return whether `minute`, in minutes since the Unix epoch, falls into one of the spans."""
-        if self.zone:
-            local = datetime.fromtimestamp(60 * minute, zoneinfo.ZoneInfo(self.zone))
-            minute = calendar.timegm(local.timetuple()) // 60
+        minute = self._local(minute)
         if not self.weekly:
             return any(start <= minute < end for start, end in self.spans)
         minute = (minute + _EPOCH_MIN) % _MINUTES_PER_WEEK
         return any(start <= minute < end or minute + _MINUTES_PER_WEEK < end for start, end in self.spans)
+
+    def has_ended(self, minute: int) -> bool:
+        """Return whether all spans lie before `minute`, in minutes since the Unix epoch."""
+        return not self.weekly and self.spans[-1][1] <= self._local(minute)
+
+    def _local(self, minute: int) -> int:
+        if not self.zone:
+            return minute
+        return calendar.timegm(datetime.fromtimestamp(60 * minute, zoneinfo.ZoneInfo(self.zone)).timetuple()) // 60
 
 
 class _TimeOfDay(NamedTuple):
@@ -89,7 +96,7 @@ def parse(at: str, *, needs_days: bool = False) -> TimeSpans:
         raise ValueError(f"must be days and hours such as {_EXAMPLES}")
     first, last = _parse_hour_range(match["begin"], match["end"])
     if needs_days and not match["days"]:
-        raise ValueError('has no days: put "daily", a weekday or a date such as 2026-12-24 before the hours')
+        raise ValueError('has no days: put "daily", a weekday or a date such as 2030-12-24 before the hours')
     parts = re.split(r",? and | ?[,&+] ?", match["days"] or "*")
     weekly = not all(map(_DATE.fullmatch, parts))
     named = dict(map(_parse_weekdays if weekly else _parse_date, parts))
@@ -189,5 +196,5 @@ def _parse_date(text: str) -> tuple[str, list[int]]:
 
 def _invalid_day_error(text: str) -> ValueError:
     return ValueError(
-        f"{text!r} is not a valid day: use daily, weekdays such as sun, mon-fri or sat,sun, or dates such as 2026-12-24"
+        f"{text!r} is not a valid day: use daily, weekdays such as sun, mon-fri or sat,sun, or dates such as 2030-12-24"
     )

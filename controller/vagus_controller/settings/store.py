@@ -551,6 +551,8 @@ class SettingsStore:
 
     async def add_window(self, window: Window, *, who: str) -> WindowView:
         self._require_leader()
+        if parse(window.at).has_ended(int(self._clock() // 60)):
+            raise Refused(f"the hours {with_zone(window.at)} have already passed: choose a later date or time")
         description = f"maintenance window {with_zone(window.at)} for {covered(window)} added: {window.reason}"
         await self._commit(add_window(window, self.file_config), description, window.target or "fleet", who)
         ids = {entry: number for number, entry in self._versions.current.windows.items()}

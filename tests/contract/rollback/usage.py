@@ -103,8 +103,8 @@ def add_rules(api: ApiRecorder) -> None:
     ):
         api.send("PUT", "/health-rules", scope="node", target="c", name=name, action="ignore")
     api.send("PUT", "/health-rules", scope="site", target="Zürich", name="k3s.service", action="require")
-    api.send("POST", "/windows", at="2020-12-24 02:00-04:00 Asia/Tokyo", reason="café ☕", scope="node", target="c")
-    window = api.send("POST", "/windows", at="2020-12-25 02:00-04:00", reason="removed, and then restored")
+    api.send("POST", "/windows", at="2090-12-24 02:00-04:00 Asia/Tokyo", reason="café ☕", scope="node", target="c")
+    window = api.send("POST", "/windows", at="2090-12-25 02:00-04:00", reason="removed, and then restored")
     version = api.get("/settings/versions")[0]["number"]
     api.send("DELETE", f"/windows/{window['id']}")
     api.send("POST", "/settings/restore", version=version, newest=version + 1)

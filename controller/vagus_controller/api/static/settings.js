@@ -149,8 +149,6 @@ onSubmit(form, async () => {
   const { repeats, date, from, to, zone, reason } = form.elements;
   const chosen = repeats.value === 'once' ? date.value : daysOf(days);
   if (!chosen) throw new Error('Choose a day.');
-  const end = Date.parse(`${date.value}T${to.value}Z`) / 60_000 + (to.value < from.value ? 1440 : 0);
-  if (repeats.value === 'once' && inUtc(end, zone.value) * 60 <= serverTime()) throw new Error('These hours have already passed. Choose a later date or time.');
   const made = await api.addWindow({ at: at(chosen, from.value, to.value, zone.value), reason: reason.value.trim(), ...asked(form) });
   reason.value = '';
   toast(`Window added: ${hours(made)}.`);
@@ -179,13 +177,14 @@ function askRemoveWindow(window) {
 
 function askRestore(number) {
   const undone = versions.filter((one) => one.number > number);
+  const isUndo = number === versions[1]?.number || versions.length === 1;
   ask({
-    title: number === versions[1]?.number || versions.length === 1 ? 'Undo the last change' : `Restore version ${number}`,
+    title: isUndo ? 'Undo the last change' : `Restore version ${number}`,
     consequence: ['This undoes:', h('ul.evidence', {}, undone.slice(0, 5).map((one) => h('li', {}, describeChange(one))), undone.length > 5 && h('li', {}, `${undone.length - 5} more`))],
-    confirm: 'Restore',
+    confirm: isUndo ? 'Undo' : 'Restore',
     async act() {
       await api.restore(number, undone[0].number);
-      toast('Restored.');
+      toast(isUndo ? 'Undone.' : 'Restored.');
       saved();
     },
   });

@@ -68,6 +68,11 @@ def test_maintenance_window_can_be_added_and_removed(api_server: ApiServer, api:
     ("change", "status", "expected"),
     [
         ({"at": "sun 9-11pm"}, 409, 'at: "sun 9-11pm": 9-11pm is ambiguous'),
+        (
+            {"at": "2020-12-24 22:00-02:00 Asia/Tokyo"},
+            409,
+            "the hours 2020-12-24 22:00-02:00 Asia/Tokyo have already passed: choose a later date or time",
+        ),
         ({"reason": " "}, 409, "reason: must not be empty: it is shown while the window blocks moves"),
         (
             {"scope": "fleet"},
