@@ -9,6 +9,7 @@ import httpx2
 from playwright.sync_api import BrowserContext, Page, expect
 
 from accounts_under_test import PASSWORD, VIEWER, VIEWER_PASSWORD
+from browser import samples
 from browser.axe import serious_violations
 from browser.site_harness import FakeOperator, SiteHarness
 from contract.fake_oidc import FakeOidcProvider, oidc_settings
@@ -67,6 +68,15 @@ def test_expired_token_is_marked_and_operator_can_become_a_viewer(page: Page, si
     page.get_by_role("dialog").get_by_role("button", name="Make viewer").click()
     expect(page.get_by_role("heading", level=1)).to_have_text("Account of operator viewer")
     expect(page.locator("#users")).to_be_hidden()
+
+
+def test_lists_show_a_change_made_elsewhere(page: Page, site: SiteHarness) -> None:
+    site.open(page, "/account")
+    expect(page.locator("#user-list tbody tr")).to_have_count(2)
+    bob = {"name": "bob", "role": "viewer", "password": "bobs own password"}
+    assert page.request.post(f"{site.url}/api/v1/users", data=bob, headers={"X-Vagus-Request": "page"}).ok
+    site.publish("ledger", samples.ledger_entry(78, "accounts", "user bob", "added as viewer", "done"))
+    expect(page.locator("#user-list")).to_contain_text("bob")
 
 
 def test_viewer_can_change_password_but_not_manage_users(context: BrowserContext, site: SiteHarness) -> None:

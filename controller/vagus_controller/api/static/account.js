@@ -5,8 +5,11 @@ import { copyButton } from './commands.js';
 import { ask } from './dialog.js';
 import { h, replaceChildren } from './dom.js';
 import { page } from './shell.js';
+import { listen } from './store.js';
 
 const LAPSES = ' It works only while you keep signing in. For a lasting token, run “sudo vagusctl tokens create NAME” on the controller.';
+// The rows that each list shows.
+const shown = new Map();
 const place = (id) => document.getElementById(id);
 const show = (id, visible) => {
   place(id).hidden = !visible;
@@ -44,6 +47,13 @@ function table(heads, rows) {
   );
 }
 
+// Leave an unchanged list alone, so that its buttons keep the focus.
+function drawList(id, heads, entries, row) {
+  const content = JSON.stringify(entries);
+  if (shown.get(id) !== content) replaceChildren(place(id), table(heads, entries.map(row)));
+  shown.set(id, content);
+}
+
 const button = (action, name, words, whom = name) => h('button', { type: 'button', 'data-action': action, 'data-name': name, 'aria-label': `${words}: ${whom}` }, words);
 
 async function drawDevices() {
@@ -58,7 +68,7 @@ async function drawDevices() {
       one.is_current ? h('span.tag', {}, 'this device') : button('signOut', one.id, 'Sign out', `${name} of ${one.user}`),
     ];
   };
-  replaceChildren(place('device-list'), table(['Device', 'User', 'Since', 'Last used', ''], sessions.map(row)));
+  drawList('device-list', ['Device', 'User', 'Since', 'Last used', ''], sessions, row);
 }
 
 function expiry({ expires_at: at, expired, needs_sign_in: needsSignIn }) {
@@ -76,7 +86,7 @@ async function drawTokens() {
     used(one.used_at),
     button('revoke', one.id, 'Revoke', one.name),
   ];
-  replaceChildren(place('token-list'), table(['Name', 'Role', 'Created by', 'Expires', 'Last used', ''], tokens.map(row)));
+  drawList('token-list', ['Name', 'Role', 'Created by', 'Expires', 'Last used', ''], tokens, row);
 }
 
 async function drawUsers() {
@@ -94,7 +104,7 @@ async function drawUsers() {
       ],
     ];
   };
-  replaceChildren(place('user-list'), table(['Name', 'Role', 'Since', ''], users.map(row)));
+  drawList('user-list', ['Name', 'Role', 'Since', ''], users, row);
 }
 
 const sure = (title, words, confirm, act) => ask({ title, consequence: [words], confirm, act });
@@ -176,5 +186,14 @@ show('password', me.has_password);
 show('tokens', true);
 place('token-form').elements.role.options[1].disabled = me.role !== 'operator';
 show('users', me.role === 'operator');
-await Promise.all([drawDevices(), drawTokens()]);
-if (me.role === 'operator') await drawUsers();
+const drawLists = () => Promise.all([drawDevices(), drawTokens(), me.role === 'operator' && drawUsers()]);
+await drawLists();
+
+async function refresh() {
+  if ((await call('GET', '/me')).role === me.role) await drawLists();
+  else location.reload();
+}
+
+// Only operators receive these entries. A viewer's lists catch up when the viewer returns to the window.
+listen('ledger', ({ action }) => ['accounts', 'sign-in', 'sign-out'].includes(action) && refresh().catch(() => {}));
+window.addEventListener('focus', () => refresh().catch(() => {}));
