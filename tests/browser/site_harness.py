@@ -237,6 +237,9 @@ class LoadedChecks:
     def current(self) -> list[ServiceCheckView]:
         return self.listing.current() if self.listing else []
 
+    def find(self, typed: str) -> ServiceCheckView | None:
+        return self.listing and self.listing.find(typed)
+
     def with_history(self, *arguments: Any, **options: Any) -> list[ServiceCheckView]:
         return self.listing.with_history(*arguments, **options) if self.listing else []
 

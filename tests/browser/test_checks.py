@@ -238,6 +238,22 @@ def test_check_has_a_page_and_commands_with_its_outages_and_its_mute(
     assert (outage["ongoing"], 25 <= outage["lasted_s"] <= 40) == (False, True)
 
 
+def test_search_finds_the_incidents_of_a_check(context: BrowserContext, home: GallerySite, api: httpx2.Client) -> None:
+    for name, target in (("Büro 100%", "nas:445"), ("Mail", "mail:25")):
+        assert api.post("/checks", json={"name": name, "target": target}).status_code == 201
+    home.advance(20)
+    home.fleet.controller.failures["nas:445"] = REFUSED
+    home.advance(200)
+    assert api.patch("/checks/Büro 100%25", json={"name": "Files"}).status_code == 200
+    page = open_fleet(context, home)
+    page.goto(f"{home.url}/incidents")
+    search = page.get_by_label("Node, pair or check")
+    for typed, shown in (("Mail", "No open incidents about Mail"), ("files", " is down")):
+        search.fill(typed)
+        search.press("Enter")
+        expect(page.locator("#open")).to_contain_text(shown)
+
+
 def test_form_warns_about_a_portal_and_saves_only_what_was_changed(
     context: BrowserContext, home: GallerySite, api: httpx2.Client
 ) -> None:

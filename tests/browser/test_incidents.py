@@ -55,8 +55,8 @@ def test_incident_list_can_be_filtered_and_read_page_by_page(page: Page, site: S
     page.get_by_role("button", name="Older incidents").click()
     expect(entries).to_have_count(70)
     expect(page.get_by_role("button", name="Older incidents")).to_be_hidden()
-    page.get_by_label("Node or pair").fill(OSAKA)
-    page.get_by_label("Node or pair").press("Enter")
+    page.get_by_label("Node, pair or check").fill(OSAKA)
+    page.get_by_label("Node, pair or check").press("Enter")
     expect(page.locator("#past")).to_contain_text(f"No past incidents about {OSAKA}.")
     expect(page.locator("#open li")).to_have_count(1)
     expect(page).to_have_url(f"{site.url}/incidents?subject={OSAKA}")
@@ -106,7 +106,7 @@ def test_search_ignores_case_and_lists_only_what_matches(page: Page, site: SiteH
     past = page.locator("#past").get_by_role("listitem")
     expect(past).to_have_count(2)
     for typed, found in ((BERLIN.title(), 1), ("nowhere", 0)):
-        page.get_by_label("Node or pair").fill(typed)
+        page.get_by_label("Node, pair or check").fill(typed)
         page.keyboard.press("Enter")
         expect(past).to_have_count(found)
     assert page.request.get(f"{site.url}/api/v1/incidents?show=all&subject=nowhere").json() == []

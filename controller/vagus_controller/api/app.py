@@ -113,7 +113,7 @@ def create_app(
             Router(
                 "/api/v1",
                 route_handlers=with_error_responses(
-                    api_routes(operator, history, changes),
+                    api_routes(operator, history, changes, checks),
                     history_routes(operator, charts, availability, clock, checks),
                     account_routes(access),
                     settings_routes(operator, settings, check_editor),

@@ -42,6 +42,7 @@ from vagus_controller.api.stream import (
     parse_marks,
     read_missed,
 )
+from vagus_controller.checks.listing import CheckListing, fault_subject
 from vagus_controller.history.timeline import read_timeline
 from vagus_controller.models.history import DecisionView, EventView
 from vagus_controller.models.labels import node_label
@@ -184,7 +185,9 @@ class HealthView(View, frozen=True, kw_only=True):
     notes: list[str]
 
 
-def api_routes(operator: Operator, history: HistoryReader, changes: ChangeFeed) -> tuple[HTTPRouteHandler, ...]:
+def api_routes(
+    operator: Operator, history: HistoryReader, changes: ChangeFeed, checks: CheckListing | None
+) -> tuple[HTTPRouteHandler, ...]:
     @get("/fleet", summary="The state of the whole fleet")
     async def fleet() -> FleetView:
         return await read_fleet(operator.snapshot, encoded=True)
@@ -368,7 +371,11 @@ def api_routes(operator: Operator, history: HistoryReader, changes: ChangeFeed) 
         show: IncidentSelection = "open",
         overlapping: Overlapping = False,
     ) -> Response[list[IncidentView]]:
+        check = checks.find(wanted.subject.strip()) if checks and wanted.subject else None
         wanted = _resolved(operator, wanted)._replace(overlapping=overlapping)
+        if check and not wanted.fleet_wide:
+            # The name is a check's, and no node has it.
+            wanted = wanted._replace(subject=fault_subject(check))
         live = {item.id: item for item in operator.incidents()}
         by_id = dict(live)
         if show == "all":

@@ -58,6 +58,11 @@ def safe_address(target: str) -> str:
     return f"{url.scheme}{'://' if url.scheme else ''}{url.netloc.rpartition('@')[2]}{hidden}"
 
 
+def fault_subject(view: ServiceCheckView) -> str:
+    """Return the name that the check's faults have in incidents."""
+    return CHECK_PREFIX + (file_check_id(view.name) if view.in_file else view.id)
+
+
 class CheckListing:
     """`now` returns the engine's monotonic time, and `clock` the Unix time. `chart` stores the response times."""
 
@@ -133,7 +138,7 @@ class CheckListing:
 
     def detail(self, view: ServiceCheckView, events: Sequence[EventEntry]) -> CheckDetailView:
         """Add the check's incident, and the outages in its `events`."""
-        subject = CHECK_PREFIX + (file_check_id(view.name) if view.in_file else view.id)
+        subject = fault_subject(view)
         faults = (each.key for each in self._engine.assessment.of_kind("machine"))
         own = (key for key in faults if parse_fault(key[1])[2] == subject)
         incident = next(filter(None, map(self._engine.incidents.tracker.incident_of, own)), None)

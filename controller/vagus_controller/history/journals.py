@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import time
 from contextlib import nullcontext
 from typing import Any, Final, Generic, TypeVar
@@ -13,6 +14,7 @@ from sqlalchemy.exc import DBAPIError
 from vagus_controller.core.clock import MIN_VALID_TIME
 from vagus_controller.models.records import IncidentView, LedgerEntry
 from vagus_controller.models.views import ACCOUNT_ACTIONS, EventEntry, HistoryQuery
+from vagus_protocol.machine.check_names import CHECK_PREFIX
 from vagus_protocol.schemas import prepared
 
 # While the disk fails, at most this many rows per table (about 5 MB) stay in memory. The oldest rows are dropped first.
@@ -96,6 +98,8 @@ def _is_about(table: sa.Table, name: str, *, fleet_wide: bool) -> sa.ColumnEleme
     key = '"subject": "'
     parts = (f'{key}{name}"', f"{key}{name}/", f"{key}{name}--", f'--{name}"', f"--{name}/")
     body = sa.cast(table.c.body, sa.String)
+    if name.startswith(CHECK_PREFIX):
+        return body.contains(f'"name": {json.dumps(name)}', autoescape=True)
     if fleet_wide:
         condition |= table.c.subject == ""
     return sa.or_(condition, *(body.contains(part, autoescape=True) for part in parts))

@@ -29,6 +29,7 @@ from vagus_controller.models.records import (
 )
 from vagus_controller.models.row_facts import EventFacts
 from vagus_controller.models.survival import KubernetesView, RebootView, SurvivalView
+from vagus_protocol.machine.check_names import CHECK_PREFIX
 from vagus_protocol.messages import ActiveServices, Etcd, Link, Mute, Report, Verification, Workload
 
 Pair = tuple[str, str]
@@ -757,10 +758,13 @@ def concerns(subject: str, target: str) -> bool:
 def is_about(entry: EventEntry | LedgerEntry | IncidentView, target: str, *, fleet_wide: bool = True) -> bool:
     """Return whether a history entry is relevant to the subject `target`.
 
-    An incident is relevant if any of its problems concerns `target`. With `fleet_wide`, so is a fleet-wide one.
+    An incident is relevant if any of its problems concerns `target`, or is a fault of the check `target`. With
+    `fleet_wide`, so is a fleet-wide one.
     """
     if not isinstance(entry, IncidentView):
         return concerns(entry.subject, target)
+    if target.startswith(CHECK_PREFIX):
+        return any(trouble.name == target for trouble in entry.troubles)
     subjects = (entry.subject, *(trouble.subject for trouble in entry.troubles))
     return (fleet_wide and entry.subject == "") or any(concerns(subject, target) for subject in subjects)
 

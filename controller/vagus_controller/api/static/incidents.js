@@ -33,10 +33,11 @@ let reload = 0;
 // A notification about many nodes links to the incidents that have the same fault as this one.
 let like = Number(new URLSearchParams(location.search).get('like')) || 0;
 
-// The API offers every fleet-wide incident for a node. Keep one only if it involves the node, or lists too few problems to tell.
+// The API offers every fleet-wide incident for a node. Keep one only if it involves the node or check, or lists too few problems to tell.
 function isAffected(typed, { subject: about, troubles, troubles_total: total }) {
   const names = typed.toLowerCase().split(/--|[^\p{L}\p{N}._-]+/u).filter(Boolean);
-  return about !== '' || !typed || total > troubles.length || troubles.some((one) => one.subject.split(/--|\//).some((name) => names.includes(name)));
+  const isTypedCheck = ({ name, title }) => name?.startsWith('check:') && title.toLowerCase().includes(typed.toLowerCase());
+  return about !== '' || !typed || total > troubles.length || troubles.some((one) => isTypedCheck(one) || one.subject.split(/--|\//).some((name) => names.includes(name)));
 }
 
 // Those that are open and the newest that were; or, before the id `before`, older ones.

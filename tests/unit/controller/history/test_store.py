@@ -141,6 +141,18 @@ def test_incident_is_found_by_any_of_its_subjects(opened: StoreOpener, database:
     assert search() == expected
 
 
+def test_incident_is_found_by_its_check(opened: StoreOpener, database: DatabaseFile) -> None:
+    store, sample = opened(database), incident_samples.overlay_incident("osaka", ("osaka--vps",), 1)
+    names = ('check:Büro "1" 100%', "check:Büro", "check:a--b/c")
+    for number, name in enumerate(names, 1):
+        store.record_incident(
+            replace(sample, id=number, subject="", troubles=(replace(sample.troubles[0], name=name),))
+        )
+    until(lambda: not store._incidents.waiting, "the rows are written")
+    found = [[each.id for each in store.incidents(HistoryQuery(10, subject=name))] for name in names]
+    assert found == [[1], [2], [3]]
+
+
 def test_period_can_include_the_incidents_that_began_earlier(opened: StoreOpener, database: DatabaseFile) -> None:
     store, now = opened(database), time.time()
     sample = incident_samples.overlay_incident("osaka", ("osaka--vps",), 1)
