@@ -38,7 +38,7 @@ def fleet(booted: Callable[..., Hosts], tmp_path_factory: pytest.TempPathFactory
     for number, name in enumerate(PIS, 2):
         fleet.run_on(name, f"ip address add 192.168.1.{number}/24 dev wan0")
     for name in PLACEMENTS:
-        packages = "curl" if name in PIS else "curl mosquitto openssl"
+        packages = "curl" if name in PIS else "curl mosquitto"
         fleet.run_on(name, f"apt-get install -y -qq --no-install-recommends {packages} </dev/null >/dev/null")
     fleet.send_release(REPOSITORY, tmp_path_factory.mktemp("dist"))
     fleet.run_on("austin", "cd vagus-* && ./install-release --release . --parts agent,controller --activate")

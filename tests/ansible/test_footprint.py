@@ -25,7 +25,7 @@ UPGRADE, _ = doc_commands.steps("maintenance.md", "Upgrade", ("on the controller
 @pytest.fixture(scope="module")
 def vps(booted: Callable[..., Hosts], tmp_path_factory: pytest.TempPathFactory) -> JoinedFleet:
     folder, vps = tmp_path_factory.mktemp("source"), JoinedFleet(booted("austin"))
-    vps.run_on("austin", "apt-get install -y -qq --no-install-recommends mosquitto openssl curl </dev/null >/dev/null")
+    vps.run_on("austin", "apt-get install -y -qq --no-install-recommends mosquitto curl </dev/null >/dev/null")
     vps.send_build_cache(folder / "dist", "x86_64", "aarch64")
     vps.send_clone(folder)
     return vps

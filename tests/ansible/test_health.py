@@ -33,7 +33,7 @@ MOUNTS = ("/mnt/data", "/mnt/files", "/mnt/card", "/mnt/usb")
 def vps(booted: Callable[..., Hosts], tmp_path_factory: pytest.TempPathFactory) -> JoinedFleet:
     vps = JoinedFleet(booted("austin", placements={"austin": HostPlacement("100.64.0.1", "fd7a:115c:a1e0::1")}))
     host = vps.hosts["austin"]
-    vps.run_on("austin", "apt-get install -y -qq --no-install-recommends mosquitto openssl curl </dev/null >/dev/null")
+    vps.run_on("austin", "apt-get install -y -qq --no-install-recommends mosquitto curl </dev/null >/dev/null")
     vps.send_release(REPOSITORY, tmp_path_factory.mktemp("dist"))
     for name, settings in SERVICES.items():
         host.write(f"/etc/systemd/system/{name}.service", f"[Service]\n{settings}\n")

@@ -70,7 +70,7 @@ class ImageFleet(JoinedFleet):
 def fleet(booted: Callable[..., Hosts], tmp_path_factory: pytest.TempPathFactory) -> ImageFleet:
     release: Path = build_release(tmp_path_factory.mktemp("release"))
     fleet = ImageFleet(booted(*CLUSTER, *COPIES, real_tailscale=True))
-    for name, packages in {"austin": "curl mosquitto openssl", "tokyo": "curl", "pi1": "curl"}.items():
+    for name, packages in {"austin": "curl mosquitto", "tokyo": "curl", "pi1": "curl"}.items():
         fleet.run_on(name, f"DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends {packages}")
     fleet.send(release, *(item.name for item in release.glob("vagus-*")))
     fleet.run_on("austin", "cd vagus-*/ && ./install-release --release . --parts agent,controller --activate")
