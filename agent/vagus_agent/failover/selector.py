@@ -44,7 +44,7 @@ class SelectorState(Struct, frozen=True):
     `assignments` maps each peer to its last confirmed path. `trials` holds the moves that are not confirmed yet.
     `reflex` holds the moves that the agent made on its own, as {peer: path}. `pinned` lists the peers whose assigned
     path an operator has chosen, or has forbidden vagus to change. `provisional` lists the peers that use a standby path
-    only until the primary path answers.
+    only until the primary path answers. `lossy` lists the links that have not proven their recovery, as (peer, path).
     """
 
     epoch: int = 0
@@ -55,6 +55,7 @@ class SelectorState(Struct, frozen=True):
     trials: dict[str, SavedTrial] = {}
     pinned: tuple[str, ...] = ()
     provisional: tuple[str, ...] = ()
+    lossy: tuple[tuple[str, str], ...] = ()
 
 
 class SelectorEvent(NamedTuple):
@@ -90,6 +91,7 @@ class PathSelector:
     def __init__(self, config: Config, links: Mapping[str, Sequence[LinkMonitor]], session: str, now: float) -> None:
         self._config = config
         self._links = links
+        self._lossy: tuple[tuple[str, str], ...] = ()
         self._session = session
         self._accepted = fencing.AcceptedDesired()
         self._trials: dict[str, Trial] = {}
@@ -173,6 +175,7 @@ class PathSelector:
             trials={peer: trial.to_saved() for peer, trial in self._trials.items()},
             pinned=self._pinned,
             provisional=tuple(self._provisional_paths),
+            lossy=self._lossy,
         )
 
     @property
@@ -260,6 +263,10 @@ class PathSelector:
         or was returned to it while no agent ran. `installed` is None if the kernel has no vagus routes, as after a
         reboot. The paths are then taken from the saved `state`.
         """
+        self._lossy = state.lossy
+        for links in self._links.values():
+            for link in links:
+                link.is_lossy |= (link.peer, link.path) in state.lossy
         self._pinned = state.pinned
         on_trial = {peer: saved.path for peer, saved in state.trials.items()}
         self._accepted = fencing.AcceptedDesired(
@@ -380,6 +387,9 @@ class PathSelector:
 
     def on_links(self, now: float) -> None:
         """Re-evaluate the paths after a link's state, or the peer's view of it, has changed."""
+        lossy = tuple((link.peer, link.path) for links in self._links.values() for link in links if link.is_lossy)
+        self._dirty |= lossy != self._lossy
+        self._lossy = lossy
         self._evaluate_reflexes(now)
 
     def on_kernel(

@@ -104,11 +104,13 @@ class IntervalTuner:
         return factor * plain
 
     def _interval(self, link: LinkMonitor, carrier: LinkMonitor, watched: bool, busy: bool) -> float:
+        # The controller moves a pair off a lossy path only if enough probes show that the standby is better.
+        may_move = busy and carrier.state is DEGRADED and carrier.losses.is_heavy
         return pace.probe_interval(
             self.base[link.path],
             self.settings.quiet_interval_s,
             watched=watched,
-            carries=carrier is link or (watched and pace.needs_comparison(link, carrier)),
+            carries=carrier is link or may_move or (watched and pace.needs_comparison(link, carrier)),
             down=link.state is DOWN,
             busy=busy,
         )

@@ -115,6 +115,9 @@ class LinkMonitor:
         self.survey = LossSurvey(settings, idle_interval)
         # True if the pair cannot fail over. The survey alone then judges its loss; see links/pace.py.
         self.is_monitored = False
+        # True from when the link is degraded until it has proven its recovery. Silence on all paths and a restart of
+        # the agent prove nothing, so the link then comes up as degraded.
+        self.is_lossy = False
         self.wide = WideProbes(start, start, start)
         self.pings = PingRecord()
         self.sleep = Sleep()
@@ -687,6 +690,10 @@ class LinkMonitor:
             new = self._previous_state
             if new is DEGRADED:
                 reason = self._previous_reason
+        if signal in (LinkSignal.LOSSY, LinkSignal.CLEAN) or (self.state, signal) == (SUSPECT, LinkSignal.LOST):
+            self.is_lossy = signal is LinkSignal.LOSSY
+        if new is UP and self.is_lossy:
+            new, reason = DEGRADED, "lost packets before, and has not proven its recovery"
         old, self.state, self.since, self.reason = self.state, new, now, reason
         if self.sleep.has_slept:
             self.schedule.end_checks(now)
@@ -699,7 +706,7 @@ class LinkMonitor:
             self.survey.restart()
         if new is DOWN:
             self.burst.early.end(now, needless=False)
-        self._has_been_up |= new is UP
+        self._has_been_up |= new in ALIVE
         self._silent = signal is LinkSignal.SILENCE
         if new is not SUSPECT:
             self._previous_state = new if new in (UP, DEGRADED) else UP

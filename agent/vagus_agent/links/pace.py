@@ -4,7 +4,8 @@ A *pair* is this node and one peer. Each node sorts its pairs into three groups:
 
   - *Watched* pairs are the `MAX_WATCHED` most important pairs that have traffic. Their current path is probed at full
     rate, every `idle_interval_s`. Their standby paths are probed every `STANDBY_S`.
-  - *Busy* pairs are the other pairs that have traffic. Their current path is probed every `BUSY_S`.
+  - *Busy* pairs are the other pairs that have traffic. Their current path is probed every `BUSY_S`. So are their
+    standby paths while the current one has heavy loss.
   - *Quiet* pairs have no traffic. Their current path is probed every `quiet_interval_s`.
 
 The standby paths of busy and quiet pairs are probed every `QUIET_STANDBY_FACTOR` × `quiet_interval_s`. A link that is
