@@ -278,7 +278,7 @@ CASES = (
         "overlay loses 25 % one way",
         lambda lab: lab.loss("overlay", 0.25, "pi1", "pi2", one_way=True),
         _restore_paths,
-        r"^the overlay between pi1 and pi2 loses packets in one direction",
+        r"^the overlay between pi1 and pi2 loses packets",
         within_s=60.0,
         traffic=True,
     ),

@@ -41,6 +41,9 @@ _MAX_GAP_S: Final = 60.0
 _MIN_ONE_WAY_LOSS: Final = 0.04
 _MAX_REVERSE_LOSS_RATIO: Final = 0.25
 _MIN_DEVIATIONS: Final = 3.5
+# All that must hold for this many seconds. The ends report at different times, so a change of the probe rate briefly
+# looks like loss.
+_ONE_WAY_FOR_S: Final = 2 * _TAU_S
 # The measured shares waver, so loss stays one-way until the better direction loses this many times as much as the
 # worse one, or the worse one loses only half of `_MIN_ONE_WAY_LOSS`.
 _EXIT_REVERSE_LOSS_RATIO: Final = 0.6
@@ -173,6 +176,7 @@ class Classifier:
         self._up_since = math.inf
         self._slow = Hysteresis(_SLOW_FOR_S, _SLOW_FOR_S)
         self._excess = Hysteresis(_SLOW_FOR_S, _SLOW_FOR_S)
+        self._one_way = Hysteresis(_ONE_WAY_FOR_S, 0.0)
 
     def update_counters(self, ends: Sequence[LinkSeen | None]) -> None:
         """Update reordering and one-way loss from both ends' probe counters."""
@@ -257,19 +261,20 @@ class Classifier:
     def _one_way_loss(self) -> Direction | None:
         forward, reverse = self._loss_from(0), self._loss_from(1)
         if forward is None or reverse is None:
+            self._one_way.reset()
             return None
         higher, lower = max(forward, reverse), min(forward, reverse)
         found, previous = Direction(int(forward < reverse), higher, lower), self.figures.one_way_loss
+        is_clear = (
+            higher >= _MIN_ONE_WAY_LOSS
+            and lower <= _MAX_REVERSE_LOSS_RATIO * higher
+            and higher - lower >= _MIN_DEVIATIONS * self._loss_deviation((higher + lower) / 2)
+        )
         if previous is not None and previous.source == found.source:
             lasts = higher >= _MIN_ONE_WAY_LOSS / 2 and lower <= _EXIT_REVERSE_LOSS_RATIO * higher
-            return found if lasts else None
-        if (
-            higher < _MIN_ONE_WAY_LOSS
-            or lower > _MAX_REVERSE_LOSS_RATIO * higher
-            or higher - lower < _MIN_DEVIATIONS * self._loss_deviation((higher + lower) / 2)
-        ):
-            return None
-        return found
+            return (found if is_clear else previous) if lasts else None
+        self._one_way.active = False
+        return found if self._one_way.update(is_clear, True, max(end.at for end in self._ends)) else None
 
     def _loss_deviation(self, share: float) -> float:
         """Return the standard deviation of the difference between the two directions' measured loss.

@@ -114,7 +114,7 @@ def test_symmetric_loss_is_reported_as_degraded(harness: ImpairedLinkHarness) ->
 def test_one_way_loss_is_detected_quickly_without_false_positives(
     reverse_loss: float, max_detections: int, min_detections: int
 ) -> None:
-    """Probes are lost at random. The notification goes out after about 12 s, so the direction must be known by then."""
+    """Probes are lost at random. The direction must be known well before the default wait of a channel ends."""
     detections = in_time = 0
     for seed in range(40):
         harness, rng, states = ImpairedLinkHarness(), random.Random(seed), set[str]()
@@ -122,7 +122,7 @@ def test_one_way_loss_is_detected_quickly_without_false_positives(
         for second in range(0, 60, 2):
             loss_out, loss_back = (sum(rng.random() < share for _ in range(10)) / 10 for share in (0.25, reverse_loss))
             states.add(harness.run_for(2, loss_out=loss_out, loss_back=loss_back, state="degraded").state)
-            in_time += second == 10 and "one-way-loss" in states
+            in_time += second == 40 and "one-way-loss" in states
         detections += "one-way-loss" in states
     assert min_detections <= detections <= max_detections
     assert in_time <= max_detections
