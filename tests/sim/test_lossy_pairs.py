@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 import wording
+from sim import links
 from sim.sleeping_fleet import Fleet
 
 
@@ -38,13 +39,62 @@ def test_loss_is_one_incident_that_ends_only_when_the_loss_does(lossy):
     fleet, pairs = lossy
     fleet.run(600)
     [alert] = fleet.titles()
-    assert "loses packets" in alert
+    assert "the overlay and the backup lose packets" in alert
     [incident] = fleet.incidents.latest.values()
     assert all(" ↔ ".join(pair) in incident.title for pair in pairs)
     set_loss(fleet, pairs, 0)
     assert fleet.run(1200, lambda: set(pairs) <= set(fleet.asleep()) and len(fleet.titles()) > 1) < 1200
     assert [wording.RECOVERED in title for title in fleet.titles()] == [False, True]
     assert (fleet.downs(), fleet.on_backup()) == ([], set())
+
+
+@pytest.mark.parametrize(("loss_s", "messages"), [(30, 0), (150, 2)])
+def test_loss_is_reported_only_if_it_outlasts_the_wait(loss_s, messages):
+    fleet = Fleet(is_fast=True)
+    pair = fleet.cold_pair()
+    fleet.links.start_traffic(*pair)
+    fleet.run(30)
+    set_loss(fleet, [pair], 0.07)
+    assert fleet.run(300, lambda: all(end.state == "degraded" for end in fleet.ends(pair))) < 300
+    fleet.run(loss_s)
+    set_loss(fleet, [pair], 0)
+    fleet.run(400)
+    assert len(fleet.titles()) == messages
+
+
+def test_restart_of_the_agents_is_no_recovery(lossy):
+    fleet, pairs = lossy
+    for node in sorted({node for pair in pairs for node in pair}):
+        fleet.agents[node].crash()
+        fleet.run(3)
+        fleet.agents[node].start()
+        fleet.run(20)
+    fleet.run(300)
+    assert len(fleet.titles()) == 1
+    [incident] = (each for each in fleet.incidents.latest.values() if each.cause.is_lossy_pairs)
+    assert incident.state == "open"
+
+
+def test_pair_that_is_not_among_the_busiest_leaves_a_path_with_heavy_loss(monkeypatch):
+    monkeypatch.setattr(links, "is_crowded", lambda *_: True)
+    fleet = Fleet(is_fast=True)
+    pair = fleet.cold_pair()
+    fleet.links.start_traffic(*pair)
+    fleet.run(30)
+    for wire in fleet.network.wires:
+        if (set(wire[:2]), wire[2]) == (set(pair), "overlay"):
+            fleet.network.change(wire, loss=0.15)
+    assert fleet.run(600, lambda: pair in fleet.moved()) < 150
+
+
+def test_advice_names_a_node_of_the_only_site_that_all_lossy_pairs_share():
+    fleet = Fleet(is_fast=True)
+    pairs = [("pi2", "pi8"), ("pi7", "vps")]
+    set_loss(fleet, pairs, 0.05)
+    for pair in pairs:
+        fleet.links.start_traffic(*pair)
+    assert fleet.run(400, fleet.titles) < 400
+    assert "On pi7, run" in fleet._sent[0].text
 
 
 def test_lossy_link_that_fails_gets_an_alert_of_its_own(lossy):

@@ -290,18 +290,13 @@ def mixed_fleet(old_nodes, tmp_path):
 
 
 @pytest.mark.parametrize("old_nodes", [set(), _OLD_NODES])
-def test_hundred_busy_wakings_under_loss_move_nothing_and_report_at_most_the_loss(old_nodes, tmp_path):
-    """Loss is measured over a minute, so 20 s of it can outlast a channel's wait."""
+def test_fleet_with_loss_wakes_its_pairs_a_hundred_times_without_an_incident(old_nodes, tmp_path):
     fleet = mixed_fleet(old_nodes, tmp_path)
     waits_s = wake_with_loss(fleet, 100, old_nodes)
     fleet.run(100)
     assert len(waits_s) >= 100
     assert old_nodes or max(waits_s) < 2 * _SYN_S
-    policy = fleet.controller.engine.failover
-    saved = policy.snapshot(fleet.controller.process.now)
-    assert (policy.intents, saved.damped, saved.moves_s, fleet.downs()) == ({}, [], [], [])
-    assert [title for title in fleet.titles() if "packets" not in title] == []
-    assert len(fleet.titles()) <= 2
+    assert_nothing_was_counted(fleet)
 
 
 def test_hundred_short_connections_under_lasting_loss_cause_no_incident(tmp_path):

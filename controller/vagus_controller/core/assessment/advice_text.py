@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from typing import Final
 
 from vagus_controller.core.assessment.places_text import node_list
@@ -60,14 +60,16 @@ def after_long_reboot(place: str, node: str) -> str:
     )
 
 
-def link(pairs: Iterable[Pair], *, tailscale: bool, public_ports: Mapping[str, int] = {}) -> str:
-    """Return advice about failing links. It names the node that has the most of them.
+def link(
+    pairs: Iterable[Pair], *, tailscale: bool, public_ports: Mapping[str, int] = {}, suspects: Collection[str] = ()
+) -> str:
+    """Return advice about failing links. It names the node that has the most of them, if possible one of `suspects`.
 
     `public_ports` maps each node with a public endpoint to its UDP port. Such a node wins a tie, because the other
     nodes need it to find each other. Pass the ports only if links are down for a whole node, site or fleet.
     """
     failures = Counter(node for pair in pairs for node in pair)
-    node = min(failures, key=lambda name: (-failures[name], name not in public_ports, name))
+    node = min(failures, key=lambda name: (name not in suspects, -failures[name], name not in public_ports, name))
     if node in public_ports:
         return (
             f"Check that UDP port {public_ports[node]} is open on {node_label(node)}, and at its provider or router. "

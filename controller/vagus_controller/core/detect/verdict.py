@@ -134,6 +134,8 @@ class LinkFacts(RepairableFacts, frozen=True, gc=False, kw_only=True):
     trafficless_tailscaled: tuple[str, ...] = ()
     # Tailscale's relays, if the pair has always depended on them and nothing else explains why the link is down.
     failed_relays: tuple[str, ...] = ()
+    # For a lossy link: each node of the pair, with its site.
+    sites: tuple[tuple[str, str], ...] = ()
     # True if the link became slow or lossy while one of its nodes was overloaded.
     has_busy_end: bool = False
     # True if the link's state is unknown because one end has no agent. See `link/sight.py`.
@@ -158,6 +160,15 @@ def expired_keys(facts: Iterable[Facts]) -> list[str]:
         if all(each.kind is LockoutKind.EXPIRED and not each.is_refused for each in lockouts)
     )
     return sorted({each.node for lockouts in routine for each in lockouts})
+
+
+def common_site(facts: Iterable[Facts]) -> tuple[str, set[str]]:
+    """Return the one site that all these lossy links have an end in, and its nodes among them, or ("", set())."""
+    ends = [dict(each.sites) if isinstance(each, LinkFacts) else {} for each in facts]
+    shared = set.intersection(*(set(each.values()) for each in ends)) - {""} if ends else set()
+    if len(shared) != 1 or all(set(each.values()) == shared for each in ends):
+        return "", set()
+    return min(shared), {node for each in ends for node, site in each.items() if site in shared}
 
 
 def lockouts_of(facts: Facts) -> tuple[Lockout, ...]:

@@ -685,7 +685,7 @@ class Incident:
                 severity=trouble.rated.severity,
                 traffic=trouble.rated.traffic,
                 measured=trouble.measured,
-                rated_at=trouble.rated_at,
+                rated_at=trouble.rated_at + trouble.overhang_s,
                 can_be_blip=trouble.can_be_blip,
                 is_planned=trouble.rated.is_planned,
                 began=trouble.started_at,

@@ -27,6 +27,7 @@ from vagus_controller.core.detect.verdict import (
     LinkFacts,
     LoadFacts,
     QuorumFacts,
+    common_site,
     expired_keys,
     lockouts_of,
     stuck_tailscaled,
@@ -258,8 +259,11 @@ def _describe_loss(links: list[Trouble]) -> str:
     paths = sorted({parse_link(each.key[1])[1] for each in links}, key=lambda path: (path != OVERLAY, path))
     named = join_limited(map(pair_name, pairs))
     if len(pairs) > _MAX_NAMED:
-        shared = set(pairs[0]).intersection(*pairs)
-        named = count(len(pairs), "pair") + "".join(f" that include {node_label(node)}" for node in shared)
+        site, _ = common_site(each.worst.facts for each in links)
+        shared = node_labels(set(pairs[0]).intersection(*pairs)) or [f"a node at {site_label(site)}"] * bool(site)
+        named = count(len(pairs), "pair") + "".join(f" that include {place}" for place in shared)
+    if len(paths) > 1 and len(links) == len(paths) * len(pairs):
+        return f"{join_and(map(path_name, paths))} lose packets for {named}"
     return f"{' or '.join(map(path_name, paths))} {link_problem(Condition.DEGRADED)} for {named}"
 
 

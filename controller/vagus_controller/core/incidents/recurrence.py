@@ -147,7 +147,7 @@ class Recurrences:
         waits_longer = len(self._fleet.nodes) > SMALL_FLEET_NODES and all(
             any(monitoring.is_peripheral(self._fleet, node) for node in nodes_of(each.key)) for each in causes
         )
-        outlasted_wait = lasted_s >= BLIP_S and not waits_longer
+        outlasted_wait = lasted_s >= BLIP_S + min(each.overhang_s for each in causes) and not waits_longer
         gone_at = max(now if each.ended_at is None else min(each.gone_at, now) for each in causes)
         return Occurrence(
             current.began, now, current.severity, is_brief, outlasted_wait=outlasted_wait, clearing_s=now - gone_at

@@ -26,7 +26,7 @@ from vagus_controller.core.assessment.problem import (
     parse_link,
 )
 from vagus_controller.core.assessment.rating import NOT_REPORTING
-from vagus_controller.core.detect.link.status import DEAD, UNUSABLE, Condition
+from vagus_controller.core.detect.link.status import DEAD, LOSSY, UNUSABLE, Condition
 from vagus_controller.core.detect.machine.fault import MachineFault
 from vagus_controller.core.detect.thresholds import NO_LIMITS
 from vagus_controller.core.detect.verdict import (
@@ -98,6 +98,8 @@ class IncidentCause(NamedTuple):
         return len(ends) == 2 and self.path in ("", path)
 
 
+# An agent measures packet loss over this many seconds.
+_LOSS_WINDOW_S: Final = 60.0
 LOSSY_PAIRS: Final = IncidentCause("link", "fleet", "loss")
 CERTIFICATES: Final = IncidentCause("machine", "fleet", "certificates")
 # For each of these kinds of verdict, all nodes share one incident. The API has no cause kinds for them, so the target
@@ -206,6 +208,11 @@ class Trouble:
         if verdict.kind == "liveness":
             return verdict.state in NOT_REPORTING
         return verdict.kind in ("controller", "link", "stuck", *NODE_CONDITIONS) and verdict.state != "unfit"
+
+    @property
+    def overhang_s(self) -> float:
+        """For how many seconds the measurement still shows this problem after it has ended."""
+        return _LOSS_WINDOW_S if self.key[0] == "link" and {self.state, self.worst.state} <= LOSSY else 0.0
 
     @property
     def is_cut_off(self) -> bool:

@@ -23,6 +23,7 @@ from vagus_controller.core.detect.verdict import (
     LockoutKind,
     QuorumFacts,
     awaiting_restart,
+    common_site,
     expired_keys,
     lockouts_of,
     stuck_tailscaled,
@@ -253,8 +254,11 @@ def _news_first(view: IncidentReport, kind: NotificationKind, changes: IncidentC
     is_about_keys = (view.cause.scope, view.cause.target) == ("fleet", EXPIRED_KEYS)
     if is_about_keys and any(key.startswith(LockoutKind.EXPIRED) for key in changes.advice):
         return view.title
-    if view.cause.is_lossy_pairs and changes.new and all(fault.is_cause for fault in changes.new):
-        return view.title
+    is_wider = view.cause.kind == "link" and view.cause.scope != "pair" and bool(changes.new)
+    if is_wider and all(fault.is_cause for fault in changes.new):
+        # The new links would repeat the title. A changed title is itself the news.
+        is_news = view.cause.is_lossy_pairs or view.title != changes.last_title
+        return view.title if is_news else f"{count(len(changes.new), 'more link')} affected; {view.title}"
     if new and not (kind == "update" and changes.restarts):
         rest = changes.last_title if view.title == f"{changes.last_title}, and {new[0]}" else view.title
         return f"{new[0]}; {rest}" if _unstated(new[:1], rest) else view.title
@@ -478,7 +482,8 @@ def _check(view: IncidentReport, faults: list[IncidentFault]) -> str:
             is_wide = view.cause.scope in ("node", "site", "fleet")
             ports = dict(port for facts in link_facts(causes) for port in facts.public_ports if is_wide)
             tailscale = first.state in DEAD and is_tailscale_overlay(view.cause.path)
-            return advice.link(pairs, tailscale=tailscale, public_ports=ports)
+            _, suspects = common_site(link_facts(causes))
+            return advice.link(pairs, tailscale=tailscale, public_ports=ports, suspects=suspects)
         case "controller":
             return advice.CONTROLLER
         case "quorum":

@@ -21,7 +21,7 @@ from vagus_controller.config import Config, FailoverConfig
 from vagus_controller.core.detect.link import ends, sight, tailnet, tailnet_text, text
 from vagus_controller.core.detect.link.evaluation import LinkEvaluator
 from vagus_controller.core.detect.link.impairments import Impairment
-from vagus_controller.core.detect.link.status import ANSWERING, DEAD, Condition, Ends, LinkStatus
+from vagus_controller.core.detect.link.status import ANSWERING, DEAD, LOSSY, Condition, Ends, LinkStatus
 from vagus_controller.core.detect.quorum.members import effective_timers
 from vagus_controller.core.detect.thresholds import NO_THRESHOLDS, Thresholds
 from vagus_controller.core.detect.verdict import LinkFacts, Verdict, next_verdict
@@ -371,6 +371,7 @@ def _build_verdict(fleet: Fleet, link: LinkStatus, cache: _LinkCache) -> Verdict
         failed_relays=failed_relays,
         awaiting_restart=tuple(node for node, note in notes.items() if note.is_planned),
         unrepaired=tuple(node for node, note in notes.items() if note.is_held_back),
+        sites=tuple((node, fleet.site_of(node)) for node in link.pair) if link.condition in LOSSY else (),
         has_busy_end=link.overload is not None,
         relay=link.connection.tailscale_relay if link.condition not in DEAD else None,
         relays=relays,

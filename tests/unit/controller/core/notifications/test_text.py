@@ -16,13 +16,13 @@ def test_details_do_not_repeat_the_title():
     assert "\nDetails: Each end measures 20% packet loss.\n" in alert
 
 
-def test_update_starts_with_the_new_fault_and_names_it_once():
+def test_update_about_a_wider_cause_has_the_new_title_and_names_the_new_link_once():
     fleet = OwnerHarness(default_channel(wait_s=0))
     fleet.cut("overlay", "a--c", "b--c")
     fleet.run(40)
     fleet.cut("overlay", "a--b")
     [update] = fleet.collect_notifications(60)
-    assert update.startswith("[test] update, warning: the overlay between a and b is down; ")
+    assert update.startswith("[test] update, warning: the overlay is down across the fleet\n")
     assert update.lower().count("between a and b") == 1
 
 
