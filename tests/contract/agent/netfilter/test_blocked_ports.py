@@ -42,11 +42,11 @@ class Machine(LocalSystem):
     def notes(self, host: str = "203.0.113.7", *, is_managed: bool = False) -> list[str]:
         return blocked_ports.notes(self, blocked_ports.to_port(self, host, "tcp", PORT), is_managed=is_managed)
 
-    def is_reachable(self) -> bool:
+    def is_reachable(self, timeout_s: float = DEFAULT_TIMEOUT_S) -> bool:
         with self.netns.inside():
             server = socket.create_server((OWN, PORT))
         with server, self.client.inside(), socket.socket() as client:
-            client.settimeout(DEFAULT_TIMEOUT_S)
+            client.settimeout(timeout_s)
             client.bind(("198.51.100.1", 0))
             return client.connect_ex((OWN, PORT)) == 0
 
@@ -92,7 +92,8 @@ def test_blocking_rule_is_named_and_the_command_opens_the_port(machine: Machine,
     [note] = machine.notes()
     assert note.startswith(cause)
     assert " blocks TCP 8119." in note
-    assert not machine.is_reachable()
+    # A rule that drops packets gives no answer.
+    assert not machine.is_reachable(timeout_s=1.0)
     machine.netns.run("sh", "-ec", re.findall("`sudo (.*)`", note)[0])
     assert machine.is_reachable()
     assert machine.notes() == []

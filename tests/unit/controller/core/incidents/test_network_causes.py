@@ -100,7 +100,7 @@ def test_loss_is_called_loss_while_the_load_comes_and_goes():
     fleet, rng = OwnerHarness(), random.Random(1)
     states = record_link_states(fleet, "a--b/overlay")
     fleet.link_fields["a--b", "overlay"] = LOSSY
-    for _ in range(60):
+    for _ in range(90):
         fleet.extra["a"] = {"system": build.system(cores=2, load1=3.0, runnable=rng.choice((2, 7)))}
         fleet.run(2)
     assert states == ["degraded"]
