@@ -15,7 +15,8 @@ from build_cache import cached, user_cache
 from vagus_lab.harness.namespaces import LabError
 
 VERSION: Final = "v1.102.5"
-GO: Final = "1.26.8"
+# The toolchain for a machine whose own Go is older than the modules require.
+GO: Final = "1.27.5"
 # Tailscale is built without these features, so that it contacts no cloud metadata service, captive portal check or log
 # server.
 _OMITTED_FEATURES: Final = ("cloud", "captiveportal", "clientupdate", "portmapper", "logtail", "netlog", "aws", "kube")
@@ -32,7 +33,7 @@ def build(module: Path, label: str = "", *tailscale_programs: str) -> Path:
     def compile_into(folder: Path) -> None:
         folder.mkdir()
         # Build at low priority, because other tests may be running.
-        go = ("nice", "-n", "19", "env", f"GOTOOLCHAIN=go{GO}", _go())
+        go = ("nice", "-n", "19", "env", *_go())
         tags = ",".join(f"ts_omit_{part}" for part in _OMITTED_FEATURES)
         if packages := [f"tailscale.com/cmd/{name}@{VERSION}" for name in tailscale_programs]:
             _run(*go, "install", "-tags", tags, *packages, cwd=folder, GOBIN=str(folder))
@@ -42,23 +43,29 @@ def build(module: Path, label: str = "", *tailscale_programs: str) -> Path:
     return cached(user_cache("vagus-tests") / f"go-{label or module.name}-{digest[:12]}", compile_into)
 
 
-def _go() -> str:
-    """Return the path of a Go 1.21 or later, which can download the pinned toolchain by itself.
+def _go() -> tuple[str, str]:
+    """Return the toolchain setting and the path for the command `go`. The installed Go is used if it is new enough.
 
-    Debian 12's Go is older, so in that case download a toolchain first.
+    Go 1.21 and later can download the pinned toolchain by themselves. Debian 12's Go is older, so download it first.
     """
     go = shutil.which("go")
     if go is None:
         raise LabError("this test builds Tailscale from source: apt-get install golang-go")
     version, architecture = _run(go, "env", "GOVERSION", "GOARCH").splitlines()
-    if [int(part) for part in re.findall(r"\d+", version)[:2]] >= [1, 21]:
-        return go
+    if _series(version) >= _series(GO):
+        return "GOTOOLCHAIN=local", go
+    if _series(version) >= [1, 21]:
+        return f"GOTOOLCHAIN=go{GO}", go
     toolchain = f"golang.org/toolchain@v0.0.1-go{GO}.linux-{architecture}"
     folder = Path(json.loads(_run(go, "mod", "download", "-json", toolchain))["Dir"])
     # Go's module cache stores files without the executable bit.
     for program in (*folder.glob("bin/*"), *folder.glob("pkg/tool/*/*")):
         program.chmod(0o755)
-    return str(folder / "bin/go")
+    return "GOTOOLCHAIN=local", str(folder / "bin/go")
+
+
+def _series(version: str) -> list[int]:
+    return [int(part) for part in re.findall(r"\d+", version)[:2]]
 
 
 def _run(*command: str, cwd: Path | None = None, **environment: str) -> str:

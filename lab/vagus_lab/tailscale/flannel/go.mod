@@ -1,6 +1,6 @@
 module flannel
 
-go 1.26.8
+go 1.27.0
 
 require github.com/flannel-io/flannel v0.28.9
 
