@@ -25,7 +25,7 @@ from install_release import Refused, Requirement, read_lock
 
 LOCKS: Final = Path(__file__).parent / "locks"
 PLATFORMS: Final = ("x86_64", "aarch64", "armv7l")
-PYTHONS: Final = ("3.11", "3.12", "3.13", "3.14")
+PYTHONS: Final = ("3.11", "3.12", "3.13", "3.14", "3.15")
 # The glibc minor version of Debian 12. Wheels that need a newer glibc would not load there.
 MAX_GLIBC: Final = 36
 _MIN_GLIBC: Final = {"x86_64": 5, "aarch64": 17, "armv7l": 17}

@@ -15,7 +15,7 @@ from vagus_protocol.upgrades import OLDEST_COMMIT, OLDEST_RELEASE, is_older
 MIN_PYTHON: Final = (3, 11)
 # The platforms and Python versions that scripts/build-release supports.
 PLATFORMS: Final = ("x86_64", "aarch64", "armv7l")
-PYTHONS: Final = ("3.11", "3.12", "3.13", "3.14")
+PYTHONS: Final = ("3.11", "3.12", "3.13", "3.14", "3.15")
 # Shell command that prints one line per host fact. It must work in any shell, before anything has been installed on the
 # host. Each %s is the path of the host's Python.
 _FACTS_COMMAND: Final = (

@@ -62,12 +62,12 @@ _PLACE_HELD_S: Final = 900.0
 _SCRIPT: Final = """\
 # Makes this machine a node of a vagus fleet. Nothing runs before all of this has arrived.
 vagus_join() {{
-  for python in python3 /usr/bin/python3 python3.14 python3.13 python3.12 python3.11 ""; do
+  for python in python3 /usr/bin/python3 python3.15 python3.14 python3.13 python3.12 python3.11 ""; do
     "$python" -Ic 'import sys; v = sys.version_info[:2]
-sys.exit(not (3, 11) <= v <= (3, 14) or sys.base_prefix.startswith(("/home/", "/root/")))' 2>/dev/null && break
+sys.exit(not (3, 11) <= v <= (3, 15) or sys.base_prefix.startswith(("/home/", "/root/")))' 2>/dev/null && break
   done
   if [ -z "$python" ]; then
-    echo "vagus: nothing was changed: this machine has no system-wide Python 3.11 to 3.14. Install one, then run the
+    echo "vagus: nothing was changed: this machine has no system-wide Python 3.11 to 3.15. Install one, then run the
 same line again. On Debian 12 or 13: sudo apt-get install python3
 On Ubuntu 22.04: sudo apt-get install python3.11-venv" >&2
     return 1

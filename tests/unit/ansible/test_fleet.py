@@ -351,7 +351,7 @@ def test_supported_host_passes_preflight() -> None:
         ("python=3.11", "python=3.9", "tokyo: Python 3.9 is too old: vagus needs 3.11 or newer "),
         ("python=3.11", "python=", "tokyo: /usr/bin/python3 is missing"),
         ("venv=yes", "venv=", "tokyo: Python has no venv module: sudo apt-get install python3-venv"),
-        ("python=3.11", "python=3.15", "tokyo: Python 3.15 is not supported (releases are built for 3.11, 3.12, "),
+        ("python=3.11", "python=3.16", "tokyo: Python 3.16 is not supported (releases are built for 3.11, 3.12, "),
         ("machine=aarch64", "machine=riscv64", "tokyo: its processor is riscv64; releases are for x86_64, aarch64,"),
         ("machine=aarch64", "machine=armv6l", "tokyo: its processor is armv6l; releases are for"),
         ("python=3.11", "python=3.13", "tokyo: is aarch64-cp313, but the release is for aarch64-cp311, armv7l-cp311"),
