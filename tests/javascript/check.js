@@ -5,7 +5,7 @@ import { join } from 'node:path';
 import { fileURLToPath } from 'node:url';
 import js from '@eslint/js';
 import { ESLint } from 'eslint';
-import ts from 'typescript';
+import { API, formatDiagnostics, ModuleKind, ModuleResolutionKind, ScriptTarget } from 'typescript/sync';
 
 const here = (path) => fileURLToPath(new URL(path, import.meta.url));
 const STATIC = here('../../controller/vagus_controller/api/static');
@@ -30,18 +30,19 @@ async function lint() {
 
 function types() {
   const typed = [...scripts.filter((name) => !untyped.includes(name)).map((name) => join(STATIC, name)), here('build/api.d.ts')];
-  const program = ts.createProgram(typed, {
+  using api = new API();
+  const program = api.createProgram(typed, {
     allowJs: true,
     checkJs: true,
     strict: true,
     noEmit: true,
-    target: ts.ScriptTarget.ES2023,
-    module: ts.ModuleKind.ES2022,
-    moduleResolution: ts.ModuleResolutionKind.Bundler,
+    target: ScriptTarget.ES2023,
+    module: ModuleKind.ES2022,
+    moduleResolution: ModuleResolutionKind.Bundler,
     types: [],
   });
-  const errors = typed.map((name) => program.getSourceFile(name)).flatMap((file) => [...program.getSyntacticDiagnostics(file), ...program.getSemanticDiagnostics(file)]);
-  return ts.formatDiagnostics(errors, ts.createCompilerHost({}));
+  const errors = typed.flatMap((file) => [...program.getSyntacticDiagnostics(file), ...program.getSemanticDiagnostics(file)]);
+  return formatDiagnostics(errors, api);
 }
 
 const gone = untyped.filter((name) => !scripts.includes(name)).map((name) => `untyped.txt: ${name} does not exist; remove the line\n`);
