@@ -21,6 +21,7 @@ has the form `<last event ID>-<last ledger entry ID>`.
 from __future__ import annotations
 
 import asyncio
+import struct
 import zlib
 from collections import deque
 from collections.abc import Awaitable, Callable
@@ -77,6 +78,7 @@ _PING: Final = b"event: ping\ndata: {}\n\n"
 # The header that starts each client's gzip stream. The deflate blocks that follow are independent of each other, so a
 # message can be compressed once and sent to all clients.
 _GZIP_HEADER: Final = b"\x1f\x8b\x08\0\0\0\0\0\0\xff"
+_LAST_BLOCK: Final = b"\x03\0"
 
 _encode = msgspec.json.Encoder().encode
 
@@ -134,6 +136,8 @@ class StreamSubscriber:
         self.needs_snapshot = True
         self.closed = False
         self.wakeup = asyncio.Event()
+        # The checksum and the size of all that was encoded, for the end of the gzip stream.
+        self._checksum = self._size = 0
 
     def add(self, entry: EventEntry | LedgerEntry | IncidentView) -> None:
         if len(self.entries) >= MAX_QUEUED:
@@ -187,13 +191,21 @@ class StreamSubscriber:
             view = event_view(entry) if isinstance(entry, EventEntry) else decision_view(entry)
             parts.append(b"id: %d-%d\nevent: %b\ndata: %b\n\n" % (*self.marks, topic, _encode(view)))
         chunk = self.encode(b"".join(parts)) if parts else b""
-        chunk += b"".join(message.packed if self.accepts_gzip else message.plain for message in self.changes)
+        chunk += b"".join(map(self.encode, self.changes))
         self.changes.clear()
         return chunk
 
-    def encode(self, data: bytes) -> bytes:
-        """Return `data`, compressed if this client accepts gzip."""
-        return compress_block(data) if self.accepts_gzip else data
+    def encode(self, data: bytes | StreamMessage) -> bytes:
+        """Return `data`, compressed if this client accepts gzip. Send the results in the order of the calls."""
+        plain = data if isinstance(data, bytes) else data.plain
+        if not self.accepts_gzip:
+            return plain
+        self._checksum, self._size = zlib.crc32(plain, self._checksum), self._size + len(plain)
+        return compress_block(data) if isinstance(data, bytes) else data.packed
+
+    def end(self) -> bytes:
+        """Return the stream's last bytes. Without them, a strict client rejects a gzip stream as incomplete."""
+        return _LAST_BLOCK + struct.pack("<II", self._checksum, self._size % 2**32) if self.accepts_gzip else b""
 
 
 class ChangeFeed:
@@ -273,7 +285,7 @@ class ChangeFeed:
         subscriber.changes = list(self._changes_since_full)
         if self._changes_since_full:
             subscriber.wakeup.set()
-        return message.packed if subscriber.accepts_gzip else message.plain
+        return subscriber.encode(message)
 
     async def _get_full_message(self, get_snapshot: Callable[[], Snapshot]) -> StreamMessage:
         """Return a recent full snapshot, building one if needed. Later changes are in `_changes_since_full`."""
@@ -406,7 +418,7 @@ class StreamResponse(ASGIResponse):
                         chunk += await self._feed.initial_snapshot(subscriber, self._get_snapshot)
                     await self._send_chunk(send, chunk)
             async with asyncio.timeout(SEND_TIMEOUT_S):
-                await send({"type": "http.response.body", "body": b"", "more_body": False})
+                await send({"type": "http.response.body", "body": subscriber.end(), "more_body": False})
         except TimeoutError:
             # Give up on a client that has stopped reading. uvicorn closes the incomplete response.
             return

@@ -632,7 +632,7 @@ def test_stalled_stream_client_is_dropped_without_blocking_others(
         stuck.sendall(f"GET /api/v1/stream HTTP/1.1\r\nHost: x\r\nAuthorization: Bearer {TOKEN}\r\n\r\n".encode())
         until(lambda: api_server.changes.subscribers == 1, "the stuck client is in")
         with client.stream("GET", "/api/v1/stream") as response:
-            lines = response.iter_lines()
+            lines = response.iter_lines(max_line_length=None)
             read_events(lines, 1)
             api_server.publish("event", api_server.record_event("pi-1", "for those who read"))
             assert read_events(lines, 1)[0][2]["text"] == "for those who read"
