@@ -1,4 +1,4 @@
-"""Installs Node.js from conda-forge in the tests' cache, and prints the folder of its programs."""
+"""Installs Node.js from conda-forge into the test cache, and prints the folder that contains `node` and `npm`."""
 
 from __future__ import annotations
 

@@ -78,6 +78,7 @@ _PING: Final = b"event: ping\ndata: {}\n\n"
 # The header that starts each client's gzip stream. The deflate blocks that follow are independent of each other, so a
 # message can be compressed once and sent to all clients.
 _GZIP_HEADER: Final = b"\x1f\x8b\x08\0\0\0\0\0\0\xff"
+# An empty deflate block that is marked as the final one.
 _LAST_BLOCK: Final = b"\x03\0"
 
 _encode = msgspec.json.Encoder().encode
@@ -136,7 +137,7 @@ class StreamSubscriber:
         self.needs_snapshot = True
         self.closed = False
         self.wakeup = asyncio.Event()
-        # The checksum and the size of all that was encoded, for the end of the gzip stream.
+        # The CRC-32 and the length of the uncompressed data so far. gzip's trailer must contain both.
         self._checksum = self._size = 0
 
     def add(self, entry: EventEntry | LedgerEntry | IncidentView) -> None:
@@ -196,7 +197,10 @@ class StreamSubscriber:
         return chunk
 
     def encode(self, data: bytes | StreamMessage) -> bytes:
-        """Return `data`, compressed if this client accepts gzip. Send the results in the order of the calls."""
+        """Return `data`, compressed if this client accepts gzip.
+
+        Each call updates the stream's checksum, so the caller must send every result, in the order of the calls.
+        """
         plain = data if isinstance(data, bytes) else data.plain
         if not self.accepts_gzip:
             return plain
@@ -204,7 +208,7 @@ class StreamSubscriber:
         return compress_block(data) if isinstance(data, bytes) else data.packed
 
     def end(self) -> bytes:
-        """Return the stream's last bytes. Without them, a strict client rejects a gzip stream as incomplete."""
+        """Return gzip's final block and trailer, or nothing without gzip. Strict clients fail if they are missing."""
         return _LAST_BLOCK + struct.pack("<II", self._checksum, self._size % 2**32) if self.accepts_gzip else b""
 
 

@@ -15,7 +15,7 @@ from build_cache import cached, user_cache
 from vagus_lab.harness.namespaces import LabError
 
 VERSION: Final = "v1.102.5"
-# The toolchain for a machine whose own Go is older than the modules require.
+# The Go version to download if the installed Go is too old for our go.mod files.
 GO: Final = "1.27.5"
 # Tailscale is built without these features, so that it contacts no cloud metadata service, captive portal check or log
 # server.
@@ -44,9 +44,10 @@ def build(module: Path, label: str = "", *tailscale_programs: str) -> Path:
 
 
 def _go() -> tuple[str, str]:
-    """Return the toolchain setting and the path for the command `go`. The installed Go is used if it is new enough.
+    """Return a GOTOOLCHAIN assignment and the path of `go`. Use the installed Go if it is new enough.
 
-    Go 1.21 and later can download the pinned toolchain by themselves. Debian 12's Go is older, so download it first.
+    Otherwise use the version in `GO`. Go 1.21 and later download it themselves. For an older Go, such as Debian 12's,
+    this function downloads it.
     """
     go = shutil.which("go")
     if go is None:
