@@ -6,21 +6,18 @@ loses the link, and counts characters where some services count bytes.
 
 from __future__ import annotations
 
-import json
 import re
 from collections.abc import Iterator
 from typing import Any, Final
 
 from vagus_controller.notify.markup import format_message, plugin_name
 
-# Apprise plugins whose service counts UTF-8 bytes. The others are measured in UTF-16 units, which is never fewer than
-# the number of characters.
+# Plugins whose service counts UTF-8 bytes, although Apprise does not say so. The others are measured in UTF-16 units,
+# which is never fewer than the number of characters.
 _COUNT_BYTES: Final = {
     *("Aprs", "Bark", "DingTalk", "FCM", "Feishu", "GoogleChat", "Gorush", "IRC", "Instagram", "Kumulos", "Lark"),
-    *("Matrix", "Notifico", "Ntfy", "Pushy", "SNS", "Threema", "Vapid", "WeChat", "WeComBot", "WebexTeams", "Zulip"),
+    *("Matrix", "Notifico", "Pushy", "SNS", "Vapid", "Zulip"),
 }
-# ntfy turns a longer message into an attachment. The limit that Apprise knows is that of the JSON request.
-_NTFY_BYTES: Final = 4096
 # The most characters that Apprise adds when it joins the title and the body, for each format.
 _TITLE_MARKUP: Final = {"text": 2, "markdown": 4, "html": 16}
 # Drop a line rather than cut all lines to fewer characters than this.
@@ -90,7 +87,7 @@ def _shorten(line: str, width: int) -> str:
 
 
 def _size(service: Any, text: str) -> int:
-    if plugin_name(service) in _COUNT_BYTES:
+    if service.maxlen_in_bytes or plugin_name(service) in _COUNT_BYTES:
         return len(text.encode(errors="replace"))
     return len(text.encode("utf-16-le", errors="replace")) // 2
 
@@ -106,6 +103,4 @@ def _fits(service: Any, title: str, body: str, body_format: Any) -> bool:
     lines = body.count("\n") + 1 + bool(title and service.title_maxlen <= 0)
     if 0 < service.body_max_line_count < lines:
         return False
-    if plugin_name(service) == "Ntfy":
-        return size <= _NTFY_BYTES and len(json.dumps(text)) <= service.body_maxlen
     return not 0 < service.body_maxlen < size

@@ -1,24 +1,16 @@
-"""Corrects three faults in how Apprise and `smtplib` send email. Neither library has options for them.
+"""Corrects two faults in how `smtplib` sends email. Neither it nor Apprise has options for them.
 
-- Apprise reads `o'brien@example.org` as the name "o" and the address `brien@example.org`.
 - `smtplib` cannot send a login or password that is not ASCII.
 - `smtplib` looks up this machine's own name for its greeting, and so waits for DNS on every connection.
 """
 
 from __future__ import annotations
 
-import re
 import smtplib
 import threading
 from base64 import b64encode
 from typing import Any, Final
 
-# An address with an apostrophe, after an optional name. Apprise expects these groups.
-_WITH_APOSTROPHE: Final = re.compile(
-    r"""(?:\s*"?(?P<name>[^<>"@]{0,128}?)"?[\s:<]{1,32})?(?P<label>)"""
-    r"(?P<full_email>(?P<email>(?P<userid>[\w.+=-]{1,64}'[\w.+='-]{0,64})@(?P<domain>[\w.-]+)))\s*>?",
-    re.ASCII,
-)
 _OWN_NAME_WAIT_S: Final = 1.0
 _CONTINUE: Final = 334
 _ACCEPTED: Final = 235
@@ -27,18 +19,8 @@ _smtp_init: Final = smtplib.SMTP.__init__
 _smtp_login: Final = smtplib.SMTP.login
 
 
-class _AddressPattern:
-    def __init__(self, original: re.Pattern[str]) -> None:
-        self._original = original
-
-    def match(self, text: str) -> re.Match[str] | None:
-        return _WITH_APOSTROPHE.fullmatch(text) or self._original.match(text)
-
-
-def apply_corrections(apprise_parse: Any) -> None:
-    """Patch `smtplib`, and the module `apprise.utils.parse`. Repeated calls change nothing."""
-    if isinstance(pattern := getattr(apprise_parse, "GET_EMAIL_RE", None), re.Pattern):
-        apprise_parse.GET_EMAIL_RE = _AddressPattern(pattern)
+def apply_corrections() -> None:
+    """Patch `smtplib`. Repeated calls change nothing."""
     smtplib.SMTP.__init__ = _init  # type: ignore[method-assign]
     smtplib.SMTP.login = _login  # type: ignore[method-assign]
 

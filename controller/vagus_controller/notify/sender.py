@@ -52,6 +52,9 @@ _PLUGINS: Final = {
     "json": "custom_json",
     "jsons": "custom_json",
 }
+# The options that the page's forms save percent-encoded twice: a mail's sender, ntfy's token, a webhook's parameters.
+_PAGE_OPTIONS: Final = {"mailtos": "from", "ntfy": "token", "ntfys": "token", "json": "-[^&=]*", "jsons": "-[^&=]*"}
+_ENCODED_ESCAPE: Final = re.compile(r"%25(?=[0-9A-F]{2})")
 # Telegram's answer to too many messages has this JSON field. Apprise ignores it, but logs the answer.
 _RETRY_AFTER: Final = re.compile(r'"retry_after": ?(\d{1,9})')
 _SERVICES_PAGE: Final = "https://github.com/caronc/apprise/wiki"
@@ -188,7 +191,7 @@ def create_service(url: str, timeout_s: float = TIMEOUT_S) -> Any:
     arguments = _plugin_arguments(url)
     if scheme.lower() not in manager.schemas():  # type: ignore[no-untyped-call]
         raise ConfigError([f"{scheme[:20]!r} is not a service that Apprise supports: expected {example}"])
-    service = Apprise.instantiate(url, suppress_exceptions=True) if arguments else None
+    service = Apprise.instantiate(_decode_page_options(url), suppress_exceptions=True) if arguments else None
     if service is None:
         templates = [template.replace("{schema}", scheme) for template in manager[scheme.lower()].templates[:3]]
         raise ConfigError([f"is not a complete {scheme} URL: expected {' or '.join(templates)}"])
@@ -219,9 +222,8 @@ def _plugin_arguments(url: str) -> dict[str, Any]:
     The options have their canonical names and decoded values, however the URL spells them.
     """
     from apprise.plugins import url_to_dict
-    from apprise.utils import parse
 
-    mail.apply_corrections(parse)
+    mail.apply_corrections()
     # Keep Apprise's messages out of the log, because they may contain complete URLs.
     logger = logging.getLogger("apprise")
     logger.propagate = False
@@ -230,10 +232,19 @@ def _plugin_arguments(url: str) -> dict[str, Any]:
     logger.setLevel(logging.DEBUG)
     _load_plugins(url.partition("://")[0].lower())
     try:
-        return url_to_dict(url) or {}  # type: ignore[no-untyped-call]
+        return url_to_dict(_decode_page_options(url)) or {}  # type: ignore[no-untyped-call]
     except Exception:
         # Each plugin has its own URL parser, so any exception is possible.
         return {}
+
+
+def _decode_page_options(url: str) -> str:
+    """Return `url` with the page's options encoded once, as Apprise expects them."""
+    if not (key := _PAGE_OPTIONS.get(url.partition("://")[0])):
+        return url
+    address, separator, query = url.partition("?")
+    options = (_ENCODED_ESCAPE.sub("%", each) if re.match(f"{key}=", each) else each for each in query.split("&"))
+    return address + separator + "&".join(options)
 
 
 def _load_plugins(scheme: str) -> None:

@@ -150,7 +150,7 @@ function origin(scheme, { protocol, username, password, host }) {
 }
 
 /**
- * Return a query string. Each part is encoded twice, because Apprise decodes it twice.
+ * Return a query string. Each part is encoded twice, which is the form that every release reads (notify/sender.py).
  * @param {string[][]} parameters
  */
 function query(parameters) {

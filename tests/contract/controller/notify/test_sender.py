@@ -24,7 +24,7 @@ from settings_under_test import make_settings_store
 from vagus_controller.config import Channel
 from vagus_controller.core.notifications.notification import Notification
 from vagus_controller.models.records import Severity
-from vagus_controller.notify.sender import LOCAL_FILE_ERROR, AppriseSender, reads_files
+from vagus_controller.notify.sender import LOCAL_FILE_ERROR, AppriseSender, create_service, reads_files
 from vagus_lab.polling import DEFAULT_TIMEOUT_S
 
 TITLE = "[home] warning: load at <i>R&D</i> *lab*"
@@ -181,3 +181,24 @@ for url in {[*common, SLACK, TELEGRAM]}:
     counts = list(map(int, result.stdout.split()))
     assert (counts[:5], result.stderr) == ([1, 2, 3, 4, 5], "")
     assert counts[5] > 100
+
+
+@pytest.mark.parametrize(
+    ("url", "attribute", "expected"),
+    [
+        # The page saves these, and has done so in every release.
+        (
+            "mailtos://me:pw@m.example/a%40b.example?from=me%252Bpi%2540b.example",
+            "from_addr",
+            (False, "me+pi@b.example"),
+        ),
+        ("ntfys://n.example/pis?mode=private&token=a%252Fb%253D", "token", "a/b="),
+        ("jsons://h.example/?-a%255B%255D=1%25262%252541&-b=c", "params", {"a[]": "1&2%41", "b": "c"}),
+        # People write these, as Apprise's documentation says.
+        ("mailtos://me:pw@m.example?from=me%2Bpi%40b.example", "from_addr", (False, "me+pi@b.example")),
+        ("mailtos://m.example?user=me&pass=100%2541", "password", "100%41"),
+        ("mailtos://me:100%2541@m.example", "password", "100%41"),
+    ],
+)
+def test_encoded_options_keep_their_value(url: str, attribute: str, expected: object) -> None:
+    assert getattr(create_service(url), attribute) == expected
