@@ -115,9 +115,9 @@ def test_join_line_refuses_an_old_python_and_then_finds_a_newer_one_beside_it(fl
     line = fleet.run_on("austin", "vagusctl nodes add osaka").strip()
     assert "sudo apt-get install python3.11-venv" in fleet.run_on("osaka", line, fails=True)
     fleet.run_on("osaka", "test ! -e /opt/vagus -a ! -e /etc/vagus")
-    add_python(fleet, "osaka", "3.12")
+    add_python(fleet, "osaka", "3.15")
     fleet.run_on("osaka", line)
-    assert agent_python(fleet, "osaka") == "python3.12"
+    assert agent_python(fleet, "osaka") == "python3.15"
     fleet.until(lambda: [path["proven"] for pair in fleet.ctl_json("links") for path in pair["paths"]] == [True] * 12)
 
 
