@@ -84,17 +84,22 @@ def test_faults_of_services_and_mounts_are_notified(vps: JoinedFleet) -> None:
     assert faults(vps).items() >= expected.items()
 
 
-def test_restart_loop_and_full_disk_are_notified(vps: JoinedFleet) -> None:
+def test_restart_loop_is_found_and_a_full_disk_is_notified(vps: JoinedFleet) -> None:
     until(lambda: "looping.service" in faults(vps), "the restart loop", timeout_s=TIMEOUT_S, every_s=10)
     vps.run_on("austin", "head -c 5M /dev/zero > /mnt/data/ballast", fails=True)
     wait_for(vps, critical_alerts, "/mnt/data")
-    wait_for(vps, alerts, "looping.service")
     assert faults(vps)["/mnt/data"] == "full-disk"
     assert faults(vps).keys() == {"broken.service", "looping.service", "web.service", "check:site", *MOUNTS}
 
 
+def test_services_that_failed_with_a_mount_are_notified_once_they_outlast_it(vps: JoinedFleet) -> None:
+    earlier = len(alerts((vps.dir / "notified").read_text()))
+    vps.run_on("austin", "mount /mnt/usb")
+    wait_for(vps, lambda inbox: alerts(inbox)[earlier:], "looping.service", "broken.service", "web.service")
+
+
 def test_recovery_is_notified(vps: JoinedFleet) -> None:
     vps.run_on("austin", "rm /run/fault; systemctl start broken web")
-    vps.run_on("austin", "mount -o remount,rw /mnt/card; mount /mnt/usb; rm /mnt/files/* /mnt/data/ballast")
+    vps.run_on("austin", "mount -o remount,rw /mnt/card; rm /mnt/files/* /mnt/data/ballast")
     wait_for(vps, recoveries, "/mnt/data", "/mnt/card")
     until(lambda: not faults(vps), "all faults to end", timeout_s=TIMEOUT_S, every_s=10)
