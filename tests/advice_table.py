@@ -129,7 +129,9 @@ FIRST_ROUND: Final = (
     ),
     Fault(
         "missing-mount/MissingMount",
-        _disk("/mnt/usb disk") + "; cd /; umount '/mnt/usb disk'",
+        # Lose the disk later than the services fail, or their notifications would advise mounting it.
+        _disk("/mnt/usb disk")
+        + "; cd /; systemd-run --on-active=150 --timer-property=AccuracySec=1 umount '/mnt/usb disk'",
         "/mnt/usb disk is not mounted",
         ends="/mnt/usb disk on austin is no longer missing",
     ),

@@ -84,10 +84,11 @@ def test_faults_of_services_and_mounts_are_notified(vps: JoinedFleet) -> None:
     assert faults(vps).items() >= expected.items()
 
 
-def test_restart_loop_is_found_and_a_full_disk_is_notified(vps: JoinedFleet) -> None:
+def test_restart_loop_and_full_disk_are_notified(vps: JoinedFleet) -> None:
     until(lambda: "looping.service" in faults(vps), "the restart loop", timeout_s=TIMEOUT_S, every_s=10)
     vps.run_on("austin", "head -c 5M /dev/zero > /mnt/data/ballast", fails=True)
     wait_for(vps, critical_alerts, "/mnt/data")
+    wait_for(vps, alerts, "looping.service")
     assert faults(vps)["/mnt/data"] == "full-disk"
     assert faults(vps).keys() == {"broken.service", "looping.service", "web.service", "check:site", *MOUNTS}
 

@@ -732,7 +732,9 @@ class Incident:
             return trouble.rated.is_masked
         if self.cause[:2] == ("machine", "node") and trouble.key[0] in ("machine", "kubelet"):
             is_news = machine_causes.lost_nodes(trouble) or machine_causes.is_out_of_memory(trouble)
-            return trouble.rated.is_masked or not (self.is_cause(trouble) or is_news)
+            if trouble.rated.is_masked or self.is_cause(trouble) or is_news:
+                return trouble.rated.is_masked
+            return not any(machine_causes.only_coincides(cause, trouble) for cause in self.roots())
         is_thrashing = (trouble.key[0], trouble.because) == ("load", "machine fault")
         if is_thrashing or machine_causes.awaits_repair(trouble, self.troubles.values()):
             return True

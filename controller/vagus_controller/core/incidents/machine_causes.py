@@ -8,9 +8,12 @@ from vagus_controller.core.detect.link.status import UNUSABLE
 from vagus_controller.core.detect.machine.fault import explains
 from vagus_controller.core.detect.verdict import LoadFacts, awaiting_restart, stuck_tailscaled
 from vagus_controller.core.incidents.scopes import Trouble
+from vagus_protocol.machine.check_names import named
+from vagus_protocol.machine.check_results import FAILING_CHECK
 from vagus_protocol.machine.spec import ETCD_MEMBER, LASTING, NOT_READY, THRASHING_LOAD
 from vagus_protocol.machine.specs.hardware import HEAT
 from vagus_protocol.machine.specs.memory import OUT_OF_MEMORY
+from vagus_protocol.machine.specs.mounts import SERVICE_FAULTS
 from vagus_protocol.machine.specs.network import DnsFailure
 from vagus_protocol.machine.specs.tailscale import BROKEN_TAILSCALE, is_failed_tailscaled
 from vagus_protocol.messages import UnreadyService
@@ -26,6 +29,15 @@ def can_cause(cause: Trouble, effect: Trouble) -> bool:
     code, subject = (effect.state, effect.fault.subject) if effect.fault is not None else (NOT_READY, "")
     facts = effect.fault.facts if effect.fault is not None else None
     return explains(cause.fault.spec, cause.fault.subject, code, subject, facts, effect.started_at - cause.started_at)
+
+
+def only_coincides(cause: Trouble, effect: Trouble) -> bool:
+    """Return whether nothing but the time of its start links a failed service or container to a lost disk."""
+    if cause.fault is None or effect.fault is None or not cause.fault.spec.takes_data_away:
+        return False
+    is_related = cause.fault.spec.explains.get(effect.state)
+    is_known = is_related is not None and is_related(cause.fault.subject, named(effect.fault.subject))
+    return effect.state in SERVICE_FAULTS and effect.state != FAILING_CHECK and not is_known
 
 
 def may_follow_tailscaled(trouble: Trouble) -> bool:
