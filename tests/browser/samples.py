@@ -786,7 +786,6 @@ def plan(path: str, canary: str, other: str) -> PlanView:
         state="under way",
         stages=(StageView(steps=tuple(steps)), StageView(steps=tuple(rest))),
         checks=("the new path is proven from both ends: 2 of 2 pairs",),
-        stops=("a trial that an end does not verify",),
         skipped=("a third pair is assigned to it already",),
         age_s=2.0,
     )

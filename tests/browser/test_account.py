@@ -58,6 +58,7 @@ def test_operator_can_add_promote_and_remove_users(page: Page, site: SiteHarness
 def test_expired_token_is_marked_and_operator_can_become_a_viewer(page: Page, site: SiteHarness) -> None:
     for path, body in (
         ("tokens", {"name": "old", "role": "viewer", "expires_in_s": 60}),
+        ("tokens", {"name": "deploy", "role": "operator"}),
         ("users", {"name": "bob", "role": "operator", "password": "bobs own password"}),
     ):
         assert page.request.post(f"{site.url}/api/v1/{path}", data=body, headers={"X-Vagus-Request": "page"}).ok
@@ -67,6 +68,7 @@ def test_expired_token_is_marked_and_operator_can_become_a_viewer(page: Page, si
     page.get_by_role("button", name="Make viewer: operator").click()
     page.get_by_role("dialog").get_by_role("button", name="Make viewer").click()
     expect(page.get_by_role("heading", level=1)).to_have_text("Account of operator viewer")
+    expect(page.locator("#token-list tr").filter(has_text="deploy")).to_contain_text("viewer")
     expect(page.locator("#users")).to_be_hidden()
 
 

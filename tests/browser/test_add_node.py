@@ -6,6 +6,7 @@ import pytest
 from msgspec.structs import replace
 from playwright.sync_api import Locator, Page, expect
 
+from accounts_under_test import VIEWER, VIEWER_PASSWORD
 from browser import samples
 from browser.axe import serious_violations
 from browser.site_harness import SiteHarness
@@ -192,3 +193,10 @@ def test_frugal_option_shows_its_drawbacks(page: Page, enrolment: FakeEnrolment,
     dialog.get_by_role("button", name="Create line").click()
     expect(dialog.locator(".secret")).to_have_text(f"{LINE} -s -- --allow-upgrades --frugal")
     assert enrolment.calls == [("meter", "", "", False, True)]
+
+
+def test_viewer_is_not_offered_to_add_a_node(anonymous_page: Page, site: SiteHarness, enrolment: FakeEnrolment) -> None:
+    site.sign_in(anonymous_page, VIEWER, VIEWER_PASSWORD)
+    site.open(anonymous_page, "/")
+    expect(anonymous_page.locator("body")).to_have_attribute("data-joins", "yes")
+    expect(anonymous_page.get_by_role("button", name="Add node")).to_be_hidden()

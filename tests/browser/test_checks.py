@@ -238,7 +238,9 @@ def test_check_has_a_page_and_commands_with_its_outages_and_its_mute(
     assert (outage["ongoing"], 25 <= outage["lasted_s"] <= 40) == (False, True)
 
 
-def test_search_finds_the_incidents_of_a_check(context: BrowserContext, home: GallerySite, api: httpx2.Client) -> None:
+def test_search_finds_the_incidents_and_events_of_a_check(
+    context: BrowserContext, home: GallerySite, api: httpx2.Client
+) -> None:
     for name, target in (("Büro 100%", "nas:445"), ("Mail", "mail:25")):
         assert api.post("/checks", json={"name": name, "target": target}).status_code == 201
     home.advance(20)
@@ -252,6 +254,8 @@ def test_search_finds_the_incidents_of_a_check(context: BrowserContext, home: Ga
         search.fill(typed)
         search.press("Enter")
         expect(page.locator("#open")).to_contain_text(shown)
+    page.goto(f"{home.url}/events?subject=files")
+    expect(page.locator("#timeline")).to_contain_text("refused the connection")
 
 
 def test_form_warns_about_a_portal_and_saves_only_what_was_changed(
@@ -275,7 +279,11 @@ def test_form_warns_about_a_portal_and_saves_only_what_was_changed(
     expect(dialog.get_by_label("Text that the page must contain")).to_have_value("Séries #1")
     assert api.patch("/checks/Mum's TV (Sonarr)", json={"public": True, "target": "http://tv"}).is_success
     dialog.get_by_label("Timeout in seconds").fill("20")
-    dialog.get_by_role("button", name="Save").click()
+    with page.expect_request("**/check-trials") as trial:
+        dialog.get_by_role("button", name="Save").click()
+    # The trial tests the colleague's target, because that one will be saved.
+    assert (trial.value.post_data_json["target"], trial.value.post_data_json["timeout_s"]) == ("http://tv", 20)
+    expect(dialog.get_by_label("URL or host:port")).to_have_value("http://tv")
     expect(dialog.get_by_role("status")).to_contain_text("The check is saved")
     [saved] = api.get("/checks").json()
     fields = ("target", "text", "timeout_s", "public", "pinned")

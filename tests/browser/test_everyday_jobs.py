@@ -17,7 +17,7 @@ from browser.axe import serious_violations
 from browser.gallery import capture
 from browser.gallery.site import TOKEN, GallerySite, run_vagusctl
 from browser.gallery.situations import SITUATIONS, spike
-from browser.reference_fleet import THREE
+from browser.reference_fleet import THREE, home_sites
 from vagus_lab.polling import DEFAULT_TIMEOUT_S
 
 NODE = "tokyo-1"
@@ -55,6 +55,25 @@ def assert_usable(page: Page) -> None:
 
 def local_time(at: float, pattern: str = "%Y-%m-%dT%H:%M") -> str:
     return datetime.fromtimestamp(at, ZONE).strftime(pattern)
+
+
+def test_healthy_pairs_are_folded_and_a_full_disk_fits_on_a_small_phone(browser: Browser) -> None:
+    with (
+        capture.play(SITUATIONS["well"]._replace(sites=home_sites(austin=3, berlin=3))) as site,
+        browser.new_context(
+            viewport={"width": 320, "height": 740}, extra_http_headers={"Authorization": f"Bearer {TOKEN}"}
+        ) as context,
+    ):
+        site.fleet.controller.disk_used["berlin-1"] = 0.97
+        site.advance(12)
+        page = context.new_page()
+        capture.open_page(page, site.url)
+        expect(page.locator("#links-pairs")).to_have_text("No pair needs attention.")
+        page.get_by_label("List every pair").check()
+        expect(page.locator("#links-pairs tbody tr")).to_have_count(15)
+        capture.open_page(page, f"{site.url}/nodes/berlin-1")
+        expect(page.locator("#health")).to_contain_text("97 % used")
+        assert page.evaluate("document.documentElement.scrollWidth") <= 320
 
 
 def test_muted_node_fails_over_and_is_reported_when_the_mute_ends(home: GallerySite, phone: Page) -> None:

@@ -71,7 +71,7 @@ def test_moving_many_pairs_shows_dry_run_before_confirmation(
     expect(form.get_by_role("button", name="Move 2 pairs")).to_have_count(0)
     operator.calls.clear()
     form.get_by_role("button", name="Dry run").click()
-    for expected in ("nothing was moved", "Canary", "a third pair is assigned to it already", "an end does not verify"):
+    for expected in ("nothing was moved", "Canary", "a third pair is assigned to it already", "2 of 2 pairs"):
         expect(form).to_contain_text(expected, ignore_case=True)
     request = PlanRequest(path="backup", scope="site", target="osaka", reason="a new router", dry_run=True)
     assert operator.calls == [("plan", request)]
@@ -81,7 +81,12 @@ def test_moving_many_pairs_shows_dry_run_before_confirmation(
     expect(dialog).to_contain_text("These pairs stay there until an operator fails them back.")
     dialog.get_by_role("button", name="Move 2 pairs to backup").click()
     expect(dialog).to_be_hidden()
-    assert operator.calls == [("plan", request), ("plan", replace(request, dry_run=False))]
+    # The plan names the pairs of the dry run, whatever its scope covers by now.
+    shown = tuple(sorted(pair.name for pair in operator.view.pairs)[:2])
+    assert operator.calls == [
+        ("plan", request),
+        ("plan", PlanRequest(path="backup", pairs=shown, reason=request.reason)),
+    ]
     expect(form).not_to_contain_text("nothing was moved")
 
 
@@ -101,6 +106,7 @@ def test_dry_run_offers_a_failback_only_while_tailscale_works(
     form.get_by_label("To").select_option("overlay")
     form.get_by_role("button", name="Dry run").click()
     form.get_by_role("button", name="Fail back 3 pairs").click()
+    expect(form).not_to_contain_text("Blocked by")
     expect(page.get_by_role("dialog")).to_contain_text("Automatic failover then covers these pairs again.")
     page.keyboard.press("Escape")
 

@@ -109,6 +109,10 @@ def test_search_ignores_case_and_lists_only_what_matches(page: Page, site: SiteH
         page.get_by_label("Node, pair or check").fill(typed)
         page.keyboard.press("Enter")
         expect(past).to_have_count(found)
+        expect(page.locator("#search-hint")).to_be_hidden()
+    page.get_by_label("Node, pair or check").fill("Berl")
+    page.keyboard.press("Enter")
+    expect(page.locator("#search-hint")).to_contain_text(f"what happened on {BERLIN}")
     assert page.request.get(f"{site.url}/api/v1/incidents?show=all&subject=nowhere").json() == []
 
 

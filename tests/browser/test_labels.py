@@ -86,7 +86,7 @@ def test_long_label_fits_a_small_phone_and_finds_its_pairs(context: BrowserConte
 
         page.goto(f"{site.url}/events")
         expect(page.locator("#timeline")).to_contain_text(f"paused automatic moves for node {label}")
-        page.get_by_label("Node or pair").fill(f"küche ↔ {label}")
+        page.get_by_label("Node, pair or check").fill(f"küche ↔ {label}")
         with page.expect_request(re.compile("subject=austin-1--tokyo-1")):
             page.keyboard.press("Enter")
 

@@ -159,6 +159,7 @@ def test_channel_form_shows_what_is_saved_and_saves_only_changes(
     page: Page, site: SiteHarness, webhook: WebhookReceiver, browser_errors: list[str]
 ) -> None:
     quiet = ["2031-12-24 18:00-24:00", "fri-mon,wed 23:30-24:00 Asia/Tokyo", "tue 12:00-13:00"]
+    added = "thu 12:00-14:00"
     stays = {"quiet_severities": ["critical", "warning"], "sites": ["elsewhere"]}
     as_colleague(site, "POST", "/notifications", name="phone", url=webhook.url, quiet=quiet, **stays)
     site.open(page, "/settings")
@@ -168,7 +169,9 @@ def test_channel_form_shows_what_is_saved_and_saves_only_changes(
     expect(form.get_by_label("Time zone")).to_have_value("Asia/Tokyo")
     expect(form.locator(".days label:has(:checked)")).to_have_text(["Mon", "Wed", "Fri", "Sat", "Sun"])
     expect(form).to_contain_text("Also quiet: 2031-12-24 18:00-24:00 UTC; tue 12:00-13:00 UTC")
-    as_colleague(site, "PUT", "/notifications/phone", severities=["critical"], recovery=False)
+    as_colleague(
+        site, "PUT", "/notifications/phone", severities=["critical"], recovery=False, quiet=[*quiet[1:], added]
+    )
     form.get_by_label("To", exact=True).fill("23:30")
     form.get_by_role("button", name="Save and send a test").click()
     expect(form.get_by_role("alert")).to_have_text(re.compile("^Quiet hours: .*same time"))
@@ -177,7 +180,7 @@ def test_channel_form_shows_what_is_saved_and_saves_only_changes(
     form.get_by_role("button", name="Save and send a test").click()
     expect(row).to_contain_text("works")
     (channel,) = site.settings.config.notify.channel
-    assert channel.quiet == ("mon,wed,fri,sat,sun 23:30-07:15 Asia/Tokyo", quiet[0], quiet[2])
+    assert channel.quiet == ("mon,wed,fri,sat,sun 23:30-07:15 Asia/Tokyo", quiet[2], added)
     assert (channel.severities, channel.recovery) == (("critical",), False)
     assert (channel.quiet_severities, channel.sites) == (("critical", "warning"), ("elsewhere",))
 
@@ -221,6 +224,17 @@ def test_form_keeps_its_chosen_site_while_the_fleet_changes(page: Page, site: Si
     for old, new in (("berlin", "aachen"), ("osaka", "kyoto")):
         move_site(old, new)
         assert name.input_value() == "osaka"
+
+
+def test_thresholds_of_a_site_without_nodes_can_only_be_removed(page: Page, site: SiteHarness) -> None:
+    as_colleague(site, "PUT", "/thresholds", scope="site", target="osaka", disk_used=0.8)
+    site.open(page, "/settings")
+    row = page.locator("#thresholds tbody").filter(has_text="osaka")
+    expect(row.get_by_role("button")).to_have_text(["Change", "Remove"])
+    fleet = site.operator.view
+    site.publish("fleet", replace(fleet, nodes=tuple(replace(node, site="kyoto") for node in fleet.nodes)))
+    expect(row).to_contain_text("matches no node")
+    expect(row.get_by_role("button")).to_have_text(["Remove"])
 
 
 def test_window_that_has_already_ended_is_refused(page: Page, site: SiteHarness, browser_errors: list[str]) -> None:

@@ -412,7 +412,7 @@ class AccessManager:
             return Identity(name=claimed_name, role="operator", origin="file", via="file", actor=claimed_name)
         self._reload_if_changed()
         token = self._tokens.get(key)
-        if token is None or (role := self._effective_role(token)) is None:
+        if token is None or (role := self.effective_role(token)) is None:
             return None
         self._sessions.mark_token_used(token.id, self._clock())
         owner = "" if token.origin == "file" else f"{token.owner} by "
@@ -424,7 +424,8 @@ class AccessManager:
             actor=f"{owner}token {token.name}",
         )
 
-    def _effective_role(self, token: Token) -> Role | None:
+    def effective_role(self, token: Token) -> Role | None:
+        """Return the role that a token has now, which is at most its creator's. Return None if it does not work."""
         if self.has_expired(token):
             return None
         if token.origin == "file":
@@ -698,7 +699,7 @@ class AccessManager:
         return [
             EndingToken(
                 token.id,
-                works=self._effective_role(token) is not None,
+                works=self.effective_role(token) is not None,
                 is_renewable=token.ends_at != token.expires_at and token.policy == self._oidc_policy,
             )
             for token in self._accounts.tokens

@@ -160,7 +160,7 @@ def remove_user(accounts: Accounts, name: str) -> Accounts:
 
 def _require_other_operator(accounts: Accounts, user: User) -> None:
     if all(other.role == "viewer" for other in accounts.users if other.name != user.name) and user.role == "operator":
-        raise Refused(f"{user.name} is the last operator: add another one first")
+        raise Refused(f"the user {user.name} is the last operator: add another one first")
 
 
 def add_token(accounts: Accounts, token: Token, now: float) -> Accounts:

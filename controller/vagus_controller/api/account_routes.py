@@ -68,8 +68,9 @@ class SessionView(View, frozen=True, kw_only=True):
 class TokenView(View, frozen=True, kw_only=True):
     """An API token, without its secret.
 
-    `owner` is its creator, or "-" if it was created with http.token_file. Times are Unix timestamps. If the creator
-    uses OpenID Connect, `needs_sign_in` is true, and each of the creator's sign-ins postpones `expires_at`.
+    `owner` is its creator, or "-" if it was created with http.token_file. `role` is at most the creator's present role.
+    Times are Unix timestamps. If the creator uses OpenID Connect, `needs_sign_in` is true, and each of the creator's
+    sign-ins postpones `expires_at`.
     """
 
     id: str
@@ -178,14 +179,14 @@ def account_routes(access: AccessManager) -> tuple[HTTPRouteHandler, ...]:
     @get("/tokens", sync_to_thread=False, summary="Your API tokens; operators see all tokens", tags=["accounts"])
     def tokens(request: ApiRequest) -> list[TokenView]:
         listed = access.tokens(_require_account(request))
-        return [_token_view(token, used_at, expired=access.has_expired(token)) for token, used_at in listed]
+        return [_token_view(access, token, used_at) for token, used_at in listed]
 
     @post(
         "/tokens", opt={"viewer": True}, summary="Create an API token; its secret is shown only once", tags=["accounts"]
     )
     async def make_token(request: ApiRequest, data: RequestBody[TokenAsk]) -> NewTokenView:
         token, secret = await access.add_token(require_manager(request), data.name, data.role, data.expires_in_s)
-        return NewTokenView(token=_token_view(token, None), secret=secret)
+        return NewTokenView(token=_token_view(access, token, None), secret=secret)
 
     @delete("/tokens/{token_id:str}", opt={"viewer": True}, summary="Revoke an API token", tags=["accounts"])
     async def revoke(request: ApiRequest, token_id: FromPath[str]) -> None:
@@ -245,15 +246,15 @@ def _user_view(user: User) -> UserView:
     return UserView(name=user.name, role=user.role, made_at=user.made_at)
 
 
-def _token_view(token: Token, used_at: float | None, *, expired: bool = False) -> TokenView:
+def _token_view(access: AccessManager, token: Token, used_at: float | None) -> TokenView:
     return TokenView(
         id=token.id,
         name=token.name,
-        role=token.role,
+        role=access.effective_role(token) or token.role,
         owner=token.owner,
         made_at=token.made_at,
         expires_at=token.ends_at,
         used_at=used_at,
         needs_sign_in=token.ends_at != token.expires_at,
-        expired=expired,
+        expired=access.has_expired(token),
     )

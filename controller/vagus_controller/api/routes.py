@@ -90,7 +90,8 @@ ProblemSource = Callable[[], list[str]]
 
 _UNNAMED_PROBLEM: Final = "sign in or send a token to see the problems"
 _WHY_HISTORY_LIMIT: Final = 20
-_MAX_PAIRS: Final = 1000
+# The page names every pair of a plan, and the largest fleet that fails over has 3,240.
+_MAX_PAIRS: Final = 4000
 # If a user mistypes a name, the error suggests known names. A name is suggested for containing the typed text only if
 # that text has at least `_MIN_SUBSTRING_LENGTH` characters. The list of known names in the error is limited to
 # `_MAX_HINT_LENGTH` characters.
@@ -308,7 +309,8 @@ def api_routes(
     )
     def plan(request: ApiRequest, data: RequestBody[PlansAsk]) -> PlanView:
         snapshot = operator.snapshot()
-        names = tuple("--".join(find_pair(snapshot, name)) for name in data.pairs)
+        known = set(map("--".join, snapshot.pairs))
+        names = tuple(name if name in known else "--".join(find_pair(snapshot, name)) for name in data.pairs)
         ask = PlanRequest(
             path=data.path,
             pairs=names,

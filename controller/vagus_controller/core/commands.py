@@ -218,7 +218,7 @@ class Commands:
         nodes = sorted({node for step in plan.steps for node in step.pair})
         silent = [node for node in nodes if engine.silent(node, now)]
         checks = text.checks(len(plan.steps), len(selection.unfit), len(nodes), silent)
-        stops = text.stops(silent, refusal)
+        stops = text.stops(refusal)
         view = plan_view(run, now)
         return replace(view, state="dry run", checks=checks, stops=stops, skipped=tuple(selection.skipped))
 

@@ -11,8 +11,8 @@ from vagus_controller.core.failover.policy_text import limitation
 from vagus_controller.core.fleet.fleet import Pair
 from vagus_controller.core.fleet.mesh import SMALL_FLEET_NODES
 from vagus_controller.core.moves.transaction import TRIAL_TIMEOUT_S, StepState
-from vagus_controller.models.labels import node_label, node_labels
-from vagus_controller.models.phrases import limit_lines, path_name
+from vagus_controller.models.labels import node_labels
+from vagus_controller.models.phrases import limit_lines, pair_name, path_name
 from vagus_controller.models.records import PlanRequest, Refused
 
 NEEDS_REASON: Final = "a forced switchover requires a reason for the ledger"
@@ -31,7 +31,7 @@ def unproven(command: Literal["switchover", "failback", "approve"], target: Cand
 def unfit(targets: Mapping[Pair, Candidate], pairs: int) -> str:
     lines = [limitation(target) for target in targets.values()]
     return (
-        f"{len(lines)} of {pairs} pairs should not move: {'. Also, '.join(limit_lines(lines, 3))}. "
+        f"{len(lines)} of {pairs} pairs should not move: {'; '.join(limit_lines(lines, 3))}. "
         "Select only the others, or force it and give a reason"
     )
 
@@ -50,7 +50,7 @@ def overruled(who: str) -> str:
 
 def not_recommended(pair: Pair, waiting: Decision | None) -> str:
     held = f": {waiting.reason}" if waiting is not None else ""
-    return f"nothing is recommended for {'--'.join(pair)}{held}. To move it, use a switchover"
+    return f"nothing is recommended for {pair_name(pair)}{held}. To move it, use a switchover"
 
 
 def nothing_to_move(path: str, skipped: list[str]) -> str:
@@ -63,7 +63,7 @@ def busy(plan: PlanSummary) -> str:
 
 
 def on_trial(pair: Pair, plan: PlanSummary) -> str:
-    return f"{'--'.join(pair)} is being moved ({describe_plan(plan)}). Try again in a few seconds"
+    return f"{pair_name(pair)} is being moved ({describe_plan(plan)}). Try again in a few seconds"
 
 
 def needless_target(ask: PlanRequest) -> str:
@@ -73,17 +73,17 @@ def needless_target(ask: PlanRequest) -> str:
 
 def no_such_path(pair: Pair, path: str, paths: Sequence[str]) -> str:
     if not path:
-        return f"{pair[0]} and {pair[1]} have no path in common: check the peers in their agent.toml"
+        return f"{' and '.join(node_labels(pair))} have no path in common: check the peers in their agent.toml"
     offered = ", ".join(paths) or "none configured at both ends"
-    return f"{path!r} is not a path between {pair[0]} and {pair[1]}; available: {offered}"
+    return f"{path!r} is not a path between {' and '.join(node_labels(pair))}; available: {offered}"
 
 
 def already_on_path(pair: Pair, path: str) -> str:
-    return f"{'--'.join(pair)} is already on {path_name(path)}"
+    return f"{pair_name(pair)} is already on {path_name(path)}"
 
 
 def not_moved(pair: Pair, state: StepState, reason: str) -> str:
-    return f"{'--'.join(pair)} was not moved ({state}): {reason}"
+    return f"{pair_name(pair)} was not moved ({state}): {reason}"
 
 
 def not_leading(reason: str) -> str:
@@ -91,23 +91,21 @@ def not_leading(reason: str) -> str:
 
 
 def checks(pairs: int, not_proven: int, nodes: int, silent: Sequence[str]) -> tuple[str, ...]:
+    reporting = f"not reporting, so the move would not wait for them: {', '.join(node_labels(silent))}"
     return (
         f"the new path is proven from both ends for {pairs - not_proven} of {pairs} pairs",
-        f"not reporting: {', '.join(node_labels(silent))}" if silent else f"all {nodes} nodes are reporting",
+        reporting if silent else f"all {nodes} nodes are reporting",
         (
             f"each end verifies within {TRIAL_TIMEOUT_S:.0f} s that packets take the new path, and that passing "
             "service checks still pass"
         ),
-    )
-
-
-def stops(silent: Sequence[str], refusal: Refused | None) -> tuple[str, ...]:
-    return (
-        *([f"it would be refused: {refusal}"] if refusal else []),
         "if a pair's new path is no longer proven, its stage and later stages do not start",
         "if a node cannot verify a move, its stage is rolled back and later stages do not start",
-        *(f"{node_label(node)} is not reporting, so the move would not wait for it" for node in silent),
     )
+
+
+def stops(refusal: Refused | None) -> tuple[str, ...]:
+    return (f"it would be refused: {refusal}",) if refusal else ()
 
 
 def peers_chosen(*, every_pair: bool) -> str:

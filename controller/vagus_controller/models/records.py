@@ -99,7 +99,7 @@ class PlanView(View, frozen=True, kw_only=True):
     """A plan that moves pairs in stages.
 
     `id` is 0 if nothing ran. `what` describes the plan. `outcome` explains why the plan stopped, or is "". `checks`
-    lists the plan's preconditions and their results. `stops` lists the conditions that would end the plan early.
+    lists the plan's preconditions and their results. In a dry run, `stops` says why the plan would be refused.
     `skipped` lists the requested pairs that need no move, with the reason.
     """
 

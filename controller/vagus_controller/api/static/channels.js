@@ -168,10 +168,21 @@ function settings() {
   return { ...found, quiet, quiet_severities: stillSent, repeat_s: chosenSeconds(repeat), wait_s: chosenSeconds(wait), recovery: recovery.checked };
 }
 
+// Return the edited settings. An edited list keeps the entries that a colleague has added or removed meanwhile.
+async function edits() {
+  const fields = changedFields(shown, settings());
+  const latest = (await api.channels()).find((one) => one.name === changed.name) ?? changed;
+  for (const [field, list] of Object.entries(fields).filter(([, value]) => Array.isArray(value))) {
+    const [before, now] = [changed, latest].map((channel) => channel[field === 'quiet' ? 'quiet_hours' : field]);
+    fields[field] = [...new Set([...list, ...now].filter((one) => !before.includes(one) || (list.includes(one) && now.includes(one))))];
+  }
+  return fields;
+}
+
 onSubmit(form, async () => {
   const name = form.elements.name.value.trim();
   if (form.elements.hasQuiet.checked && !daysOf(days)) throw new Error('Choose a day for the quiet hours.');
-  await (changed ? api.changeChannel(name, changedFields(shown, settings())) : api.addChannel({ name, ...settings() }));
+  await (changed ? api.changeChannel(name, await edits()) : api.addChannel({ name, ...settings() }));
   form.hidden = true;
   test(name);
 });

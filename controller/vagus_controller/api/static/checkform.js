@@ -104,20 +104,40 @@ class CheckForm {
     const names = new Set(allNodes().map((each) => each.name));
     if (check) names.add(check.node);
     this.#node.append(new Option('Let vagus choose a node', ''), ...[...names].map((name) => new Option(labelOf(name), name)));
-    this.#node.value = check?.pinned ? check.node : '';
-    this.#name.value = check?.name ?? '';
-    this.#target.value = check?.target ?? '';
-    this.#public.checked = Boolean(check?.public);
-    this.#selfSigned.checked = Boolean(check?.accept_self_signed);
-    this.#selfSignedLabel.hidden = !check?.accept_self_signed;
-    this.#newCertificateLabel.hidden = !check?.certificate;
-    this.#text.value = check?.text ?? '';
-    this.#timeout.value = String(check?.timeout_s ?? '');
+    this.#selfSignedLabel.hidden = true;
     this.#timeoutLabel.hidden = !check;
-    if (check?.status) this.#offerStatus(check.status, true);
-    this.#showTextField();
-    this.#shown = this.#allValues();
+    this.#showSaved();
     this.#setFailed(false);
+  }
+
+  /** Show the saved values in the fields that the user has not edited. @param {string[]} edited */
+  #showSaved(edited = []) {
+    const { check } = this.#options;
+    const setters = {
+      name: () => (this.#name.value = check?.name ?? ''),
+      target: () => (this.#target.value = check?.target ?? ''),
+      text: () => (this.#text.value = check?.text ?? ''),
+      timeout_s: () => (this.#timeout.value = String(check?.timeout_s ?? '')),
+      node: () => {
+        this.#isSuggested = false;
+        this.#node.value = check?.pinned ? check.node : '';
+      },
+      public: () => (this.#public.checked = Boolean(check?.public)),
+      accept_self_signed: () => (this.#selfSigned.checked = Boolean(check?.accept_self_signed)),
+      status: () => (check?.status ? this.#offerStatus(check.status, true) : (this.#status.checked = false)),
+    };
+    for (const [field, set] of Object.entries(setters)) if (!edited.includes(field)) set();
+    this.#selfSignedLabel.hidden &&= !check?.accept_self_signed;
+    this.#newCertificateLabel.hidden = !check?.certificate;
+    this.#showTextField();
+    this.#shown = { ...this.#allValues(), ...Object.fromEntries(edited.map((field) => [field, this.#shown[field]])) };
+  }
+
+  /** Take over a colleague's changes, so that the trial tests the check as it will be saved. @param {string} name */
+  async #catchUp(name) {
+    const edited = Object.keys(changedFields(this.#shown, this.#allValues()));
+    this.#options = { ...this.#options, check: await call('GET', pathOf(name)) };
+    this.#showSaved(edited);
   }
 
   #showTextField() {
@@ -158,7 +178,9 @@ class CheckForm {
     this.#trouble.hidden = true;
     this.#submit.disabled = this.#fields.disabled = true;
     try {
-      const trial = this.#hasFailed || isUnchanged ? null : await this.#try();
+      const needsTrial = !this.#hasFailed && !isUnchanged;
+      if (check && needsTrial) await this.#catchUp(check.name);
+      const trial = needsTrial ? await this.#try() : null;
       // The user may have cancelled during the trial.
       if (!this.#dialog.open) return;
       if (!trial || !this.#hasFailed) return await this.#save(trial);

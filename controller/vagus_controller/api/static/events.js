@@ -5,8 +5,9 @@ import { replaceChildren } from './dom.js';
 import { emptyText, eventsList, ledgerList, merged } from './history.js';
 import { nameOf, pairLabel } from './labels.js';
 import { Period } from './period.js';
+import { drawSearchHint, eventSubject } from './search.js';
 import { page } from './shell.js';
-import { drawNow, drawSoon, listen } from './store.js';
+import { drawNow, drawSoon, listen, store } from './store.js';
 import { Timeline } from './timeline.js';
 
 const PAGE = 50;
@@ -16,6 +17,10 @@ const MAX_ENTRIES = 1000;
 const place = (id) => document.getElementById(id);
 const subject = place('subject');
 const period = new Period(place('subjects'), search);
+
+// The last search, and the subject that it stands for.
+let typed = '';
+let wanted = '';
 
 class Column {
   entries = [];
@@ -37,7 +42,7 @@ class Column {
     this.#asked += 1;
     const asked = this.#asked;
     try {
-      const found = await this.read({ limit: PAGE, before, subject: nameOf(subject.value.trim()), ...period.query });
+      const found = await this.read({ limit: PAGE, before, subject: wanted, ...period.query });
       if (asked !== this.#asked) return;
       this.entries = merged(this.entries, found);
       if (before !== undefined || this.entries.length <= PAGE) this.more = found.length === PAGE;
@@ -52,7 +57,7 @@ class Column {
     const trouble = place(`${this.id}-trouble`);
     trouble.textContent = this.trouble;
     trouble.hidden = this.trouble === '';
-    replaceChildren(place(this.id), this.list(this.entries, subject.value.trim(), period.suffix));
+    replaceChildren(place(this.id), this.list(this.entries, typed, period.suffix));
     place(`${this.id}-older`).hidden = !this.more;
   }
 }
@@ -60,7 +65,7 @@ class Column {
 const columns = [new Column('events', api.events, eventsList), new Column('ledger', api.ledger, ledgerList)];
 
 let limit = PAGE;
-const timeline = new Timeline(place('timeline'), () => ({ subject: nameOf(subject.value.trim()), limit, ...period.query }));
+const timeline = new Timeline(place('timeline'), () => ({ subject: wanted, limit, ...period.query }));
 place('timeline-older').addEventListener('click', () => {
   limit = Math.min(limit + PAGE, MAX_ENTRIES);
   timeline.load();
@@ -68,7 +73,6 @@ place('timeline-older').addEventListener('click', () => {
 
 // As the API has it: a node with its pairs, or a pair with its paths.
 function concerns(entry) {
-  const wanted = nameOf(subject.value.trim());
   const [name] = entry.subject.split('/');
   return wanted === '' || entry.subject === wanted || name === wanted || name.split('--').includes(wanted);
 }
@@ -81,8 +85,17 @@ function concerns(entry) {
   }),
 );
 
-function search() {
-  period.remember(nameOf(subject.value.trim()));
+// Return false if another search has started meanwhile.
+async function readSearch() {
+  const mine = (typed = subject.value.trim());
+  const found = await eventSubject(store.fleet, mine);
+  if (mine === typed) wanted = found;
+  return mine === typed;
+}
+
+async function search() {
+  if (!(await readSearch())) return;
+  period.remember(nameOf(typed));
   limit = PAGE;
   timeline.load();
   for (const column of columns) {
@@ -102,8 +115,8 @@ function draw(fleet) {
   const names = [...fleet.nodes.map((node) => node.name), ...fleet.pairs.slice(0, 500).map((pair) => pair.name)];
   const options = place('subjects');
   if (options.children.length !== names.length) options.replaceChildren(...names.map((name) => new Option(pairLabel(name))));
-  const wanted = subject.value.trim();
-  timeline.draw(emptyText('events', wanted, period.suffix));
+  drawSearchHint(fleet, typed);
+  timeline.draw(emptyText('events', typed, period.suffix));
   place('timeline-older').hidden = timeline.length < limit || limit === MAX_ENTRIES;
   for (const column of columns) column.draw();
 }
@@ -115,4 +128,9 @@ for (const input of document.querySelectorAll('input[name="show"]')) {
   });
 }
 
-page({ draw, opened: () => [timeline, ...columns].forEach((list) => list.load()) });
+page({
+  draw,
+  async opened() {
+    if (await readSearch()) for (const list of [timeline, ...columns]) list.load();
+  },
+});

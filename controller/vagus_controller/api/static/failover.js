@@ -15,7 +15,7 @@ import { groupHeading, groupPairs, isFoldable } from './pairgroups.js';
 import { actualPath, home, isCutOff, matches, moved, pairUrl } from './pairs.js';
 import { pathLabel, primaryLabel } from './pathlabels.js';
 import { covering, onPauseClick, pauseMeans, pausesBody } from './pauses.js';
-import { isBusy, progressBody, rehearsal } from './plans.js';
+import { isBusy, progressBody, rehearsal, withPairs } from './plans.js';
 import { page } from './shell.js';
 import { drawSoon, listen, named, store } from './store.js';
 import { faultLines, whatIsNext } from './summary.js';
@@ -210,7 +210,7 @@ function carryOut(plan, wanted) {
   const moving = new Set(stepsOf(plan).map((step) => step.pair));
   const warnings = moveWarnings((store.fleet?.pairs ?? []).filter((pair) => moving.has(pair.name)));
   ask({
-    title: sentence(plan.what),
+    title: sentence(withPairs(plan.what)),
     consequence: [
       `Traffic of ${plural(count, 'pair')} moves in ${plural(plan.stages.length, 'stage')}. Both nodes of each pair test the new path with real packets, and go back if it fails. Open connections stay open${warnings.length ? ', except those named below' : ''}.`,
       wanted.path && !isFailback(plan) ? 'These pairs stay there until an operator fails them back.' : 'Automatic failover then covers these pairs again.',
@@ -220,7 +220,8 @@ function carryOut(plan, wanted) {
     warn: wanted.force,
     confirm: actionOf(plan, wanted),
     async act() {
-      await api.plan({ ...wanted, dry_run: false });
+      // Name the pairs, because the scope may cover others by now.
+      await api.plan({ ...wanted, scope: '', target: '', pairs: [...moving], dry_run: false });
       forget();
       load();
       toast('The plan has started.');

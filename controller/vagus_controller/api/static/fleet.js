@@ -10,7 +10,7 @@ import { loadUpgradeSteps } from './upgradesteps.js';
 import { drawHeadline } from './headline.js';
 import { onRuleClick } from './health.js';
 import { foldedLedger, isDecision, merged } from './history.js';
-import { drawLinks, MANY_PAIRS } from './links.js';
+import { drawLinks, hasManyPairs } from './links.js';
 import { Nodes } from './nodes.js';
 import { drawVitals, incidentsBody, unlistedIncidents } from './overview.js';
 import { blockedList, onMoveClick } from './moves.js';
@@ -109,7 +109,7 @@ function draw(fleet) {
   placeGuide(fleet);
   place('tools').hidden = fleet.nodes.length < TOOLS_FROM;
   place('add-node').classList.toggle('primary', !fleet.nodes.length);
-  place('only-attention').hidden = fleet.pairs.length <= MANY_PAIRS;
+  place('only-attention').hidden = !hasManyPairs(fleet);
   drawHeadline(place('headline'), fleet);
   drawVitals(place('vitals'), fleet, ledger);
   const incidents = unlistedIncidents(fleet);

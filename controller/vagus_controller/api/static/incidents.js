@@ -8,6 +8,7 @@ import { faultKey, groupedList } from './incidentgroups.js';
 import { incidentList } from './incidentlines.js';
 import { labelOf, nameOf } from './labels.js';
 import { Period } from './period.js';
+import { drawSearchHint } from './search.js';
 import { page } from './shell.js';
 import { drawSoon, listen, store } from './store.js';
 import { toast } from './toast.js';
@@ -105,6 +106,7 @@ function draw(fleet) {
   if (options.children.length !== fleet.nodes.length) options.replaceChildren(...fleet.nodes.map((node) => new Option(labelOf(node.name))));
   place('trouble').textContent = trouble;
   place('trouble').hidden = trouble === '';
+  drawSearchHint(fleet, subject.value.trim());
   const about = subject.value.trim() && ` about ${labelOf(subject.value.trim())}`;
   const open = all.filter((one) => one.state === 'open').sort((a, b) => rank(b.severity) - rank(a.severity) || b.id - a.id);
   const list = fleet.nodes.length > SMALL_FLEET && !like && !about ? groupedList : incidentList;

@@ -2,6 +2,7 @@
 // level down the matrix of two sites' nodes (at once where all are at one site), and the pairs that need attention.
 
 import { since } from './ages.js';
+import { phone } from './commands.js';
 import { h, icon, redraw, replaceChildren, withCode } from './dom.js';
 import { covers } from './faults.js';
 import { ABSENT, closed, duration, known, plural, rank, sentence, share, worst } from './format.js';
@@ -11,20 +12,23 @@ import { pathLabel, primaryLabel } from './pathlabels.js';
 import { isShownBySite, OTHER_NODES, siteNames } from './sites.js';
 import { transport, transportLines } from './transports.js';
 
-// Above this many pairs only those that need attention are listed, below a matrix.
-export const MANY_PAIRS = 40;
+// Above this many pairs only those that need attention are listed, below a matrix. A phone's rows are much taller.
+const MANY_PAIRS = 40;
+const MANY_PAIRS_ON_PHONE = 10;
 const MOST_ROWS = 30;
 // The rows of pairs that a fleet that is shown by site gets at first.
 const FEW_ROWS = 10;
 const MOST_SITES = 100;
 const MOST_CELLS = 10_000;
 
+export const hasManyPairs = (fleet) => fleet.pairs.length > (phone.matches ? MANY_PAIRS_ON_PHONE : MANY_PAIRS);
+
 const MOOD_WORDS = { __proto__: null, ok: 'healthy', info: 'moved', warning: 'needs attention', critical: 'critical', unknown: 'unknown' };
 
 // Draws into `place(id)` what is another: count, sites, nodes (of two sites) and pairs.
 // `ui`: {filter: text, site: null | site, sites: null | [site, site], all: bool, morePairs: rows}
 export function drawLinks(place, fleet, ui) {
-  const many = fleet.pairs.length > MANY_PAIRS;
+  const many = hasManyPairs(fleet);
   const bySite = isShownBySite(fleet);
   const isSelection = Boolean(ui.filter || ui.sites) || ui.site !== null;
   learnSites(fleet.nodes);

@@ -54,7 +54,7 @@ export function progressBody(plans, drills) {
 }
 
 // No name has "--" in it but a pair's.
-const withPairs = (words) => words.replaceAll('--', ' ↔ ');
+export const withPairs = (words) => words.replaceAll('--', ' ↔ ');
 
 function frame(kind, one, ...content) {
   const [shape, severity] = OVERALL[one.state] ?? ['unknown', 'unknown'];
@@ -108,7 +108,7 @@ function describeGaps({ gap_s: out, gap_back_s: back }) {
 function drillBody(drill) {
   return frame(
     'drill',
-    { ...drill, what: `drill of ${drill.what}` },
+    { ...drill, what: `drill of ${drill.what.includes('--') ? pairLabel(drill.what) : drill.what}` },
     h(
       'ul.steps',
       {},
@@ -122,10 +122,9 @@ function drillBody(drill) {
 
 // What a rehearsed plan would do, what would stop it, and the button that does it.
 export function rehearsal(plan, action) {
-  const steps = plan.stages.flatMap((stage) => stage.steps);
-  const count = steps.length;
-  const canRun = count > 0 && steps.every((step) => step.state !== 'refused');
-  const list = (title, lines) => (lines.length ? [h('h3', {}, title), h('ul.evidence', {}, lines.map((line) => h('li', {}, closed(sentence(line)))))] : []);
+  const count = plan.stages.flatMap((stage) => stage.steps).length;
+  const canRun = count > 0 && plan.stops.length === 0;
+  const list = (title, lines) => (lines.length ? [h('h3', {}, title), h('ul.evidence', {}, lines.map((line) => h('li', {}, withCode(closed(sentence(line))))))] : []);
   return [
     h(
       'div.rehearsal',

@@ -28,21 +28,22 @@ const table = new Table(document.getElementById('thresholds'), {
   label: 'Thresholds',
   none: 'No thresholds are set. The defaults apply.',
   columns: [
-    { title: 'Scope', value: where, cell: (one) => sentence(where(one)) },
+    { title: 'Scope', value: where, cell: (one) => [sentence(where(one)), one.isUnused && h('span.muted.below', {}, 'matches no node')] },
     ...LIMITS.map(({ key, name, title, symbol, factor }) => ({ title: title.toLowerCase() === name ? title : sentence(name), cell: (one) => withUnit(one[key] && one[key] * factor, symbol) })),
     { title: 'Set in', value: (one) => one.in_file, cell: (one) => (one.in_file ? 'settings file' : 'page or vagusctl') },
     {
       title: 'Actions',
       cell: (one) =>
         !one.in_file &&
-        h('div.actions', {}, ['Change', 'Remove'].map((words) => h('button', { type: 'button', 'data-threshold': words, 'data-of': where(one), 'data-command': true, 'aria-label': `${words}: ${where(one)}` }, words))),
+        h('div.actions', {}, (one.isUnused ? ['Remove'] : ['Change', 'Remove']).map((words) => h('button', { type: 'button', 'data-threshold': words, 'data-of': where(one), 'data-command': true, 'aria-label': `${words}: ${where(one)}` }, words))),
     },
   ],
   key: where,
 });
 
 export function drawThresholds(fleet) {
-  table.show(thresholds);
+  const applies = ({ scope, target }) => scope === 'fleet' || fleet.nodes.some((node) => sameName(scope === 'site' ? node.site : node.name, target));
+  table.show(thresholds.map((one) => (applies(one) ? one : { ...one, isUnused: true })));
   drawTargets(form, fleet);
 }
 

@@ -29,7 +29,7 @@ from vagus_controller.core.moves.facts import (
 )
 from vagus_controller.core.moves.transaction import HOLD_S, Confirm, RollBack, SendBack
 from vagus_controller.models.labels import node_label
-from vagus_controller.models.phrases import count, join_limited, limit_lines, path_name
+from vagus_controller.models.phrases import count, join_limited, limit_lines, pair_name, path_name, sentence
 from vagus_controller.models.records import Refused
 
 DUE: Final = "scheduled"
@@ -62,7 +62,7 @@ def describe(facts: DrillBlocker | Unfit) -> str:
                 f"not every node is healthy: {join_limited(unhealthy)}. Fix that first; see `sudo vagusctl incidents`"
             )
         case OnBackup(pairs):
-            names = join_limited("--".join(pair) for pair in pairs)
+            names = join_limited(map(pair_name, pairs))
             return f"the traffic of {names} is already on the backup. Move it back first; see `sudo vagusctl links`"
         case OnePath():
             return "no second path is configured at both ends"
@@ -82,10 +82,10 @@ def describe(facts: DrillBlocker | Unfit) -> str:
 def refused(facts: DrillBlocker | dict[Pair, Unfit]) -> str:
     if not isinstance(facts, dict):
         return f"cannot start a drill, because {describe(facts)}"
-    lines = [f"For {'--'.join(pair)}, {describe(reason)}" for pair, reason in facts.items()]
+    lines = [f"For {pair_name(pair)}, {describe(reason)}" for pair, reason in facts.items()]
     if not lines:
         return "cannot start a drill, because there is no pair"
-    return ". ".join(("cannot start a drill", *limit_lines(lines, 3)))
+    return ". ".join(("cannot start a drill", *map(sentence, limit_lines(lines, 3))))
 
 
 def skipped(refusal: Refused) -> str:
@@ -140,7 +140,7 @@ def ended(state: Literal["ok", "aborted"], reason: str) -> str:
 
 
 def stopped(reason: str, at: tuple[Literal["before", "with"], Pair] | None = None) -> str:
-    return f"stopped {at[0]} {'--'.join(at[1])}: {reason}" if at else f"stopped: {reason}"
+    return f"stopped {at[0]} {pair_name(at[1])}: {reason}" if at else f"stopped: {reason}"
 
 
 def finished(done: int, pairs: int, stop: str) -> str:

@@ -18,7 +18,7 @@ from vagus_controller.core.moves.facts import (
     TrialVerified,
 )
 from vagus_controller.models.labels import node_label, node_labels
-from vagus_controller.models.phrases import count, join_and, limit_lines, path_label, path_name
+from vagus_controller.models.phrases import count, join_and, limit_lines, pair_name, path_label, path_name
 from vagus_protocol.messages import PlanOrder
 
 # The reason that is recorded when an operator requests a move or drill without giving a reason.
@@ -101,7 +101,7 @@ def not_begun(step: Decision, reason: str) -> str:
 
 
 def stopped(when: Literal["before", "in"], stage: int, reason: str, pair: Pair | None = None) -> str:
-    where = f" at {'--'.join(pair)}" if pair else ""
+    where = f" at {pair_name(pair)}" if pair else ""
     return f"{when} stage {stage}{where}, because {reason}"
 
 
@@ -155,6 +155,6 @@ def _interruption(successor: str) -> str:
 
 def _skipped_steps(skipped: Sequence[SkippedStep]) -> str:
     lines = [
-        f"{'--'.join(pair)} {_SKIP_REASONS[reason].format(path=path_label(path))}" for pair, reason, path in skipped
+        f"{pair_name(pair)} {_SKIP_REASONS[reason].format(path=path_label(path))}" for pair, reason, path in skipped
     ]
     return f". Some pairs were skipped, because {', '.join(limit_lines(lines, 3))}" if lines else ""

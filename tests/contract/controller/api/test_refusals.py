@@ -136,7 +136,7 @@ def test_request_to_move_many_pairs_is_refused_if_the_selection_is_empty_or_ambi
     harness.assert_refused(
         "switchover --fleet --to overlay", "/plans", body, "nothing to move to the overlay", "already"
     )
-    harness.assert_refused("failback a--b", "/failback", {"pair": "a--b"}, "a--b is already on the overlay")
+    harness.assert_refused("failback a--b", "/failback", {"pair": "a--b"}, "a ↔ b is already on the overlay")
     for body in ({"path": "backup"}, {"path": "backup", "pairs": ["a--b"], "scope": "fleet"}):
         response = harness.client.post("/plans", json=body)
         assert response.status_code == 409
@@ -188,7 +188,7 @@ def test_new_moves_and_drills_are_refused_while_the_whole_fleet_is_being_moved(h
     body = {"path": "backup", "scope": "fleet", "reason": "work"}
     assert harness.client.post("/plans", json=body).status_code == 202
     harness.assert_refused(
-        "failback a--b", "/failback", {"pair": "a--b"}, "a--b is being moved", "Try again in a few seconds"
+        "failback a--b", "/failback", {"pair": "a--b"}, "a ↔ b is being moved", "Try again in a few seconds"
     )
     harness.assert_refused(
         "switchover a--c b--c --to backup",
@@ -260,7 +260,7 @@ def test_conflicting_or_invalid_pauses_are_refused(harness: RefusalHarness) -> N
 
 
 def test_approval_is_refused_if_no_move_has_been_recommended(harness: RefusalHarness) -> None:
-    phrases = ("nothing is recommended for a--b", "use a switchover")
+    phrases = ("nothing is recommended for a ↔ b", "use a switchover")
     harness.assert_refused("approve a--b", "/pairs/a--b/approve", {}, *phrases)
 
 

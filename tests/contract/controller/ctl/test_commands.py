@@ -236,7 +236,7 @@ def test_switchover_command_can_move_many_pairs_or_preview_the_move(api_server: 
         canary,
         "being tested",
         "waiting",
-        "Blocked by",
+        "repeat the command without --dry-run",
         "already",
     ):
         assert expected in dry.stdout

@@ -485,6 +485,7 @@ def test_invalid_plans_are_refused_with_a_helpful_message() -> None:
 
 def test_move_to_a_path_not_known_to_work_must_be_forced_with_a_reason() -> None:
     harness = ControllerHarness()
+    assert harness.plan("ann", path="backup", scope="fleet", dry_run=True).stops == ()
     harness.cut("backup", "a--c")
     harness.run(1)
     with pytest.raises(Refused, match=f"1 of 3 pairs should not move: the backup {wording.NOT_PROVEN} between a and c"):

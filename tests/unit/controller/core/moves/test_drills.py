@@ -251,7 +251,7 @@ def test_refused_drill_explains_why_and_what_to_do(harness: DrillHarness) -> Non
         harness.drill()
     harness.answer()
     harness.run(1)
-    with pytest.raises(Refused, match=rf"a--c is {wording.ALREADY_ON_BACKUP}.*vagusctl links"):
+    with pytest.raises(Refused, match=rf"a ↔ c is {wording.ALREADY_ON_BACKUP}.*vagusctl links"):
         harness.drill()
     harness.commands.failback("a--c", harness.now, who="eva", reason="because")
     harness.answer()

@@ -14,7 +14,7 @@ def test_stopped_plan_names_the_stage_the_pair_and_the_reason() -> None:
     stop = plans_text.stopped("in", 1, "b refused", ("a", "b"))
     assert (
         plans_text.finished(moved=0, pairs=3, stop=stop)
-        == "stopped in stage 1 at a--b, because b refused. 0 of 3 pairs moved"
+        == "stopped in stage 1 at a ↔ b, because b refused. 0 of 3 pairs moved"
     )
 
 

@@ -297,7 +297,7 @@ def test_each_pair_of_a_stage_is_judged_by_its_own_result() -> None:
     assert [type(harness.outcomes(pair)[0]) for pair in (AB, AC, BC)] == [Confirm, Confirm, RollBack]
     assert isinstance(finished, Finished)
     assert finished.moved == 2
-    assert "b--c" in finished.stopped
+    assert "b ↔ c" in finished.stopped
 
 
 def test_verified_pair_does_not_wait_for_a_slow_pair_in_its_stage() -> None:
