@@ -7,6 +7,7 @@ import pytest
 import wording
 from sim import links
 from sim.sleeping_fleet import Fleet
+from vagus_controller.core.detect.link.status import DEAD
 
 
 def set_loss(fleet, pairs, share):
@@ -104,3 +105,43 @@ def test_lossy_link_that_fails_gets_an_alert_of_its_own(lossy):
     assert f"between {cut[0]} and {cut[1]} is down" in fleet.titles()[1]
     [rest] = (each.title for each in fleet.incidents.latest.values() if each.cause.is_lossy_pairs)
     assert [" ↔ ".join(pair) in rest for pair in (cut, *others)] == [False, True, True]
+
+
+def cut_for(fleet, pair, seconds):
+    fleet.cut([pair])
+    fleet.run(seconds)
+    for wire in fleet.network.wires:
+        fleet.network.change(wire, cut=False)
+
+
+@pytest.mark.parametrize(
+    ("before_s", "down_s", "after_s", "problem"),
+    [(150, 4, 0, "loses packets"), (50, 4, 150, "loses packets"), (150, 90, 0, "is down")],
+)
+def test_loss_is_stored_as_an_outage_only_if_the_outage_lasted(before_s, down_s, after_s, problem):
+    fleet = Fleet(layout="large-two-homes:named:", is_fast=True)
+    pair = fleet.cold_pair()
+    fleet.links.start_traffic(*pair)
+    fleet.run(30)
+    set_loss(fleet, [pair], 0.07)
+    fleet.run(before_s)
+    cut_for(fleet, pair, down_s)
+    fleet.run(after_s)
+    set_loss(fleet, [pair], 0)
+    incidents = fleet.incidents.latest.values()
+    fleet.run(400, lambda: all(each.state != "open" for each in incidents))
+    [stored] = (each for each in incidents if each.state == "over")
+    assert fleet.downs()
+    assert f"between {pair[0]} and {pair[1]} {problem}" in stored.title
+    assert (stored.cause.state in DEAD) == (problem == "is down")
+
+
+def test_brief_outage_of_one_of_several_lossy_pairs_is_a_blip(lossy):
+    fleet, (cut, *_) = lossy
+    fleet.links.start_traffic(*cut)
+    fleet.run(20)
+    cut_for(fleet, cut, 6)
+    fleet.run(150)
+    assert len(fleet.titles()) == 1
+    [outage] = (each for each in fleet.incidents.latest.values() if each.cause.state == "down")
+    assert outage.duration_s < 75

@@ -12,13 +12,14 @@ from collections.abc import Callable
 from statistics import median_high
 from typing import Final
 
-from vagus_controller.core.assessment.problem import Key, parse_link
+from vagus_controller.core.assessment.problem import Key, nodes_of, parse_link
+from vagus_controller.core.detect.link.status import DEAD
 from vagus_controller.core.detect.liveness.facts import LivenessState
 from vagus_controller.core.failover.policy import FailoverPolicy
 from vagus_controller.core.fleet.fleet import Fleet
 from vagus_controller.core.incidents.causes import Explanation, find_causes
 from vagus_controller.core.incidents.incident import Incident
-from vagus_controller.core.incidents.scopes import KIND_ORDER, IncidentCause, Scopes, Trouble
+from vagus_controller.core.incidents.scopes import KIND_ORDER, LOSSY_PAIRS, IncidentCause, Scopes, Trouble
 from vagus_controller.core.incidents.situation import Blame, FaultSituation
 from vagus_controller.core.incidents.timeline_text import IncidentEvent
 from vagus_controller.models.labels import subject_label
@@ -141,6 +142,7 @@ class Correlation:
             target = self._by_cause.get(found.cause) or self._create(found.cause, now, at)
             self._incident_by_key[trouble.key], has_moved = target, True
             target.add_trouble(trouble)
+            trouble.waits_from = -math.inf if found.cause == LOSSY_PAIRS else trouble.waits_from
             if source is None:
                 target.add_verdict_step(trouble, at)
             else:
@@ -174,6 +176,8 @@ class Correlation:
         ):
             self._merge(source, target, at)
             return
+        if source.cause == LOSSY_PAIRS:
+            _date_from_outage(moved)
         for trouble in moved if blame.recovered else ():
             joined = self._incident_by_key[trouble.key]
             if (
@@ -249,6 +253,17 @@ def _blame(incident: Incident) -> Blame:
         is_resolved=incident.record.state != "open",
         is_answered=not incident.is_unanswered,
     )
+
+
+def _date_from_outage(moved: list[Trouble]) -> None:
+    """Start the links of each lossy pair anew when one of them has gone down, because the loss was no outage."""
+    links = [each for each in moved if each.key[0] == "link"]
+    down_at = {nodes_of(each.key): each.verdict.since for each in links if each.verdict and each.state in DEAD}
+    for link in links:
+        if (at := down_at.get(nodes_of(link.key))) is not None:
+            link.waits_from = at
+            if link.state in DEAD:
+                link.started_at = link.active_since = at
 
 
 def _name(trouble: Trouble) -> str:

@@ -9,7 +9,7 @@ from typing import Any, Final, Literal, TypeVar
 import msgspec
 
 from vagus_controller.core.assessment.problem import Key, parse_link
-from vagus_controller.core.detect.link.status import condition_rank
+from vagus_controller.core.detect.link.status import DEAD, LOSSY, condition_rank
 from vagus_controller.core.detect.machine import text as fault_text
 from vagus_controller.core.detect.machine.fault import parse_fault
 from vagus_controller.core.detect.machine.variants import rule_name
@@ -19,6 +19,7 @@ from vagus_controller.core.fleet.fleet import Fleet
 from vagus_controller.core.incidents import incident_text as text
 from vagus_controller.core.incidents import machine_causes, recurrence_text, spikes
 from vagus_controller.core.incidents import timeline_text as timeline
+from vagus_controller.core.incidents.loss_blips import LossAndOutages
 from vagus_controller.core.incidents.occurrences import BLIP_S, NO_SERIES, Occurrence, OccurrenceSeries, Repeat
 from vagus_controller.core.incidents.report import Ending, IncidentFault, IncidentReport, RestartNote, project
 from vagus_controller.core.incidents.scopes import (
@@ -189,6 +190,7 @@ class Incident:
         self.awaiting: set[tuple[str, str]] = set()
         # The last time at which one of the incident's problems had the state that the title names, such as "node down".
         self.title_state_seen_at = now
+        self.loss = LossAndOutages()
         # `acted` is true if vagus moved traffic for this incident. `joined` is true if the incident gained new problems
         # after an operator resolved it.
         self.acted = False
@@ -374,10 +376,20 @@ class Incident:
             findings = self._findings(active)
             is_same = (height, record.called) == (record.peak, record.peak_called)
             explained |= is_same and bool(findings) and findings != self._peak_findings
-            if renamed or explained or spread or (bool(causes), *height) > (record.peak[1] > 0, *record.peak):
+            is_peak = renamed or explained or spread or (bool(causes), *height) > (record.peak[1] > 0, *record.peak)
+            if self._prefer_loss(active, is_peak=is_peak):
                 self._peak_extent, self._peak_findings = extent, findings
                 record.peak, record.peak_title = height, self._title(active if causes else [], whole=True)
                 record.peak_why, record.peak_doubts, record.peak_called = record.why, record.doubts, record.called
+
+    def _prefer_loss(self, active: list[Trouble], *, is_peak: bool) -> bool:
+        """Correct `is_peak`, so that a brief outage does not outrank lasting loss, unless etcd has lost its quorum."""
+        record = self.record
+        if not self.loss.is_mainly_loss or self.lost_quorum() or record.peak[0] > rank(Severity.CRITICAL):
+            return is_peak
+        if any(each.state in DEAD and self.is_cause(each) for each in active):
+            return is_peak and not (record.peak_title and record.peak_called in LOSSY)
+        return is_peak or (record.called in LOSSY and record.peak_called in DEAD)
 
     def _findings(self, active: list[Trouble]) -> set[tuple[str, bool]]:
         """Return what vagus may find out only later about the cause. It corrects the saved explanation."""
@@ -408,8 +420,11 @@ class Incident:
         ]
 
     def review(self, now: float) -> None:
-        """Mark the incident as changed if its title names a state that has long been gone."""
-        states = {trouble.state for trouble in self.active_troubles() if self.is_cause(trouble)}
+        """Mark the incident as changed if its title names a state that has long been gone, or if a blip has lasted."""
+        causes = list(filter(self.is_cause, self.active_troubles()))
+        if self.cause.kind == "link" and self.loss.update(causes, now):
+            self.changed = True
+        states = {trouble.state for trouble in causes}
         if not states or self.record.called in states:
             self.title_state_seen_at = now
         elif now - self.title_state_seen_at >= _RENAME_S:
@@ -685,7 +700,7 @@ class Incident:
                 severity=trouble.rated.severity,
                 traffic=trouble.rated.traffic,
                 measured=trouble.measured,
-                rated_at=trouble.rated_at + trouble.overhang_s,
+                rated_at=max(trouble.rated_at, trouble.waits_from) + trouble.overhang_s,
                 can_be_blip=trouble.can_be_blip,
                 is_planned=trouble.rated.is_planned,
                 began=trouble.started_at,

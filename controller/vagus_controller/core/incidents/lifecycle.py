@@ -46,6 +46,7 @@ from vagus_controller.core.assessment.problem import (
 )
 from vagus_controller.core.assessment.rating import is_removed
 from vagus_controller.core.assessment.reboots import SHUTDOWN_S
+from vagus_controller.core.detect.link.status import DEAD
 from vagus_controller.core.detect.liveness.detector import INSTALL_S
 from vagus_controller.core.detect.liveness.evidence import last_sign
 from vagus_controller.core.detect.liveness.facts import LivenessState
@@ -838,6 +839,8 @@ class Incidents:
             incident.moved, incident.acted, incident.severity = set(entry.moved), entry.acted, entry.severity
             incident.since = now - (entry.age_s if entry.lasted_s is None else entry.lasted_s)
             incident.quiet_since = None if entry.quiet_s is None else now - entry.quiet_s
+            # The length of an outage before the restart is unknown.
+            incident.loss.had_lasting_outage = entry.kept.peak_called in DEAD
             incident.is_dormant, incident.is_planned = entry.dormant, entry.planned
             incident.series = self.occurrences.get(entry.kept.series, now)
             incident.ended = None if entry.ended_s is None else now - entry.ended_s
