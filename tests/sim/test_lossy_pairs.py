@@ -145,3 +145,21 @@ def test_brief_outage_of_one_of_several_lossy_pairs_is_a_blip(lossy):
     assert len(fleet.titles()) == 1
     [outage] = (each for each in fleet.incidents.latest.values() if each.cause.state == "down")
     assert outage.duration_s < 75
+
+
+def test_loss_that_singles_out_two_sites_stays_one_incident():
+    fleet = Fleet(is_fast=True)
+    pairs = [pair for pair in fleet.pairs if {fleet.layout.sites[node] for node in pair} == {"tokyo", "austin"}]
+    set_loss(fleet, pairs[::4], 0.07)
+    for pair in pairs:
+        fleet.links.start_traffic(*pair)
+    assert fleet.run(300, fleet.titles) < 300
+    for wire in fleet.network.wires:
+        if tuple(sorted(wire[:2])) in pairs and wire[2] == "overlay":
+            fleet.network.change(wire, loss=0.07)
+    assert fleet.run(300, lambda: "between sites austin and tokyo" in fleet.titles()[-1]) < 300
+    set_loss(fleet, pairs, 0)
+    assert fleet.run(600, lambda: wording.RECOVERED in fleet.titles()[-1]) < 600
+    assert [each.cause.target for each in fleet.incidents.latest.values() if each.state != "merged"] == [
+        "austin--tokyo"
+    ]

@@ -33,7 +33,7 @@ from vagus_controller.core.incidents import (
     neighbours,
     service_causes,
 )
-from vagus_controller.core.incidents.scopes import LOSSY_PAIRS, Because, IncidentCause, Trouble, own_cause
+from vagus_controller.core.incidents.scopes import Because, IncidentCause, Trouble, own_cause
 from vagus_controller.core.incidents.situation import Blame, FaultSituation
 from vagus_protocol.machine.check_results import FAILING_CHECK
 from vagus_protocol.machine.oom import EPISODE_S
@@ -88,7 +88,7 @@ class _Derivation:
                 self._follow(link, dependencies.failing_end(self._situation, link, found.cause))
         self._explain(each for each in checked if each.key[0] != "link")
         roots = ((each, found.cause) for each in checked if (found := self._found.get(each.key)) and found.is_root)
-        self._found |= {each.key: Explanation(LOSSY_PAIRS) for each in lossy_pairs.find(self._situation, roots)}
+        self._found |= {key: Explanation(cause) for key, cause in lossy_pairs.find(self._situation, roots).items()}
         return {each.key: self._resolve(each) for each in troubles}
 
     def _follows_lost_contact(self, trouble: Trouble) -> bool:
