@@ -494,13 +494,13 @@ def quorum(verdict: Verdict, etcd: EtcdSummary) -> FaultText:
         return FaultText(f"etcd needs attention: {facts.brief}", advice, outcome, label)
     absent = ", and ".join(_missing_members(etcd, facts))
     check = f"{phrases.sentence(verdict.reason, (*etcd.working, *etcd.missing))} Check the state of each member."
+    start = advice_text.start_etcd(join_names(node_labels(facts.stopped or facts.oom_killed)), is_k3s=facts.is_k3s)
     if facts.oom_killed:
-        stopped = join_names(node_labels(facts.stopped or facts.oom_killed))
-        check = f"Free memory on {join_names(node_labels(facts.oom_killed))}, and {advice_text.start_etcd(stopped)}."
+        check = f"Free memory on {join_names(node_labels(facts.oom_killed))}, and {start}."
     elif facts.remedy:
         check = phrases.sentence(f"{facts.brief}: {facts.remedy}", (*etcd.working, *etcd.missing))
     elif facts.stopped:
-        check = f"{_capitalize(advice_text.start_etcd(join_names(node_labels(facts.stopped))))}."
+        check = f"{_capitalize(start)}."
     elif etcd.silent and verdict.state in ("lost", "at-risk"):
         check = f"Check that etcd is running on {join_names(node_labels(etcd.silent))}."
     advice = f"{check} {etcd_advice(etcd)}".rstrip()

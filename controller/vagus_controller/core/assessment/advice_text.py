@@ -100,8 +100,10 @@ def blocked(waiting: Decision) -> str:
     return f"Failover is blocked, because {waiting.brief or waiting.reason}."
 
 
-def start_etcd(nodes: str) -> str:
+def start_etcd(nodes: str, *, is_k3s: bool) -> str:
     """Return a clause. k3s has no etcd service, because it runs etcd inside its own process."""
+    if is_k3s:
+        return f"start k3s on {nodes}, because it runs etcd. If k3s keeps failing, `sudo journalctl -eu k3s` shows why"
     return f"start etcd on {nodes} (with k3s, start the k3s service)"
 
 

@@ -252,6 +252,8 @@ class QuorumFacts(Facts, frozen=True, gc=False, kw_only=True):
     oom_killed: tuple[str, ...] = ()
     # The members whose node reports, but has no etcd any more.
     uninstalled: tuple[str, ...] = ()
+    # Whether the members' names show that etcd is embedded in k3s.
+    is_k3s: bool = False
     # What vagus cannot see: a "majority" that may still be together, or the members that would give a "margin".
     doubt: QuorumDoubt = ""
     # How long an ordinary election can take with the cluster's timers.

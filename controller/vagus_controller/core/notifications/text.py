@@ -425,7 +425,9 @@ def remedy(view: IncidentReport, fixes: Sequence[str] = ()) -> str:
         is_diagnosed = False
     etcd = etcd_facts(view)
     explained = any(item.facts.remedy for item in own if item.kind not in ("link", "stuck"))
-    stopped = advice.start_etcd(join_limited(node_labels(etcd.stopped))) if etcd.stopped and not explained else ""
+    stopped = ""
+    if etcd.stopped and not explained:
+        stopped = advice.start_etcd(join_limited(node_labels(etcd.stopped)), is_k3s=etcd.is_k3s)
     if stopped and {each.subject for each in view.troubles if each.kind == "liveness" and each.over} >= {*etcd.stopped}:
         stopped = f"after a boot, etcd may need a few minutes. If it stays down, {stopped}"
         is_diagnosed = is_diagnosed or not subjects(faults, "liveness", "node down")

@@ -14,6 +14,10 @@ class ModelledEtcd:
         self._leader, self._term = next(iter(members), ""), 1
         self._lost_at = 0.0
 
+    def embed_in_k3s(self) -> None:
+        """Name the members as k3s does."""
+        self._members = {name: EtcdMember(id=each.id, name=f"{name}-3f2a91bc") for name, each in self._members.items()}
+
     def set_working(self, nodes: Collection[str], now: float) -> None:
         """Set the nodes whose member runs and has a network."""
         self._working = [name for name in self._members if name in nodes]

@@ -7,6 +7,8 @@ from vagus_protocol.messages import Units
 
 
 def play(story: LongStory) -> None:
+    story.fleet.etcd.embed_in_k3s()
+    story.wait(MINUTE)
     k3s = story.begin("k3s exits on pi1, and fails at every start.", "etcd-upgrade", "pi1")
     story.wait(3 * MINUTE)
     with showing(story, "", fields(units=Units(restarting=("k3s.service",), restarting_s={"k3s.service": 170})), "pi1"):

@@ -30,6 +30,7 @@ def test_uninstalled_server_is_named_with_the_command(suffix, command):
     [sent] = fleet.live(180, cluster(suffix, c=None))
     assert command in sent.text
     assert "Start etcd" not in sent.text
+    assert "Start k3s" not in sent.text
     assert command in fleet.view.faults[0].advice
 
 
@@ -38,8 +39,11 @@ def test_advice_to_start_etcd_is_corrected_once_it_is_found_uninstalled(suffix, 
     fleet = HealthHarness()
     fleet.live(60, cluster(suffix))
     [alert] = fleet.live(240, cluster(suffix, c=STOPPED))
+    advice = fleet.view.faults[0].advice
     [update] = fleet.live(600, cluster(suffix, c=None))
-    assert "Start etcd" in alert.text
+    start = "Start k3s on c, " if suffix else "Start etcd on c "
+    assert start in alert.text
+    assert start in advice
     assert command in update.text
 
 

@@ -37,6 +37,7 @@ from __future__ import annotations
 
 import math
 from collections import Counter, deque
+from collections.abc import Iterable
 from typing import Final
 
 import msgspec
@@ -216,7 +217,7 @@ class QuorumDetector:
             causes = self.elections.with_past_causes(causes)
         strangers, split = self._find_strangers(reports, now), self._find_split(voters, now)
         findings = ranking.rank_findings(self._collect_findings(fleet, voters, split, strangers, now))
-        facts = _build_facts(tally, voters, causes, findings, severity, self.election_timers)
+        facts = _build_facts(tally, voters, causes, findings, severity, self.election_timers, self._membership)
         listed = {self._name(member.id): member for member in self._membership}
         if (leftovers := self._leftovers.find(voters, listed, now)) and not facts.remedy:
             uninstalled = tuple(voter.name for voter, _ in leftovers if voter.status is VoterStatus.NOT_INSTALLED)
@@ -561,6 +562,7 @@ def _build_facts(
     findings: list[EtcdFinding],
     severity: Severity,
     timers: EtcdTimers,
+    listed: Iterable[EtcdMember],
 ) -> QuorumFacts:
     """Build the structured data of the quorum verdict: its cause, its remedy and the affected members.
 
@@ -598,6 +600,7 @@ def _build_facts(
         doubt=tally.doubt,
         write_alarms=tuple(sorted({each.kind for each in findings if isinstance(each, Alarm) and each.refuses_writes})),
         oom_killed=tuple(each.name for each in voters if each.oom_killed),
+        is_k3s=members.is_k3s(listed),
         election_limit_s=timers.election_limit_s,
     )
 

@@ -77,15 +77,16 @@ def effective_timers(
     the timers that the agents found (`reported`). If the agents found none, return the defaults of k3s or of etcd,
     depending on the member names.
     """
-    configured, names = (
-        EtcdTimers(settings.etcd_heartbeat_s, settings.etcd_election_s),
-        [member.name for member in listed],
-    )
-    # A member that was added and has not started yet has no name.
-    names = list(filter(None, names))
+    configured = EtcdTimers(settings.etcd_heartbeat_s, settings.etcd_election_s)
     if configured != _ETCD_DEFAULTS:
         return configured
-    return reported or (_K3S_DEFAULTS if names and all(map(_K3S_NAME.fullmatch, names)) else configured)
+    return reported or (_K3S_DEFAULTS if is_k3s(listed) else configured)
+
+
+def is_k3s(listed: Iterable[EtcdMember]) -> bool:
+    # A member that was added and has not started yet has no name.
+    names = [member.name for member in listed if member.name]
+    return bool(names) and all(map(_K3S_NAME.fullmatch, names))
 
 
 def k3s_node(member: EtcdMember) -> str:
