@@ -67,7 +67,8 @@ class Composer:
         first = _combined(parts)
         back = sorted(key.partition(":")[2] for key in first.recovered if key.startswith("liveness:"))
         still_open = self._still_open(channel, now, first.at)
-        title, body = waves_text.describe(message, back, still_open, self.site_of, self.url)
+        earlier = [self.incidents.by_id[key] for key in message.others]
+        title, body = waves_text.describe(message, back, earlier, still_open, self.site_of, self.url)
         is_partial = first.what == "over" and bool(message.others)
         return replace(
             first,

@@ -25,11 +25,15 @@ _LIST_COMMAND: Final = "On the controller, `sudo vagusctl incidents --all -v` li
 def describe(
     message: SharedMessage,
     recovered: Sequence[str],
+    earlier: Sequence[IncidentReport],
     still_open: Sequence[IncidentReport],
     site_of: Callable[[str], str],
     url: str,
 ) -> tuple[str, str]:
-    """Return the title and body. `recovered` holds the nodes that an update reports as back."""
+    """Return the title and body. `recovered` holds the nodes that an update reports as back.
+
+    `earlier` holds the incidents of `message.others`.
+    """
     first = message.due[0]
     fault, views = first.member.fault, [each.view for each in message.due]
     due, others = _nodes(each.member for each in message.due), _nodes(message.others.values())
@@ -45,7 +49,7 @@ def describe(
             "Recovered": _names(recovered),
             "Nodes": _names(nodes),
             "Sites": _sites(nodes, site_of),
-            **_advice(views, first.member.nodes[0]),
+            **_advice(views, first.member.nodes[0], earlier),
             "Note": repeats_text.ONLY_IF_WORSE * any(view.recurring for view in views),
         }
     elif others:
@@ -104,15 +108,19 @@ def _describe_fault(fault: SharedFault, nodes: Sequence[str]) -> str:
     return fault_text.shared_title(fault.title, fault.state, nodes, fault.subject)
 
 
-def _advice(views: Sequence[IncidentReport], node: str) -> dict[str, str]:
-    """Return the details and the advice for the first incident, which serves as the example."""
-    facts = next((each.facts for each in views[0].faults.values() if each.is_cause), None)
-    if not isinstance(facts, MachineFault):
+def _advice(views: Sequence[IncidentReport], node: str, earlier: Sequence[IncidentReport]) -> dict[str, str]:
+    """Return the details of the first incident, which serves as the example, and the advice."""
+    if (facts := _machine_fault(views[0])) is None:
         return {"To do": views[0].advice if views[0].is_between_occurrences else text.remedy(views[0])}
     effects = (each.title for view in views for each in view.troubles if not (each.is_cause or each.over))
     return {
         f"On {node_label(node)}": fault_text.detail(facts),
         "Probably as a result": join_limited(filter(None, effects)),
-        "To do": fault_text.advice(facts),
+        "To do": fault_text.shared_advice(list(filter(None, map(_machine_fault, (*views, *earlier))))),
         "If this is expected": fault_text.how_to_ignore(facts, everywhere=True),
     }
+
+
+def _machine_fault(view: IncidentReport) -> MachineFault | None:
+    facts = next((each.facts for each in view.faults.values() if each.is_cause), None)
+    return facts if isinstance(facts, MachineFault) else None

@@ -57,8 +57,8 @@ def _renewal(certificate: ClusterCertificate) -> str:
     if certificate.role == "ca":
         return "rotate the cluster's CA certificate, which a restart does not renew"
     return (
-        "run `sudo systemctl try-restart 'k3s*'`, which renews it. Without k3s, use your cluster's tool"
-        + ". Then restart vagus-agent" * (certificate.role == "client")
+        "run `sudo systemctl try-restart 'k3s*'`, which renews it. Restart only one server at a time. Without k3s, "
+        "use your cluster's tool" + ". Then restart vagus-agent" * (certificate.role == "client")
     )
 
 

@@ -95,3 +95,14 @@ def test_certificate_gets_worse_when_it_expires_and_stays_reported_while_unreada
     assert (worse.what, worse.incident) == ("worse", began.incident)
     assert harness.live(600, on_a(cluster_certificates=None)) == []
     assert [each.what for each in harness.live(600)] == ["over"]
+
+
+def test_shared_certificate_alert_gives_each_node_its_remedy() -> None:
+    def certificates(node: str, _: float) -> dict[str, object]:
+        role = "client" if node == "b" else "server"
+        return {"cluster_certificates": (Certificate(role=role, where="127.0.0.1:6443", expires_s=13 * DAY),)}
+
+    [sent] = HealthHarness().live(600, certificates)
+    restart_k3s, restart_both = sent.text.split("On b, run `sudo systemctl try-restart")
+    assert "On a and c, run `sudo systemctl try-restart" in restart_k3s
+    assert "restart vagus-agent" in restart_both

@@ -9,7 +9,7 @@ from typing import Any, Final
 from vagus_controller.core.detect.machine.fault import MachineFault
 from vagus_controller.core.detect.machine.label_text import SUBJECT_LABELS
 from vagus_controller.core.detect.machine.variants import MILDER_STAGES, parse_rule, rule_name
-from vagus_controller.models.labels import node_label
+from vagus_controller.models.labels import node_label, node_labels
 from vagus_controller.models.phrases import join_limited, printable, sentence
 from vagus_protocol import workloads
 from vagus_protocol.machine.check_names import CHECK_PREFIX, named
@@ -20,8 +20,12 @@ from vagus_protocol.machine.specs.kubernetes_services import SERVICE_PREFIX
 from vagus_protocol.machine.specs.service_checks import ALL_CHECKS
 from vagus_protocol.machine.specs.unwatched_cluster import UNWATCHED_PROGRAMS
 from vagus_protocol.machine.text import fill
+from vagus_protocol.phrases import join_names
 
 _HIDDEN: Final = "vagus cannot check this at the moment"
+# A notification about several nodes gives at most this many different remedies.
+_MAX_STEPS: Final = 2
+_OTHER_STEPS: Final = "For the other nodes, see their incidents."
 
 
 def title(spec: FaultSpec[Any], node: str, subject: str, facts: object = None) -> str:
@@ -87,12 +91,16 @@ def eased(fault_title: str) -> str:
 
 
 def remedy(spec: FaultSpec[Any], node: str, facts: object, repair: RepairNote | None = None, more: str = "") -> str:
+    return _remedy_on(node_label(node), spec, facts, repair, more)
+
+
+def _remedy_on(place: str, spec: FaultSpec[Any], facts: object, repair: RepairNote | None, more: str) -> str:
     if repair is not None and repair.is_planned:
         return repair.text
     if facts is None:
         return ""
     return printable(
-        f"on {node_label(node)}, " * spec.is_remedy_local
+        f"on {place}, " * spec.is_remedy_local
         + spec.remedy(facts)
         + (f". {more}" if more else "")
         + (f". {repair.text}" if repair else "")
@@ -112,6 +120,21 @@ def detail(fault: MachineFault) -> str:
 
 def advice(fault: MachineFault) -> str:
     return sentence(fault.remedy)
+
+
+def shared_advice(faults: Sequence[MachineFault]) -> str:
+    """Return the advice for one fault on several nodes. Nodes that need the same step share a sentence."""
+    if not faults[0].spec.is_remedy_local:
+        return advice(faults[0])
+    by_step: dict[str, list[MachineFault]] = {}
+    for fault in faults:
+        if step := _remedy_on("", fault.spec, fault.facts, fault.repair, fault.more_remedy):
+            by_step.setdefault(step, []).append(fault)
+    lines = []
+    for same in by_step.values():
+        first, place = same[0], join_names(node_labels(sorted(each.node for each in same)))
+        lines.append(sentence(_remedy_on(place, first.spec, first.facts, first.repair, first.more_remedy)))
+    return " ".join(lines[:_MAX_STEPS] + [_OTHER_STEPS] * (len(lines) > _MAX_STEPS))
 
 
 def how_to_ignore(fault: MachineFault, *, everywhere: bool = False) -> str:
