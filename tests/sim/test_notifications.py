@@ -94,6 +94,16 @@ CASES |= {
         "overlay-cut:pi1:234:90",
         "reference:named:pi1,pi2,pi3",
     ),
+    "controller goes offline before a dead node is reported": (
+        782015,
+        "power-cut:pi1,pi2:0:150 power-cut:pi4:83:45 uplink-down:vps:126:60",
+        "reference:unnamed:pi1,pi2,pi3",
+    ),
+    "only the controller's machine, without Tailscale, can ping a stopped agent's node": (
+        782107,
+        "agent-stop:pi2:0:140 overlay-cut:pi1:13:130 line-down:pi1,pi2:44:90",
+        "two-homes:unnamed:",
+    ),
     "Tailscale fails on a node while its peer is unreachable": (
         784261,
         "uplink-down:pi3:90:150 overlay-cut:pi1:224:240 power-cut:pi3:272:10",

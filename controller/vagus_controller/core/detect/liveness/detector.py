@@ -70,6 +70,8 @@ ARRIVAL_S: Final = 15.0
 # A booting machine answers pings before its agent has started. A node that was down therefore stays down until it has
 # answered pings for this many seconds.
 _BOOT_S: Final = 60.0
+# An outage is reported after this many seconds by default, so its witnesses must keep reporting for that long.
+_LASTING_S: Final = 75.0
 # A node that has never reported causes a warning after this many seconds. The wait is long because, during
 # installation, the controller runs for minutes before the agents are set up.
 INSTALL_S: Final = 900.0
@@ -218,7 +220,7 @@ class LivenessDetector:
         if status is LivenessState.DOWN and state.stopped_cleanly:
             facts = Facts(brief=text.shut_down(name))
         if status is LivenessState.DOWN and (doubt := _own_doubt(fleet, state, now)):
-            facts = Facts(brief=doubt)
+            facts = Facts(brief="; ".join(filter(None, (facts.brief, doubt))))
         if status is LivenessState.OFFLINE and not facts.brief and (peers := unable_to_ping(fleet, name, now)):
             facts = Facts(brief=text.unpinged(name, peers))
         if name in fleet.successors and status in (LivenessState.DOWN, LivenessState.UNKNOWN, LivenessState.OFFLINE):
@@ -254,9 +256,18 @@ class LivenessDetector:
 
 def _own_doubt(fleet: Fleet, state: NodeState, now: float) -> str:
     """Return why the node's silence may be a fault of the controller's own line or network, or "" if it cannot be."""
-    if state.stopped_cleanly or fleet.online_at > (since := missing_since(fleet, state)):
+    since = max(missing_since(fleet, state), (state.presence_at or 0.0) * state.stopped_cleanly)
+    if fleet.online_at > since:
         return ""
-    heard = (name for name, other in fleet.nodes.items() if (other.report_at or 0.0) > since)
+    lasted_at = since + _LASTING_S + OFFLINE_S * state.stopped_cleanly
+
+    def is_lost(other: NodeState) -> bool:
+        """Return whether the other node fell silent too soon afterwards to show that the outage has lasted."""
+        return since < (other.report_at or 0.0) < lasted_at and not (
+            other.stopped_cleanly or fleet.is_fresh(other, now)
+        )
+
+    heard = (name for name, other in fleet.nodes.items() if (other.report_at or 0.0) > since and not is_lost(other))
     if (first := next(heard, None)) is None:
         return ""
     homes, report = fleet.homes, fleet.nodes[first].report
@@ -265,6 +276,8 @@ def _own_doubt(fleet: Fleet, state: NodeState, now: float) -> str:
     else:
         is_local = report is not None and report.broker.startswith("127.")
         is_possible, doubt = is_local and next(heard, None) is None, text.OWN_CABLE
+    # A clean shutdown explains the silence. Only the loss of its witnesses leaves open whether the machine is down.
+    is_possible = is_possible and (not state.stopped_cleanly or any(map(is_lost, fleet.nodes.values())))
     return doubt if is_possible and not fleet.line.has_worked_since(since, now) else ""
 
 
