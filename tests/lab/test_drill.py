@@ -68,7 +68,7 @@ def test_drill_is_refused_while_another_pair_is_on_backup(lab: Lab) -> None:
     until_settled(lab, "backup", [OTHER])
     status, detail = post_expecting_error(lab, "/api/v1/drills", DRILL)
     assert status == 409
-    assert f"{pair_name(*OTHER)} is {wording.ALREADY_ON_BACKUP}" in detail
+    assert f"{' ↔ '.join(sorted(OTHER))} is {wording.ALREADY_ON_BACKUP}" in detail
     failback(lab, *OTHER)
 
 

@@ -216,7 +216,7 @@ def test_drill_is_refused_while_fleet_is_unhealthy_or_paused(harness: RefusalHar
     controller.report()
     controller.run(3)
     harness.assert_refused(
-        "drill --fleet", "/drills", fleet, f"a--c is {wording.ALREADY_ON_BACKUP}", "Move it back first"
+        "drill --fleet", "/drills", fleet, f"a ↔ c is {wording.ALREADY_ON_BACKUP}", "Move it back first"
     )
     controller.restore_links()
     controller.run(60)
