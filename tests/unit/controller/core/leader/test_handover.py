@@ -257,7 +257,7 @@ def test_resumed_plan_stops_if_the_target_path_no_longer_works() -> None:
     with pytest.raises(Refused, match=wording.PLAN_UNDER_WAY):
         harness.plan("bob", path="backup", pairs=("a--c",), reason="more")
     harness.run(RESUME_TIMEOUT_S)
-    assert f"at b--c, because the backup {wording.NOT_PROVEN}" in harness.last_plan().outcome
+    assert f"at b ↔ c, because the backup {wording.NOT_PROVEN}" in harness.last_plan().outcome
     assert "1 of 3 pairs moved" in harness.last_plan().outcome
     assert harness.plan_result() == ("stopped", ["a--b"])
 
@@ -334,7 +334,7 @@ def test_resumed_plan_skips_and_reports_a_removed_path() -> None:
     )
     harness.outbox.retained[ORDERS] = seal_orders(newer, orders_key(KEY))
     harness.replace_controller("bare")
-    assert "a--b no longer has lte" in harness.last_plan().outcome
+    assert "a ↔ b no longer has lte" in harness.last_plan().outcome
     harness.run(RESUME_TIMEOUT_S)
     assert harness.pair("b--c").assigned == "overlay"
 
