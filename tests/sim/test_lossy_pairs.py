@@ -16,6 +16,12 @@ def set_loss(fleet, pairs, share):
             fleet.network.change(wire, loss=share)
 
 
+def set_overlay_loss(fleet, pair, share):
+    for wire in fleet.network.wires:
+        if (set(wire[:2]), wire[2]) == (set(pair), "overlay"):
+            fleet.network.change(wire, loss=share)
+
+
 def use(fleet, pairs):
     """Give one pair after another traffic, until the owner could know of its loss."""
     for pair in pairs:
@@ -82,9 +88,7 @@ def test_pair_that_is_not_among_the_busiest_leaves_a_path_with_heavy_loss(monkey
     pair = fleet.cold_pair()
     fleet.links.start_traffic(*pair)
     fleet.run(30)
-    for wire in fleet.network.wires:
-        if (set(wire[:2]), wire[2]) == (set(pair), "overlay"):
-            fleet.network.change(wire, loss=0.15)
+    set_overlay_loss(fleet, pair, 0.15)
     assert fleet.run(600, lambda: pair in fleet.moved()) < 150
 
 
@@ -136,11 +140,41 @@ def test_loss_is_stored_as_an_outage_only_if_the_outage_lasted(before_s, down_s,
     assert (stored.cause.state in DEAD) == (problem == "is down")
 
 
+@pytest.mark.parametrize("loss_after_s", [0, 300])
+def test_lossy_link_recovers_after_a_brief_outage_only_when_the_loss_ends(loss_after_s):
+    fleet = Fleet(layout="large-two-homes:named:", is_fast=True)
+    pair = fleet.cold_pair()
+    fleet.links.start_traffic(*pair)
+    fleet.run(30)
+    set_overlay_loss(fleet, pair, 0.07)
+    assert fleet.run(400, fleet.titles) < 400
+    cut_for(fleet, pair, 4)
+    assert fleet.downs()
+    fleet.run(loss_after_s)
+    assert len(fleet.titles()) == 1
+    set_overlay_loss(fleet, pair, 0)
+    assert fleet.run(300, lambda: len(fleet.titles()) > 1 and not fleet.on_backup()) < 300
+    assert [wording.RECOVERED in title for title in fleet.titles()] == [False, True]
+
+
+def test_brief_outage_does_not_make_a_clean_link_lossy():
+    fleet = Fleet(layout="large-two-homes:named:", is_fast=True)
+    pair = fleet.cold_pair()
+    fleet.links.start_traffic(*pair)
+    fleet.run(30)
+    cut_for(fleet, pair, 4)
+    assert fleet.moved() == {pair}
+    fleet.run(90)
+    assert "degraded" not in {change.new for change in fleet.changes}
+    assert (fleet.on_backup(), fleet.titles()) == (set(), [])
+
+
 def test_brief_outage_of_one_of_several_lossy_pairs_is_a_blip(lossy):
     fleet, (cut, *_) = lossy
     fleet.links.start_traffic(*cut)
     fleet.run(20)
-    cut_for(fleet, cut, 6)
+    # The outage must last until its incident is announced.
+    cut_for(fleet, cut, 15)
     fleet.run(150)
     assert len(fleet.titles()) == 1
     [outage] = (each for each in fleet.incidents.latest.values() if each.cause.state == "down")

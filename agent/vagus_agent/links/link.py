@@ -52,7 +52,8 @@ class LinkSignal(StrEnum):
     UNSENDABLE = "unsendable"  # the kernel refuses to send on this path
 
 
-# On REPLY, a SUSPECT link returns to its previous state (UP or DEGRADED); see `LinkMonitor._apply`.
+# On REPLY, a SUSPECT link returns to its previous state (UP or DEGRADED). A lossy link becomes DEGRADED instead of UP
+# until it is CLEAN. See `LinkMonitor._apply`.
 TRANSITIONS: Final[dict[tuple[LinkState, LinkSignal], LinkState]] = {
     (UNKNOWN, LinkSignal.STREAK): UP,
     (UNKNOWN, LinkSignal.LOST): DOWN,
@@ -115,8 +116,8 @@ class LinkMonitor:
         self.survey = LossSurvey(settings, idle_interval)
         # True if the pair cannot fail over. The survey alone then judges its loss; see links/pace.py.
         self.is_monitored = False
-        # True from when the link is degraded until it has proven its recovery. Silence on all paths and a restart of
-        # the agent prove nothing, so the link then comes up as degraded.
+        # True from when the link is degraded until it has proven its recovery. An outage or a restart of the agent
+        # proves nothing, so the link then comes up as degraded.
         self.is_lossy = False
         self.wide = WideProbes(start, start, start)
         self.pings = PingRecord()
@@ -690,7 +691,7 @@ class LinkMonitor:
             new = self._previous_state
             if new is DEGRADED:
                 reason = self._previous_reason
-        if signal in (LinkSignal.LOSSY, LinkSignal.CLEAN) or (self.state, signal) == (SUSPECT, LinkSignal.LOST):
+        if signal in (LinkSignal.LOSSY, LinkSignal.CLEAN):
             self.is_lossy = signal is LinkSignal.LOSSY
         if new is UP and self.is_lossy:
             new, reason = DEGRADED, "lost packets before, and has not proven its recovery"

@@ -131,7 +131,7 @@ def test_large_probes_lost_before_an_outage_count_only_if_they_had_proven_a_blac
     assert link.state is LinkState.DOWN
     net.lost = lambda sender, to, path: False
     net.run(3.0)
-    assert link.state is LinkState.UP
+    assert link.state is (LinkState.DEGRADED if small_loss else LinkState.UP)
     assert link.wide.black_hole == (net.lost_s("a", "overlay") is not None) == (small_loss == 0)
     net.run(10.0)
     assert link.wide.black_hole
