@@ -421,7 +421,8 @@ def test_drill_fails_when_one_end_cannot_verify_the_move(fleet: RolloutHarness) 
     fleet.trial_response["b"] = "failed"
     result = run_drill(fleet, ("a", "b"))
     assert drill.failure_reason(result) == (
-        "the drill was stopped with a ↔ b: b could not verify the backup: no packet came back. Traffic is on the overlay"
+        "the drill was stopped with a ↔ b: b could not verify the backup: no packet came back. "
+        "Traffic is on the overlay"
     )
     assert drill.result_lines(result)[0].startswith("a--b: aborted: ")
 
