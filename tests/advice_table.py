@@ -87,14 +87,6 @@ FIRST_ROUND: Final = (
         ends="web.service on austin is no longer failing",
     ),
     Fault(
-        "failing-check/FailingCheck",
-        _service("site.service", "ExecStart=python3 -m http.server -b 127.0.0.1 -d /srv 8001")
-        + """; printf '[[checks]]\\nname = "site"\\ntcp = "127.0.0.1:8000"\\n' >>/etc/vagus/agent.toml"""
-        + "; systemctl reload vagus-agent",
-        "site is down",
-        shows=r"127\.0\.0\.1:8001 .*python3",
-    ),
-    Fault(
         "full-disk/LowSpace",
         _disk("/mnt/Anna's photos", used_kib=1000),
         "/mnt/Anna's photos is full",
@@ -158,8 +150,16 @@ FIRST_ROUND: Final = (
     ),
 )
 
-# These faults would hide or change some of the first round.
+# These faults would hide or change some of the first round, or count as their consequences.
 SECOND_ROUND: Final = (
+    Fault(
+        "failing-check/FailingCheck",
+        _service("site.service", "ExecStart=python3 -m http.server -b 127.0.0.1 -d /srv 8001")
+        + """; printf '[[checks]]\\nname = "site"\\ntcp = "127.0.0.1:8000"\\n' >>/etc/vagus/agent.toml"""
+        + "; systemctl reload vagus-agent",
+        "site is down",
+        shows=r"127\.0\.0\.1:8001 .*python3",
+    ),
     Fault(
         "dns-failure/DnsFailure",
         "nft 'table inet no_dns { chain out { type filter hook output priority 0; th dport 53 reject; }; }'",
