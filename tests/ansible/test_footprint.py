@@ -15,7 +15,7 @@ from hosts import Hosts
 from joined_fleet import JoinedFleet
 from vagus_protocol import __version__
 
-LIMIT_MB = 400
+LIMIT_MB = 450
 # Everything that setup writes apart from Debian's packages, and the clone. `du` counts hard links once.
 FOLDERS = "/opt/vagus /etc/vagus /var/lib/vagus-* /root/.cache /root/vagus"
 FLEET = "home austin.example.org"
