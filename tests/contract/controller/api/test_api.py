@@ -369,12 +369,12 @@ def test_a_large_body_is_refused(client: httpx2.Client) -> None:
     assert "limited to 16384 bytes" in assert_problem(response, 413)
 
 
-def test_request_to_move_many_pairs_accepts_up_to_1000_names(api_server: ApiServer, client: httpx2.Client) -> None:
+def test_request_to_move_many_pairs_accepts_up_to_4000_names(api_server: ApiServer, client: httpx2.Client) -> None:
     long = f"{'x' * 63}--{'y' * 63}"
-    response = client.post("/api/v1/plans", json={"path": "backup", "pairs": [PAIR] * 500 + [long] * 500})
+    response = client.post("/api/v1/plans", json={"path": "backup", "pairs": [PAIR] * 2000 + [long] * 2000})
     assert "no pair 'xxx" in assert_problem(response, 404)
-    assert "pairs" in assert_problem(client.post("/api/v1/plans", json={"path": "backup", "pairs": [long] * 1001}), 400)
-    assert "limited to 280000 bytes" in assert_problem(client.post("/api/v1/plans", content=b"x" * 280_001), 413)
+    assert "pairs" in assert_problem(client.post("/api/v1/plans", json={"path": "backup", "pairs": [long] * 4001}), 400)
+    assert "limited to 1120000 bytes" in assert_problem(client.post("/api/v1/plans", content=b"x" * 1_120_001), 413)
     assert api_server.operator.calls == []
 
 
