@@ -21,7 +21,7 @@ class LossAndOutages:
 
     @property
     def is_mainly_loss(self) -> bool:
-        """Whether the loss has lasted longer than a blip, and no outage has."""
+        """Whether packet loss has lasted at least `BLIP_S` seconds, and every outage was shorter than that."""
         return self._lossy_s >= BLIP_S and not self.had_lasting_outage
 
     def update(self, links: Sequence[Trouble], now: float) -> bool:

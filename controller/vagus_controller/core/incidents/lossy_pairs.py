@@ -18,7 +18,7 @@ from vagus_controller.core.incidents.situation import FaultSituation
 
 
 def find(situation: FaultSituation, roots: Iterable[tuple[Trouble, IncidentCause]]) -> dict[Key, IncidentCause]:
-    """Return the cause of each link that shares one because of loss. `roots` has each root with its cause so far."""
+    """Return a shared cause for each lossy link that has one. `roots` pairs each root with its cause so far."""
     by_pair: dict[str, list[Trouble]] = defaultdict(list)
     by_place: dict[IncidentCause, list[Trouble]] = defaultdict(list)
     for root, cause in roots:
@@ -44,7 +44,7 @@ def _gather(
     for cause, links in by_place.items():
         if _is_loss(links):
             places[cause._replace(path="")] += links
-    # A place that loses packets on only some of its links keeps them until they recover.
+    # A link stays in the incident of its node or site until it recovers, even if the other links recover first.
     standing = (each for each in situation.blames.values() if each.is_announced and each.cause.kind == "link")
     kept = {each.cause for each in standing if each.cause.scope != "pair" and _is_loss(each.roots + each.recovered)}
     found = {}

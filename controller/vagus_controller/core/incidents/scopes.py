@@ -155,7 +155,7 @@ class Trouble:
         self.rated = FleetProblem.of(verdict)
         self.measured = False
         self.rated_at = now
-        # When an outage took this link out of `LOSSY_PAIRS`. The earlier loss does not count towards a channel's wait.
+        # The time at which this lossy link went down. A channel's wait starts then, not when the loss began.
         self.waits_from = -math.inf
         self.previous_detected_at = -math.inf
         # When the incident last got this problem's measurements.

@@ -194,7 +194,7 @@ for url in {[*common, SLACK, TELEGRAM]}:
         ),
         ("ntfys://n.example/pis?mode=private&token=a%252Fb%253D", "token", "a/b="),
         ("jsons://h.example/?-a%255B%255D=1%25262%252541&-b=c", "params", {"a[]": "1&2%41", "b": "c"}),
-        # People write these, as Apprise's documentation says.
+        # Users type these URLs themselves, with each option encoded once.
         ("mailtos://me:pw@m.example?from=me%2Bpi%40b.example", "from_addr", (False, "me+pi@b.example")),
         ("mailtos://m.example?user=me&pass=100%2541", "password", "100%41"),
         ("mailtos://me:100%2541@m.example", "password", "100%41"),
