@@ -3,6 +3,7 @@
 # must be fully up again before the next one starts. See docs/maintenance.md.
 #   ansible-playbook reboot.yml                  the whole fleet
 #   ansible-playbook reboot.yml --limit tokyo    one node
+#   ansible-playbook reboot.yml -e vagus_reboot_only_if_needed=true
 - name: The inventory has a fleet
   ansible.builtin.import_playbook: playbooks/fleet.yml
 

@@ -78,3 +78,7 @@ argument_specs:
         type: int
         default: 900
         description: How long to wait until a node may go down, until it has booted, and until it is fully up.
+      vagus_reboot_only_if_needed:
+        type: bool
+        default: false
+        description: Leave out the nodes on which no update needs a reboot.

@@ -33,8 +33,6 @@ from vagus_lab.offline.modelled_fleet import ModelledFleet
 SETTLE_S, MEASURE_S, COUNT_S = 120, 60, 20
 # Seconds of virtual time in which the nodes become calm after the start or the cut, and of each measurement.
 CALM_S, OUTAGE_S = 50, 20
-# The folders of a clone that hold the product's code. The models always come from this clone.
-PRODUCT = ("agent", "controller", "install", "protocol", "runtime")
 
 
 def start_fleet(folder: Path, size: int, cluster: int) -> tuple[ModelledFleet, Archive]:
@@ -116,7 +114,8 @@ def compare_outage(cluster: int, other: Path | None, show_profile: bool) -> dict
         results = {"this clone": own.submit(measure_outage, cluster, show_profile)}
         if other is not None:
             # A new process inherits the search path, and imports the product again.
-            sys.path[:0] = [str(other.resolve() / folder) for folder in PRODUCT]
+            # The lab's models always come from this clone.
+            sys.path[:0] = {str(each.parent) for each in other.resolve().glob("*/vagus_*") if each.name != "vagus_lab"}
             results[str(other)] = theirs.submit(measure_outage, cluster, False)
         columns = {name: result.result() for name, result in results.items()}
     first, *others = columns.values()

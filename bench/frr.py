@@ -12,7 +12,7 @@ import shutil
 from collections.abc import Sequence
 from pathlib import Path
 
-from vagus_agent.copies.table import TABLE
+from vagus_agent.failover.copies.table import TABLE
 from vagus_lab.harness import Lab, LabError
 from vagus_lab.harness.hosts import LabHost
 

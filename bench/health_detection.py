@@ -12,8 +12,8 @@ import health_traces as traces
 import table
 from health_traces import DAY, HOUR, STEP_S, DiskTrace
 from vagus_controller.core.detect.machine.detector import MachineDetector
+from vagus_faults.cpu import CpuWatch
 from vagus_lab.offline.messages import report, system
-from vagus_protocol.machine.cpu import CpuWatch
 from vagus_protocol.messages import Disk
 
 _HEALTHY_DAYS: Final = 100

@@ -30,12 +30,13 @@ import psutil
 import sqlalchemy as sa
 
 import table
+import usage_history
 from ingest import FLEET, ControllerProcess, Publisher, SyntheticNode
 from mqtt_flood import encode_string, packet
 from vagus_controller.config import BrokerConfig, Config, HistoryConfig, MqttConfig
 from vagus_controller.core.fleet.fleet import Fleet
 from vagus_controller.core.fleet.node import NodeState
-from vagus_controller.history import archive, rollup
+from vagus_controller.history import archive, chart_tables, rollup
 from vagus_controller.history.figures import scaled_values
 from vagus_controller.history.rollup import HOUR, MINUTE, RAW, Chunk, Level, MetricSample, Sampler
 from vagus_lab.mosquitto import Mosquitto
@@ -157,8 +158,13 @@ def _roll_up(finer: Sequence[Chunk], level: Level) -> list[Chunk]:
     return [row for start, group in groups if (row := rollup.roll_up(group, start, level)) is not None]
 
 
-def fill(folder: Path, reports: Sequence[Report], seed: int, days: float, share: float = 1.0) -> int:
-    """Write `days` of history for the nodes of `reports` into `folder`, and return the size of the file."""
+def fill(
+    folder: Path, reports: Sequence[Report], seed: int, days: float, share: float = 1.0, containers: int | None = None
+) -> int:
+    """Write `days` of history for the nodes of `reports` into `folder`, and return the size of the file.
+
+    With `containers`, the nodes also get a history of their workloads.
+    """
     store = archive.Archive(f"sqlite:///{folder}/vagus.db", HistoryConfig())
     store._open()
     engine, now = store._database.engine, int(time.time())
@@ -167,13 +173,15 @@ def fill(folder: Path, reports: Sequence[Report], seed: int, days: float, share:
         for first in range(0, len(reports), _COPIES):
             batch = dict(enumerate(reports[first : first + _COPIES], first + 1))
             connection.execute(
-                sa.insert(archive._nodes), [{"id": key, "name": each.node} for key, each in batch.items()]
+                sa.insert(chart_tables.nodes), [{"id": key, "name": each.node} for key, each in batch.items()]
             )
             for rows in zip(*(generate_rows(report, seed, now, days, share) for report in batch.values()), strict=True):
                 stored = [archive._row(number, chunk) for number, (_, chunk) in zip(batch, rows, strict=True)]
                 store._insert(connection, rows[0][0], stored)
+        if containers is not None:
+            usage_history.fill(connection, range(1, len(reports) + 1), containers, days)
         marks = [{"level": level.name, "until": _last_row_end(level, now)} for level in (MINUTE, HOUR)]
-        connection.execute(sa.insert(archive._marks), marks)
+        connection.execute(sa.insert(chart_tables.marks), marks)
     engine.dispose()
     file = folder / "vagus-history.db"
     # Checkpoint the write-ahead log, so that the file size includes all data.
@@ -286,9 +294,13 @@ def main() -> None:
     parser.add_argument("--nodes", type=int, default=100, help="monitored nodes for the speed (default 100)")
     parser.add_argument("--requests", type=int, default=50, help="requests per chart (default 50)")
     parser.add_argument("--json", type=Path, metavar="FILE")
+    parser.add_argument("--workloads", action="store_true", help="measure only the history of the workloads")
     options = parser.parse_args()
     if options.nodes < 2 or options.requests < 1:
         parser.error("--nodes must be at least 2, and --requests at least 1")
+    show_workloads()
+    if options.workloads:
+        return
     seed = random.randrange(2**32)
     results: dict[str, Any] = {"nodes": options.nodes, "days": DAYS, "seed": seed, "figures": len(METRICS)}
     results["disk"] = {
@@ -300,6 +312,18 @@ def main() -> None:
     results |= measure(options.nodes, options.requests, seed)
     show(results)
     table.write(options.json, results)
+
+
+def show_workloads() -> None:
+    report = record_fleet(0, 3)[0].latest
+    table.show(
+        "What a node's workloads add: with full retention times, in a day, and for the samples of an hour's outage",
+        ["containers", "MB on disk", "MB sent, calm", "MB sent, busy", "kB sent late", "controller's CPU, ms"],
+        [
+            [count, *(f"{value:.1f}" for value in usage_history.measure(report, count).values())]
+            for count in usage_history.CONTAINERS
+        ],
+    )
 
 
 def show(results: dict[str, Any]) -> None:

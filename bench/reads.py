@@ -36,6 +36,7 @@ from playwright.sync_api import Browser
 import history
 import ingest
 import table
+import usage_history
 import watched_controller
 from live_agents import LiveAgents
 from vagus_controller.api.page import PAGES, assets
@@ -53,6 +54,7 @@ _NODE, _PEER = "pi-001", "pi-002"
 _PAIR: Final = f"{_NODE}--{_PEER}"
 _CHECK: Final = "shop"
 _STREAM: Final = "/api/v1/stream"
+_YESTERDAY: Final = int(time.time()) - 86400
 # Queries that cost more than a route's defaults, or that a route requires.
 _QUERIES: Final = {
     # Litestar adds this route only to answer 404.
@@ -61,6 +63,9 @@ _QUERIES: Final = {
     "/api/v1/nodes/{name}/history.csv": ("?range=24h&links=true",),
     "/api/v1/links/{pair}/history": ("?range=24h",),
     "/api/v1/links/{pair}/history.csv": ("?range=24h",),
+    "/api/v1/nodes/{name}/usage": (f"?at={_YESTERDAY}",),
+    "/api/v1/nodes/{name}/usage/history": ("?range=24h", "?range=30d"),
+    "/api/v1/usage": (f"?at={_YESTERDAY}",),
     "/api/v1/availability": ("?range=30d",),
     "/api/v1/events": ("?limit=1000",),
     "/api/v1/ledger": ("?limit=1000",),
@@ -70,7 +75,7 @@ _QUERIES: Final = {
 _COMMANDS: Final = (
     *("status", "nodes", "links", "checks", "quorum", "events", "incidents", "incident {number}", "plans", "drills"),
     *("why {name}", "why {pair}", "survival", "may-reboot {name}", "kubernetes", "notify", "heartbeat", "windows"),
-    *("thresholds", "settings versions", "users", "tokens"),
+    *("thresholds", "settings versions", "users", "tokens", "top --at 1d"),
 )
 
 
@@ -100,7 +105,7 @@ def start_fleet(size: int, *, outage: bool) -> Iterator[WatchedFleet]:
         broker = stack.enter_context(Mosquitto(options=("max_queued_messages 0",)))
         folder = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="vagus-reads-")))
         reports = [node.latest for node in history.record_fleet(size, 0) if node.name in (_NODE, _PEER)]
-        history.fill(folder, reports, seed=1, days=history.DAYS)
+        history.fill(folder, reports, seed=1, days=history.DAYS, containers=max(usage_history.CONTAINERS))
         controller = ingest.ControllerProcess(broker.port, folder, program=[watched_controller.__file__])
         stack.callback(controller.stop)
         url, headers = f"http://127.0.0.1:{controller._http_port}", {"Authorization": f"Bearer {controller._token}"}

@@ -8,7 +8,7 @@ import time
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 
-from vagus_agent.routing.layout import OVERRIDE_METRIC
+from vagus_agent.failover.routing.layout import OVERRIDE_METRIC
 from vagus_lab.harness import Lab, LabError, LabHost
 from vagus_lab.harness.hosts import PathName
 

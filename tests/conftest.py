@@ -14,9 +14,9 @@ from types import FrameType
 import pytest
 from hypothesis.internal.conjecture import providers
 
-import seed_share
-from groups import group_of, may_have_quick_tests, start_rank
-from run_summary import Recorder
+from support import seed_share
+from support.groups import group_of, may_have_quick_tests, start_rank
+from support.run_summary import Recorder
 from vagus_controller.models.labels import use_labels
 from vagus_protocol.path_names import name_overlay
 from vagus_runtime import names
@@ -61,7 +61,9 @@ def _reset_names() -> None:
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
-    parser.addoption("--group", choices=("quick", "rest"), help="run only this group's tests (see tests/groups.py)")
+    parser.addoption(
+        "--group", choices=("quick", "rest"), help="run only this group's tests (see tests/support/groups.py)"
+    )
     parser.addoption(
         "--only-files",
         type=lambda text: set(text.split(",")),
@@ -71,7 +73,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 
 
 def _group(item: pytest.Item) -> str:
-    return group_of(item.nodeid, getattr(item, "fixturenames", ()), slow=item.get_closest_marker("slow") is not None)
+    return group_of(item.nodeid, slow=item.get_closest_marker("slow") is not None)
 
 
 def _is_plain_run(config: pytest.Config) -> bool:
@@ -101,8 +103,10 @@ def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool 
 
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
     if group := _selected_group(config):
-        config.hook.pytest_deselected(items=[item for item in items if _group(item) != group])
-        items[:] = [item for item in items if _group(item) == group]
+        unsampled = seed_share.unsampled(item.nodeid for item in items if item.get_closest_marker("sampled"))
+        dropped = dict.fromkeys(item for item in items if _group(item) != group or item.nodeid in unsampled)
+        config.hook.pytest_deselected(items=list(dropped))
+        items[:] = [item for item in items if item not in dropped]
     items.sort(key=lambda item: start_rank(item.nodeid))
 
 

@@ -33,8 +33,8 @@ lazy.import_without("msgspec", "typing_extensions")
 
 import argparse  # noqa: E402
 
+from vagus_agent.base.settings.loader import ConfigError, check_contents, load, load_keys  # noqa: E402
 from vagus_agent.config import Config  # noqa: E402
-from vagus_agent.settings.loader import ConfigError, check_contents, load, load_keys  # noqa: E402
 from vagus_protocol.path_names import OVERLAY, name_overlay  # noqa: E402
 from vagus_protocol.phrases import count  # noqa: E402
 from vagus_runtime.output import echo, handle_output_errors  # noqa: E402
@@ -89,7 +89,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
             from vagus_agent.uplink.membership import with_roster
 
             config = with_roster(config)
-        from vagus_agent.cluster.service import with_pods
+        from vagus_agent.links.pods.pod_watch import with_pods
         from vagus_agent.uplink.claim_guard import saved_refusals
         from vagus_agent.uplink.claims import without_refused
         from vagus_agent.uplink.subnet_service import with_subnets
@@ -187,6 +187,11 @@ def _build_parser() -> argparse.ArgumentParser:
         help="add or remove the helper for containers and user services; on an installed node, nothing else changes",
     )
     setup.add_argument(
+        "--watch-disks",
+        action=argparse.BooleanOptionalAction,
+        help="add or remove the helper that reads the disks' health; on an installed node, nothing else changes",
+    )
+    setup.add_argument(
         "--read-private-pages",
         action=argparse.BooleanOptionalAction,
         help="let checks search private pages for a text, or stop that; on an installed node, nothing else changes",
@@ -248,6 +253,7 @@ def _run_install_command(options: argparse.Namespace) -> int:
                 enable_failover=options.enable_failover,
                 repair_tailscale=options.repair_tailscale,
                 watch_containers=options.watch_containers,
+                watch_disks=options.watch_disks,
                 read_private_pages=options.read_private_pages,
             )
         elif options.command == "discover":
@@ -273,8 +279,8 @@ def _write_bug_report(settings: Path, file: Path) -> int:
 
 
 def _run_tunnel_command(config: Config, action: str) -> int:
-    from vagus_agent.access import table
-    from vagus_agent.wireguard import interface
+    from vagus_agent.failover.access import table
+    from vagus_agent.failover.wireguard import interface
 
     if not _can_change_routes():
         return _fail("changing interfaces requires root: run this with sudo", EXIT_FAILED)
@@ -303,8 +309,8 @@ def _restore_access(config: Config) -> int:
 
 
 def _fall_back(file: Path) -> int:
+    from vagus_agent.base.kernel.routes import SteeringError
     from vagus_agent.diagnostics import fallback_command
-    from vagus_agent.kernel.routes import SteeringError
 
     if not _can_change_routes():
         return _fail("changing routes requires root: run this with sudo", EXIT_FAILED)

@@ -9,7 +9,16 @@
     do: names
   register: _vagus_reboot_nodes
 
+- name: Find out whether an update needs a reboot
+  ansible.builtin.command:
+    argv: [/opt/vagus/current/bin/python, -I, -m, vagus_agent.upkeep.reboot]
+  register: _vagus_reboot_needed
+  changed_when: false
+  check_mode: false
+  when: vagus_reboot_only_if_needed | default(false) | bool
+
 - name: Reboot the node when it is safe
+  when: _vagus_reboot_needed.stdout | default('yes') == 'yes'
   vars:
     _vagus_reboot_controller: "{{ groups.vagus_controllers | first }}"
     _vagus_reboot_timeout_s: "{{ vagus_reboot_timeout_s | default(900) }}"

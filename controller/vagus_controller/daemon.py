@@ -172,7 +172,6 @@ class Controller:
             fleet_key=fleet_key,
             clock=self.clock,
             log=self._outbox,
-            history=self._store,
             engine=lambda: self._engine,
             hooks=fleet_hooks(lambda: self._engine, self._snapshot),
             apply_config=self._apply_config,
@@ -185,9 +184,6 @@ class Controller:
         self._joiner, self._shared_joiner = tables[catalog.NODES], tables[catalog.LINES]
         self._replica = tables.replica
         self._files = FileMonitor(config)
-        # These tasks save the maintenance windows and the mutes received from another controller.
-        self._follow_task: asyncio.Future[None] | None = None
-        self._mutes_task: asyncio.Future[None] | None = None
         session = secrets.token_hex(8)
         release = Path(config.join.release) if config.join is not None else None
         self._upgrades = Upgrades(
@@ -249,7 +245,7 @@ class Controller:
                 *self._home_assistant.subscriptions,
                 *self._replica.subscriptions,
             ),
-            will=self._engine.presence(online=False),
+            will=self._engine.leader.presence(online=False),
             on_message=self._on_message,
             on_session=self._on_session,
             on_refused=lambda text: self._outbox.warn(config.name, text, "session"),
@@ -260,6 +256,7 @@ class Controller:
         self._certificates = certificates.CertificateMonitor(brokers, config.mqtt, recheck_s=60.0)
         self.operator = LiveOperator(
             self._engine,
+            Commands(self._engine),
             self.notifications,
             self.broker,
             self.clock,
@@ -273,7 +270,8 @@ class Controller:
         self._boards = BoardWatch(self._engine.fleet, self._profiles)
         self._shared_joiner.on_hardware = self._boards.record
         self._health = ControllerHealth(
-            engine=self._engine,
+            state=self._engine,
+            on_disk_problems=self._engine.on_disk_problems,
             event_log=self._outbox,
             broker=self.broker,
             store=self._store,
@@ -284,8 +282,12 @@ class Controller:
             files=self._files,
         )
         self._notifier = Notifier(os.environ)
+        self._watchdog_due = self._status_due = self._summary_due = -math.inf
+        self._uses_tailscale = False
+        self._failed_deliveries = 0
         # Whether the controller should restart after it stops.
         self.restart_requested = False
+        self._wants_restart = False
         self._stop = asyncio.Event()
         self._reload_requested = asyncio.Event()
         self._session_lost = asyncio.Event()
@@ -344,9 +346,12 @@ class Controller:
         self._upgrades.backlog.restore(load_state("upgrade-backlog"))
         self._rollout.resume(load_state("upgrade-rollout"))
         self.state.restore(self.clock.last_ran_at)
+        self.state.restore_evidence(self.clock.boot)
         self._deliveries.restore(self._settings.url_set_at())
         if restored.done() and restored.result():
             self._engine.on_restored_from_backup()
+        line = self._engine.fleet.line
+        self.notifications.dispatcher.on_line(is_down=line.is_down, holds_alerts=line.holds_alerts(monotonic()))
         self.notifications.start()
         if accounts.done():
             accounts.result()
@@ -405,6 +410,7 @@ class Controller:
             await self.broker.stop()
             self.state.save_engine()
             self.state.save_baselines(monotonic())
+            self.state.save_evidence(self.clock.boot)
             self.clock.save()
             self._archive.stop()
             await self.notifications.stop()
@@ -484,69 +490,89 @@ class Controller:
             await asyncio.sleep(HOME_ASSISTANT_INTERVAL_S)
 
     async def _tick_loop(self) -> None:
-        due = status_due = summary_due = watchdog_due = monotonic()
-        uses_tailscale = False
-        line, names, dispatcher, failures = self._engine.fleet.line, resolver.RESOLVER, self.notifications.dispatcher, 0
-        internet = InternetCheck(lambda: on_the_internet(names.known()), names.resolves, line.on_test)
+        due, names = monotonic(), resolver.RESOLVER
+        internet = InternetCheck(
+            lambda: on_the_internet(names.known()), names.resolves, self._engine.fleet.line.on_test
+        )
         while True:
-            started = monotonic()
-            if self._engine.skip_tick(started):
-                self.state.tick(started)
-                due = next_tick(due, started, monotonic())
-                await asyncio.sleep(due - monotonic())
-                continue
-            self._check_clock()
-            self._check_certificates(started)
-            # Never change the name back: an agent that has just restarted reports nothing about Tailscale.
-            if not uses_tailscale and (uses_tailscale := self._engine.fleet.overlay_is_tailscale()):
-                name_overlay(tailscale=True)
-            self._engine.tick(started, self.clock())
-            dispatcher.on_line(is_down=line.is_down, holds_alerts=line.holds_alerts(started))
-            dispatcher.hold_retries(self._engine.incidents.policy.receding(started))
-            if failures != (failures := dispatcher.count_failures()):
-                line.suspect(started)
-            internet.tick(started, is_wanted=self._engine.liveness.contact.wants_internet_check)
-            self._archive.collect(self._engine.fleet.nodes, started, self.clock())
-            self._engine.history_used = self._archive.used_share
-            self._availability.observe(self._engine, started, self.clock())
-            self.state.tick(started)
-            if self._schedule is not None and self._schedule.due(self.clock()):
-                Commands(self._engine).scheduled_drill(started)
-            self._follow_leader()
-            self._tables.tick()
-            self._check_listing.tick()
-            self._former_operators.tick()
-            self._membership.tick(started)
-            self._departures.tick(started)
-            self._deliveries.save_if_changed()
-            self._health.report()
-            if started >= watchdog_due:
-                watchdog_due = started + (self._notifier.watchdog_interval_s or math.inf) / 3
-                self._notifier.watchdog()
-            if started >= status_due:
-                status_due = started + _STATUS_INTERVAL_S
-                self._boards.tick(set(self._joiner.names).difference(self.config.nodes), started)
-                if started >= summary_due or not self._engine.is_resting:
-                    summary_due = started + _RESTING_STATUS_INTERVAL_S * self._engine.is_resting
-                    failing = self.operator.delivery_faults()
-                    self._notifier.status(with_delivery_faults(*summary(self._engine, started), (), failing)[0])
-                self._guide.observe(self._engine, self.notifications.channels(), self._heartbeat.view)
-            self._heartbeat.tick(started, working=self.broker.settled and not self._has_lost_channels())
-            due = next_tick(due, started, monotonic())
+            now = monotonic()
+            if self._engine.skip_tick(now):
+                self.state.tick(now)
+            else:
+                self._observe_host(now)
+                self._engine.tick(now, self.clock())
+                self._steer_deliveries(internet, now)
+                self._record(now)
+                self._run_duties(now)
+                self._show_status(now)
+            due = next_tick(due, now, monotonic())
             await asyncio.sleep(due - monotonic())
 
-    def _follow_leader(self) -> None:
-        """Copy the maintenance windows and mutes of a leader that does not share its settings, such as release 0.9."""
-        handover, shares_all = self._engine.handover, self._replica.shares_all_with
-        if (windows := handover.pop_windows()) and not shares_all(windows[0]):
-            self._follow_task = asyncio.ensure_future(self._settings.follow(*windows))
-        if (mutes := handover.pop_mutes()) is not None and not shares_all(handover.other_leader):
-            self._mutes_task = asyncio.ensure_future(self._settings.follow_mutes(mutes))
+    def _observe_host(self, now: float) -> None:
+        self._check_clock()
+        self._check_certificates(now)
+        # Never change the name back: an agent that has just restarted reports nothing about Tailscale.
+        if not self._uses_tailscale and self._engine.fleet.overlay_is_tailscale():
+            self._uses_tailscale = True
+            name_overlay(tailscale=True)
+
+    def _steer_deliveries(self, internet: InternetCheck, now: float) -> None:
+        """Hold deliveries while the line is down, and test the line when a delivery fails."""
+        line, dispatcher = self._engine.fleet.line, self.notifications.dispatcher
+        dispatcher.on_line(is_down=line.is_down, holds_alerts=line.holds_alerts(now))
+        dispatcher.hold_retries(self._engine.incidents.policy.receding(now))
+        before, self._failed_deliveries = self._failed_deliveries, dispatcher.count_failures()
+        if before != self._failed_deliveries:
+            line.suspect(now)
+        internet.tick(now, is_wanted=self._engine.liveness.contact.wants_internet_check)
+
+    def _record(self, now: float) -> None:
+        self._archive.collect(self._engine.fleet.nodes, now, self.clock())
+        self._archive.collect_arrivals(self._engine.arrivals, now, self.clock())
+        while self._archive.late_changes:
+            missed = self._archive.late_changes.popleft()
+            is_ignored = self._engine.machines.ignores(missed.node, missed.change.name, missed.variant)
+            if not is_ignored and self._engine.is_within_event_limit(missed.node, now):
+                self._outbox.missed(missed)
+        self._engine.history_used = self._archive.used_share
+        self._engine.history_lacks_space = self._archive.lacks_space
+        self._availability.observe(self._engine, now, self.clock())
+        self.state.tick(now)
+
+    def _run_duties(self, now: float) -> None:
+        if self._schedule is not None and self._schedule.due(self.clock()):
+            Commands(self._engine).scheduled_drill(now)
+        self._tables.tick()
+        self._check_listing.tick()
+        self._former_operators.tick()
+        self._membership.tick(now)
+        self._departures.tick(now)
+        self._restart_if_due()
+        self._deliveries.save_if_changed()
+        self._health.report()
+
+    def _show_status(self, now: float) -> None:
+        """Update systemd, the guide and the owner's heartbeat."""
+        if now >= self._watchdog_due:
+            self._watchdog_due = now + (self._notifier.watchdog_interval_s or math.inf) / 3
+            self._notifier.watchdog()
+        if now >= self._status_due:
+            self._status_due = now + _STATUS_INTERVAL_S
+            self._boards.tick(set(self._joiner.names).difference(self.config.nodes), now)
+            if now >= self._summary_due or not self._engine.is_resting:
+                self._summary_due = now + (_RESTING_STATUS_INTERVAL_S if self._engine.is_resting else 0.0)
+                failing = self.operator.delivery_faults()
+                self._notifier.status(with_delivery_faults(*summary(self._engine, now), (), failing)[0])
+            self._guide.observe(self._engine, self.notifications.channels(), self._heartbeat.view)
+        self._heartbeat.tick(now, working=self.broker.settled and not self._has_lost_channels())
 
     def _check_clock(self) -> None:
-        access = self._health.access
-        on_jump = None if access is None else access.on_clock_jump
-        handle_clock_jump(self.clock, self._engine, self._store, self._archive, on_jump)
+        handle_clock_jump(self.clock, self._engine, self._store, self._archive, self._on_clock_jump)
+
+    def _on_clock_jump(self, by_s: float, since: float) -> None:
+        self.state.check_uptime.shift_time(by_s, since)
+        if self._health.access is not None:
+            self._health.access.on_clock_jump(by_s, since)
 
     async def _reload_loop(self) -> None:
         """Reload the settings file on each SIGHUP."""
@@ -564,7 +590,6 @@ class Controller:
         self.config = config
         logs.set_level(config.log_level)
         self._engine.reconfigure(config)
-        self._engine.handover.windows = self._settings.window_orders
         self._engine.set_mutes(self._settings.mutes)
         self.notifications.dispatcher.reconfigure(config.notify.channel)
         self._heartbeat.reconfigure(config.heartbeat)
@@ -582,5 +607,10 @@ class Controller:
 
     def _restart_soon(self) -> None:
         self._checks.hand_over(self._engine.checks.heirs(monotonic()))
-        self.restart_requested = True
-        asyncio.get_running_loop().call_later(_RESTART_DELAY_S, self._stop.set)
+        self._wants_restart = True
+
+    def _restart_if_due(self) -> None:
+        """Wait until the tables are saved, because a restart would undo a removal that is only in memory."""
+        if self._wants_restart and self._tables.are_saved:
+            self._wants_restart, self.restart_requested = False, True
+            asyncio.get_running_loop().call_later(_RESTART_DELAY_S, self._stop.set)

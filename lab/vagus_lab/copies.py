@@ -10,7 +10,7 @@ from typing import NamedTuple
 
 import msgspec
 
-from vagus_agent.copies.sending import sent_counter
+from vagus_agent.failover.copies.sending import sent_counter
 from vagus_lab.fleet import fleet, until
 from vagus_lab.harness import Lab, UdpStream
 from vagus_lab.harness.measure import DatagramArrival

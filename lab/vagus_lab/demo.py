@@ -38,7 +38,7 @@ from vagus_lab.copies import (
 )
 from vagus_lab.fleet import HistorySince, pair_name
 from vagus_lab.harness import HostSpec, Lab, LabError
-from vagus_lab.harness.faults import FAULTS, ROUTER_FAULTS
+from vagus_lab.harness.faults import FAULTS, ROUTER_FAULTS, inject_fault
 from vagus_lab.harness.homes import HomesLab
 from vagus_lab.harness.measure import EtcdWatch, TcpStream, UdpStream
 from vagus_lab.harness.routers import CARRIER_GRADE, RouterSpec
@@ -545,7 +545,7 @@ def run_prompt(lab: Lab) -> None:
             elif args[0] == "links":
                 print("\n".join(_backup_lines(lab)))
             else:
-                lab.fault(args[0], *args[1:])
+                inject_fault(lab, *args, available={**FAULTS, **ROUTER_FAULTS})
                 print("Done. Watch the web page.")
         except (LabError, KeyError, OSError) as error:
             print(error)

@@ -6,8 +6,8 @@ import asyncio
 import sys
 from pathlib import Path
 
+from vagus_agent.base.settings.loader import load
 from vagus_agent.diagnostics import broker_check
-from vagus_agent.settings.loader import load
 
 if __name__ == "__main__":
     for failure in asyncio.run(broker_check.check(load(Path(sys.argv[1])))).values():

@@ -9,7 +9,7 @@
   vagus-VERSION/systemd               systemd units
   vagus-VERSION/examples              example settings
 
-VERSION comes from protocol/vagus_protocol/__init__.py. The release's own version also names the commit (see
+VERSION comes from common/vagus_protocol/__init__.py. The release's own version also names the commit (see
 source_version.py), but the directory's name does not, so each build replaces the last. Builds are reproducible: the
 same commit and locks produce the same bytes.
 """

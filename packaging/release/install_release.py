@@ -56,7 +56,6 @@ import re
 import shutil
 import subprocess
 import sys
-import time
 import zipfile
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from importlib.util import cache_from_source
@@ -65,7 +64,7 @@ from typing import Any, NamedTuple
 
 MIN_PYTHON = (3, 11)
 # The oldest release from which an upgrade works. This repeats `vagus_protocol.upgrades`, which this file cannot import.
-OLDEST_RELEASE, OLDEST_COMMIT = "0.9", "20bca15b"
+OLDEST_RELEASE, OLDEST_COMMIT = "0.10", "86002372"
 DEFAULT_ROOT = "/opt/vagus"
 # The directory for links to the programs. It is on the PATH of every shell and of sudo.
 BIN_DIR = "/usr/local/bin"
@@ -73,10 +72,12 @@ RECORD = "vagus-release.json"
 # For each installable part (agent, controller, …), the modules that are imported to check that the part works.
 PARTS = {
     "agent": "vagus_agent.daemon, pyroute2",
-    "etcd": "etcd3",
+    "etcd": "vagus_agent.collectors.etcd, etcd3",
     "controller": "vagus_controller.daemon, vagus_controller.ctl",
     "oidc": "authlib",
 }
+# The modules that only an agent with failover imports. Release 0.10 has no such modules.
+FAILOVER_MODULES = "vagus_agent.loop.shell.failover, vagus_agent.failover.routing.restorer"
 # The Python of the next Debian release, where that is known. Preparing for any other costs about 30 MB per version.
 NEXT_PYTHON = {"3.11": "3.13"}
 SETTINGS, UNITS, SYSTEMD = "/etc/vagus", "/etc/systemd/system", "/run/systemd/system"
@@ -90,8 +91,6 @@ _LOCK_LINE = re.compile(
 _SUMS_LINE = re.compile(r"([0-9a-f]{64})  (\S.*)")
 # Disk space needed, as a multiple of the unpacked wheels' size. It allows for bytecode and pip's temporary copies.
 _DISK_SPACE_FACTOR = 2.5
-# Seconds for the owner to read a warning, and to interrupt the upgrade.
-_WARNING_S = 15
 _COMMAND_TIMEOUT_S = 1800
 _EXAMPLES = "lib/python*/site-packages/vagus_*/examples"
 # The number of releases that --upgrade keeps.
@@ -611,6 +610,8 @@ def prepare_newer_python(venv: Path, python: str, newer: str, wheels: Sequence[P
 def startup_error(venv: Path, version: str, parts: Sequence[str]) -> str:
     """Return why a release fails to start on this machine, or "" if it starts."""
     modules = ", ".join(imports for part, imports in PARTS.items() if part in parts)
+    if "agent" in parts and any(venv.glob("lib/python*/site-packages/vagus_agent/loop")):
+        modules += f", {FAILOVER_MODULES}"
     try:
         result = _run([str(venv / "bin/python"), "-I", "-W", "ignore", "-c", f"import {modules}"], venv)
         if result.returncode == 0:
@@ -634,18 +635,13 @@ def saved_firewall_problems(venv: Path) -> list[str]:
     return _diagnostic_lines(venv, "saved_firewall")
 
 
-def closing_connections(venv: Path, settings: Path) -> list[str]:
-    """Return the release's warnings about connections that its access rules close, and those of 0.9 leave open."""
-    return _diagnostic_lines(venv, "closing", str(settings)) if settings.is_file() else []
+def remaining_steps(venv: Path) -> list[str]:
+    """Return what the owner has left to do after an upgrade."""
+    return _diagnostic_lines(venv, "upgrade_steps")
 
 
-def remaining_steps(venv: Path, old_version: str) -> list[str]:
-    """Return what the owner has left to do after an upgrade. Release 0.9 requires `old_version`."""
-    return _diagnostic_lines(venv, "upgrade_steps", old_version)
-
-
-def _diagnostic_lines(venv: Path, module: str, *arguments: str) -> list[str]:
-    command = [str(venv / "bin/python"), "-I", "-m", f"vagus_agent.diagnostics.{module}", *arguments]
+def _diagnostic_lines(venv: Path, module: str) -> list[str]:
+    command = [str(venv / "bin/python"), "-I", "-m", f"vagus_agent.diagnostics.{module}"]
     try:
         return _run(command, venv).stdout.splitlines()
     except (OSError, subprocess.TimeoutExpired):
@@ -935,25 +931,6 @@ def check_upgrade(tree: Tree, version: str = "") -> None:
         )
 
 
-def check_keys(tree: Tree, version: str | None) -> None:
-    """Refuse to take a controller back to a release that would give a replaced node its keys back."""
-    settings, active = Path(SETTINGS, "controller.toml"), tree.active
-    if not (version and active and _minor_release(version) < [0, 10] <= _minor_release(active)):
-        return
-    if str(tree.root) != DEFAULT_ROOT or not os.path.exists(settings):
-        return
-    program = [str(tree.path(active) / "bin/python"), "-I", "-m", "vagus_controller.maintenance.rollback_check"]
-    try:
-        result = _run([*program, str(settings)], tree.root)
-    except (OSError, subprocess.TimeoutExpired):
-        result = None
-    if result is None or result.returncode != 0:
-        # A broken release must not prevent its own rollback.
-        _echo("cannot check the nodes' keys. If a node's name was used before, change the keys after the rollback")
-    elif result.stdout:
-        raise Refused(f"nothing was changed: {result.stdout}")
-
-
 def _minor_release(version: str) -> list[int]:
     return [int(number) for number in re.findall(r"[0-9]+", version)[:2]]
 
@@ -1049,30 +1026,18 @@ class Installer:
         if version == self.active:
             return
         self.changed = True
-        warnings = self._warn_of_closing(version)
         if self.settings is not None and self.active is not None:
             if not self.check:
                 self.settings.save(self.active)
             # Restore only the settings. The systemd units are updated later, by --restart or Ansible's rollout.yml.
             self.notes = self.settings.restore(version, self.active, units=False, check=self.check)
-        self.notes += warnings
         leaving = self.active
         self.active, self.previous = version, self.active or self.previous
         if not self.check:
             self.tree.activate(version)
             if self.settings is not None:
                 self.notes += saved_firewall_problems(self.tree.path(version))
-                self.notes += remaining_steps(self.tree.path(version), leaving) if leaving is not None else []
-
-    def _warn_of_closing(self, version: str) -> list[str]:
-        if self.settings is None or _minor_release(self.active or "") != [0, 9] or _minor_release(version) <= [0, 9]:
-            return []
-        warnings = closing_connections(self.tree.path(version), self.settings.folder / "agent.toml")
-        if warnings and not self.check:
-            # A remote upgrade shows only the latest line, and only if that line stays for some seconds.
-            _echo(f"Switching releases in {_WARNING_S} s. {'. '.join(warnings)}.")
-            time.sleep(_WARNING_S)
-        return warnings
+                self.notes += remaining_steps(self.tree.path(version)) if leaving is not None else []
 
     def roll_back(self) -> str:
         if self.previous is None:
@@ -1218,11 +1183,9 @@ def execute(options: argparse.Namespace) -> dict[str, Any]:
             version = release.version
             installer.install(release, options.parts)
         if options.rollback:
-            check_keys(tree, installer.previous)
             version = installer.roll_back()
         elif options.activate:
             version = release.version if release is not None else options.activate
-            check_keys(tree, version)
             installer.activate(version)
         if options.remove:
             installer.remove(options.remove)
@@ -1319,7 +1282,7 @@ def _parser() -> argparse.ArgumentParser:
 
 def _version_arg(text: str) -> str:
     if not _VERSION.fullmatch(text):
-        raise argparse.ArgumentTypeError(f"{text!r} is not a valid version (example: 0.9.0)")
+        raise argparse.ArgumentTypeError(f"{text!r} is not a valid version (example: 0.10.0)")
     return text
 
 

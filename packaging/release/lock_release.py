@@ -26,8 +26,9 @@ BUILD_TOOLS: Final = ("pip", "hatchling>=1.27", "setuptools", "wheel")
 # Extra requirements that a build backend requests only during the build, if the machine lacks those tools.
 _DYNAMIC_BUILD_REQUIRES: Final = {"scikit_build_core.build": ("cmake", "ninja")}
 # Packages whose pure Python wheel is used on all targets. SQLAlchemy's compiled wheels would add 80 MB to a
-# controller's disk, because there is one for each platform and Python version.
-PURE_WHEELS: Final = frozenset({"sqlalchemy"})
+# controller's disk, because there is one for each platform and Python version. etcd3 cannot use protobuf's compiled
+# part.
+PURE_WHEELS: Final = frozenset({"protobuf", "sqlalchemy"})
 _HEADER: Final = (
     "# Written by scripts/build-release --lock: requirement, hash, parts: file (how a wheel is made of a source)."
 )

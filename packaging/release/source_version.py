@@ -20,7 +20,7 @@ from typing import Final
 from install_release import Refused
 from wheelhouse import run
 
-_VERSION_FILE: Final = "protocol/vagus_protocol/__init__.py"
+_VERSION_FILE: Final = "common/vagus_protocol/__init__.py"
 _VERSION_LINE: Final = re.compile(r'^__version__ = "(.+)"$', re.MULTILINE)
 # Changes in these directories cannot affect a release.
 _PATHSPEC: Final = ("--", ".", *(f":!{name}" for name in ("ansible", "bench", "docs", "lab", "tests")))

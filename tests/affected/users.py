@@ -9,7 +9,9 @@ from collections.abc import Callable, Iterable, Iterator
 from pathlib import Path
 from typing import Final
 
-PRODUCT: Final = ("agent/", "controller/", "demo/", "install/", "protocol/", "runtime/")
+from support.sources import ROOTS
+
+PRODUCT: Final = tuple(f"{root}/" for root in ROOTS)
 # The folders on Python's path: the installed packages, and `pythonpath` in pyproject.toml.
 IMPORT_ROOTS: Final = (*PRODUCT, "lab/", "tests/", "tests/ansible/", "bench/", "packaging/release/", "ansible/plugins/")
 # A module's name in a string, as in `python -m` or in a script for a subprocess.

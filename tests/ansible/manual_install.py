@@ -12,6 +12,7 @@ from typing import Any
 from packaging.requirements import Requirement
 
 from hosts import BootedHost, Hosts
+from support.sources import PACKAGES
 from vagus_lab.harness import hosts as lab_hosts
 from vagus_lab.harness.hosts import PORT, LabHost, PathName
 from vagus_lab.harness.services import FLEET, agent_settings, merge, to_toml
@@ -87,11 +88,10 @@ def install(host: BootedHost, *programs: str) -> None:
 
 def _package_files(extras: set[str]) -> Iterator[tuple[Path, str]]:
     """Yield each file of vagus and its dependencies, with its path relative to site-packages."""
-    for package in ("vagus_protocol", "vagus_runtime", "vagus_agent", "vagus_controller", "vagus_install"):
-        root = REPOSITORY / package.removeprefix("vagus_")
-        for file in sorted((root / package).rglob("*")):
+    for package in PACKAGES.values():
+        for file in sorted(package.rglob("*")):
             if file.is_file() and "__pycache__" not in file.parts:
-                yield file, str(file.relative_to(root))
+                yield file, str(file.relative_to(package.parent))
     # Include vagus's own distribution metadata, from which the controller reads its version.
     for name in sorted(_dependency_closure("vagus", extras)):
         for entry in distribution(name).files or ():

@@ -8,8 +8,8 @@ from pathlib import Path
 from base_root import run_checked
 from hosts import Hosts
 from joined_fleet import JoinedFleet
-from owner import INBOX, Owner
 from playbook_fleet import REPOSITORY
+from support.owner import INBOX, Owner
 from vagus_lab.harness.hosts import HERE
 from vagus_lab.polling import until
 

@@ -27,7 +27,7 @@ def copy_source(directory: Path, version: str, *changes: tuple[str, str, str]) -
             (directory / name).parent.mkdir(parents=True, exist_ok=True)
             shutil.copy(REPOSITORY / name, directory / name)
     version_change = (
-        "protocol/vagus_protocol/__init__.py",
+        "common/vagus_protocol/__init__.py",
         f'__version__ = "{__version__}"',
         f'__version__ = "{version}"',
     )

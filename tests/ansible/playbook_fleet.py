@@ -14,6 +14,7 @@ import yaml
 
 from base_root import run_checked
 from hosts import BootedHost, Hosts, LabError, inventory
+from support import previous_release
 from vagus_lab.polling import until
 
 REPOSITORY: Final = Path(__file__).parents[2]
@@ -144,9 +145,7 @@ class PlaybookFleet:
             check=False,
             env={
                 "ANSIBLE_CONFIG": str(source / "ansible/ansible.cfg"),
-                "PYTHONPATH": ":".join(
-                    str(source / part) for part in ("agent", "controller", "install", "protocol", "runtime")
-                ),
+                **previous_release.environment(source),
                 "ANSIBLE_NOCOLOR": "1",
                 "NO_COLOR": "1",
             },

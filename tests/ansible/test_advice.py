@@ -11,10 +11,10 @@ from operator import attrgetter
 
 import pytest
 
-from advice_table import FIRST_ROUND, SECOND_ROUND, Fault
 from hosts import Hosts
 from monitored_host import MonitoredHost, build_release
-from owner import PAGER_OPENED
+from support.advice_table import FIRST_ROUND, SECOND_ROUND, Fault
+from support.owner import PAGER_OPENED
 from vagus_lab.polling import until
 
 ROW = attrgetter("row")

@@ -12,8 +12,8 @@ import pytest
 
 from hosts import HostPlacement, Hosts
 from joined_fleet import JoinedFleet
-from notified import alerts, critical_alerts, mention, recoveries
 from playbook_fleet import REPOSITORY
+from support.notified import alerts, critical_alerts, mention, recoveries
 from vagus_lab.harness.hosts import HERE
 from vagus_lab.polling import until
 

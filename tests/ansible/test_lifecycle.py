@@ -13,12 +13,12 @@ import pytest
 
 import doc_commands
 import etcd_cluster
-import previous_release
 from hosts import HostPlacement, booted
 from joined_fleet import JoinedFleet
 from other_version import BUILT_VERSION
 from playbook_fleet import REPOSITORY, extract_source
 from snapshot import left_behind
+from support import previous_release
 from vagus_lab.harness.routers import RouterSpec
 from vagus_protocol import __version__
 
@@ -137,7 +137,7 @@ def test_etcd_is_monitored_even_if_it_is_installed_after_the_agent(fleet):
 def test_controller_host_keeps_working_after_python_upgrade(fleet):
     fleet.upgrade_debian("austin")
     wait_until_proven(fleet, 3)
-    fleet.run_on("austin", "/opt/vagus/current/bin/python -W ignore -c 'import etcd3'")
+    fleet.run_on("austin", "/opt/vagus/current/bin/python -W ignore -c 'import vagus_agent.collectors.etcd, etcd3'")
     # The next `vagus-agent upgrade` byte-compiles for the new Python, and restarts nothing.
     output = fleet.run_on("austin", "vagus-agent upgrade")
     assert "for Python 3.13" in output

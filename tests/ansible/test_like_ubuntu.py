@@ -123,7 +123,7 @@ def test_join_line_refuses_an_old_python_and_then_finds_a_newer_one_beside_it(fl
 
 def test_upgrade_and_rollback_work_beside_an_old_python3(fleet: JoinedFleet) -> None:
     newer = f"{__version__}.post1"
-    fleet.run_on("austin", f'sed -i \'s/"{__version__}"/"{newer}"/\' clone/protocol/vagus_protocol/__init__.py')
+    fleet.run_on("austin", f'sed -i \'s/"{__version__}"/"{newer}"/\' clone/common/vagus_protocol/__init__.py')
     fleet.run_on("austin", SET_UP)
     fleet.run_on("osaka", "vagus-agent upgrade")
     versions = dict.fromkeys(PYTHON3, __version__) | {"austin": newer}

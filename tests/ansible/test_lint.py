@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-import wording
+from support import wording
 
 PLAYBOOKS = Path(__file__).parents[2] / "ansible"
 BIN = Path(sys.executable).parent

@@ -24,6 +24,19 @@ NAMES = ("austin", "tokyo", "dallas", "paris")
 PLACEMENTS = {name: HostPlacement(f"100.64.0.{n}", f"fd7a:115c:a1e0::{n}") for n, name in enumerate(NAMES, 1)}
 LOCATIONS = ("on austin", "on dallas", "on paris", "on the node", "on the controller", "on the same machine")
 
+# Runs a restore in a terminal, and closes the terminal once the controller is stopped.
+HANG_UP = """
+import os, pty, sys
+pid, terminal = pty.fork()
+if not pid:
+    os.execvp(sys.argv[1], sys.argv[1:])
+output = b""
+while b"2/4" not in output:
+    output += os.read(terminal, 1000)
+os.close(terminal)
+sys.exit(os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1]))
+"""
+
 
 class Admin:
     def __init__(self, hosts: Hosts) -> None:
@@ -113,6 +126,20 @@ def test_bug_reports_contain_no_secrets(admin: Admin) -> None:
         assert len(secrets) > 3
         assert [secret for secret in (*secrets, password) if secret in report] == []
         assert "session with broker" in report
+
+
+def test_restore_keeps_the_settings_and_outlasts_its_terminal(admin: Admin) -> None:
+    admin.hosts["austin"].write("/root/hang_up.py", HANG_UP, "0644")
+    admin.run_on("austin", "vagus-controller backup same.tar.gz; echo '# later' >> /etc/vagus/controller.toml")
+    admin.run_on("austin", "python3 hang_up.py vagus-controller restore same.tar.gz")
+    admin.run_on("austin", "systemctl is-active --quiet vagus-controller; grep later /etc/vagus/controller.toml")
+    admin.wait_until_proven("austin--tokyo")
+    [command] = [
+        line for line in admin.run_on("austin", "vagus-controller restore same.tar.gz").splitlines() if "cp " in line
+    ]
+    admin.run_on("austin", command)
+    admin.run_on("austin", "grep later /etc/vagus/controller.toml", status=1)
+    admin.wait_until_proven("austin--tokyo")
 
 
 def test_lost_controller_is_restored_under_another_host_name(admin: Admin) -> None:

@@ -7,7 +7,7 @@ import json
 import pytest
 
 import manual_install
-from sources import REPOSITORY
+from support.sources import REPOSITORY
 from vagus_lab.polling import until
 
 DOMAIN, NAS = "tail0000.ts.net", "100.64.0.7"

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-import nebula_recipe
 from hosts import Hosts
+from support import nebula_recipe
 from vagus_lab.polling import until
 
 

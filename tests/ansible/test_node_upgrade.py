@@ -12,7 +12,7 @@ from vagus_protocol import __version__ as NOW
 
 GOOD, BAD = "9.1", "9.2"
 # A source change for a broken release, whose agent starts and reports but answers no probes.
-BREAK_PROBES = ("protocol/vagus_protocol/probe.py", 'b"vgs1"', 'b"vgs9"')
+BREAK_PROBES = ("common/vagus_protocol/probe.py", 'b"vgs1"', 'b"vgs9"')
 
 
 @pytest.fixture(scope="module")

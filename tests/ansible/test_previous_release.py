@@ -15,8 +15,8 @@ import doc_commands
 from joined_fleet import JoinedFleet, joined_fleet
 from other_version import BUILT_VERSION as NEW
 from playbook_fleet import build_release, extract_source
-from previous_release import COMMIT
-from previous_release import VERSION as OLD
+from support.previous_release import COMMIT
+from support.previous_release import VERSION as OLD
 from vagus_lab.polling import until
 from vagus_lab.tailscale.cluster import TcpFlow, TcpFlows
 from vagus_lab.tailscale.fleet import HERE

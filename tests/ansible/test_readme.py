@@ -219,7 +219,8 @@ def test_git_pull_and_the_same_command_upgrade_the_fleet_quietly(user: NewUser) 
 
 
 def test_the_cut_was_the_only_incident(user: NewUser) -> None:
-    assert past_incidents(user.hosts["austin"]) == ["Tailscale is down across the fleet"]
+    [title] = past_incidents(user.hosts["austin"])
+    assert re.fullmatch("Tailscale (is|was) down across the fleet", title)
 
 
 def test_owner_adds_a_check_on_the_page_and_gets_one_alert_when_the_server_stops(

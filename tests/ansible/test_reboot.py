@@ -13,8 +13,8 @@ from pathlib import Path
 import pytest
 
 from hosts import BootedHost, HostPlacement, Hosts
-from ongoing import ongoing_incidents
 from playbook_fleet import PlaybookFleet, all_proven, build_release, flat_output
+from support.ongoing import ongoing_incidents
 from vagus_lab.harness.services import require_program
 from vagus_lab.polling import until
 

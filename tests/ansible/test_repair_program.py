@@ -17,7 +17,7 @@ import pytest
 
 import tailscale_real
 from hosts import BootedHost, Hosts
-from sources import REPOSITORY
+from support.sources import PACKAGES, REPOSITORY
 from vagus_agent.repair.request import REPAIR_SOCKET, RepairAnswer
 from vagus_lab.harness.hosts import INTERNET
 from vagus_lab.harness.namespaces import LabError
@@ -54,7 +54,7 @@ def hosts(booted: Callable[..., Hosts], tmp_path_factory: pytest.TempPathFactory
     hosts = booted("pi", "laptop", real_tailscale=True)
     archive = tmp_path_factory.mktemp("code") / "code.tar"
     with tarfile.open(archive, "w") as tar:
-        ours = (REPOSITORY / part / f"vagus_{part}" for part in ("agent", "protocol", "runtime"))
+        ours = (PACKAGES[f"vagus_{part}"] for part in ("agent", "protocol", "runtime"))
         for package in (*ours, *(Path(module.__file__).parent for module in (msgspec, pyroute2))):
             tar.add(package, package.name)
     hosts["pi"].copy(archive, "/root/code.tar")

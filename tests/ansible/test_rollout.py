@@ -14,18 +14,18 @@ from typing import Any
 
 import pytest
 
-import wording
 from hosts import Hosts
-from ongoing import ongoing_incidents
 from other_version import BUILT_VERSION, copy_source
 from playbook_fleet import PlaybookFleet, all_proven, build_release, changed_tasks, flat_output
+from support import wording
+from support.ongoing import ongoing_incidents
 from vagus_lab.polling import until
 
 OLD, NEW = BUILT_VERSION, "9.3.0"
 # Each batch of upgraded nodes gets 60 s to become healthy, and must stay healthy for 4 s. The timeout cannot be much
 # shorter, because an incident about a crashed agent stays open for 30 s after the agent recovers.
 ROLLOUT_TIMEOUTS = {"vagus_rollout_steady_s": 4, "vagus_rollout_timeout_s": 60}
-DAEMON, PROBE = "agent/vagus_agent/daemon.py", "protocol/vagus_protocol/probe.py"
+DAEMON, PROBE = "agent/vagus_agent/daemon.py", "common/vagus_protocol/probe.py"
 # `COLOUR` is a patch for the newer release's source. It adds a setting `colour`, which the older release does not know.
 SITE = '    site: str = ""\n'
 COLOUR = ("agent/vagus_agent/config.py", SITE, f'{SITE}    colour: str = ""\n')

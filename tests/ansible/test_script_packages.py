@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from hosts import Hosts
-from sources import REPOSITORY
+from support.sources import REPOSITORY
 
 # The host has no network. Its package lists and apt's cache already have these packages.
 INSTALL = """bash -euc '

@@ -15,11 +15,11 @@ from pathlib import Path
 import pytest
 import yaml
 
-import wording
 from alarms import incident_records, past_incidents, warnings_in_logs
 from hosts import HostPlacement, Hosts
 from playbook_fleet import TOLERANT_PROBES, PlaybookFleet, all_proven, build_release, changed_tasks, flat_output
 from snapshot import HostSnapshot, differences, left_behind
+from support import wording
 from vagus_lab.harness.routers import CARRIER_GRADE, RouterSpec
 
 

@@ -10,8 +10,8 @@ import pytest
 from joined_fleet import joined_fleet
 from other_version import BUILT_VERSION as NOW
 from playbook_fleet import REPOSITORY, extract_source
-from previous_release import COMMIT
-from previous_release import VERSION as OLD
+from support.previous_release import COMMIT
+from support.previous_release import VERSION as OLD
 from vagus_protocol import __version__
 
 RELEASE_DIR = f"vagus-{__version__}"

@@ -12,8 +12,8 @@ from typing import Any
 import pytest
 
 import manual_install
-import wording
 from hosts import BootedHost, Hosts
+from support import wording
 from vagus_lab import polling
 from vagus_lab.harness.services import FLEET
 from vagus_protocol import topics

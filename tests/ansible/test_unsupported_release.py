@@ -1,4 +1,4 @@
-"""Tests that an upgrade from the real release 0.8, which is older than the oldest supported one, changes nothing."""
+"""Tests that an upgrade from the real release 0.9, which is older than the oldest supported one, changes nothing."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from joined_fleet import joined_fleet
 from playbook_fleet import build_release, extract_source
 from vagus_protocol.upgrades import OLDEST_COMMIT
 
-COMMIT_0_8 = "bc397556e17d"
+COMMIT_0_9 = "20bca15b10c0"
 STATE = (
     "find /opt/vagus /etc/vagus /etc/systemd/system -name __pycache__ -prune -o ! -type d -printf '%p %T@ %l\\n' | sort"
     " | sha256sum; systemctl show -p MainPID,ActiveState vagus-controller vagus-agent"
@@ -16,7 +16,7 @@ STATE = (
 
 
 def test_upgrade_is_refused_with_the_commit_to_install_first(tmp_path: Path) -> None:
-    source = extract_source(COMMIT_0_8, tmp_path / "source")
+    source = extract_source(COMMIT_0_9, tmp_path / "source")
     old, new = build_release(tmp_path / "old", source, builder=source), build_release(tmp_path / "new")
     with joined_fleet() as fleet:
         for release in (old, new):
@@ -32,4 +32,4 @@ def test_upgrade_is_refused_with_the_commit_to_install_first(tmp_path: Path) -> 
 
         assert f"commit {OLDEST_COMMIT}" in refusal
         assert fleet.run_on("austin", STATE) == before
-        assert fleet.ctl_json("status")["version"] == "0.8.0"
+        assert fleet.ctl_json("status")["version"] == "0.9.0"

@@ -11,10 +11,10 @@ from operator import attrgetter
 
 import pytest
 
-from advice_table import AFTER_REBOOT, AS_KIOSK, RUNTIME_FAULTS, WORKLOADS, Fault, container, user_service
 from container_host import PLACEMENTS, SET_UP
 from hosts import Hosts, cgroup_roots
 from monitored_host import MonitoredHost, build_release
+from support.advice_table import AFTER_REBOOT, AS_KIOSK, RUNTIME_FAULTS, WORKLOADS, Fault, container, user_service
 from vagus_lab.harness.namespaces import set_cpu_weight
 from vagus_lab.polling import until
 

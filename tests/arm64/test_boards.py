@@ -17,12 +17,12 @@ from pathlib import Path
 import pytest
 
 import doc_commands
-import wording
 from arm64.board_images import apt_downloads
 from arm64.boards import Board, Pi4, Pi5
 from arm64.userlands import build_arm_release
 from hosts import HostPlacement, Hosts, booted
 from joined_fleet import JoinedFleet
+from support import wording
 from vagus_lab.harness import stream
 from vagus_lab.harness.routers import RouterSpec
 from vagus_lab.polling import DEFAULT_TIMEOUT_S, until

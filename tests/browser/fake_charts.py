@@ -6,12 +6,18 @@ import math
 import time
 import zlib
 from collections.abc import Callable, Collection
+from contextlib import nullcontext
+from unittest.mock import Mock
 
 from vagus_controller.history import charts
-from vagus_controller.history.figures import LINK_METRICS, ROUTE_METRICS, response_values
-from vagus_controller.history.rollup import Chunk, Sampler, build_chunk
+from vagus_controller.history.figures import ROUTE_METRICS, response_values
+from vagus_controller.history.rollup import HOUR, MINUTE, Chunk, Sampler, build_chunk
+from vagus_controller.history.usage_archive import UsageArchive
 from vagus_controller.models.chart_views import NodeHistory, PairHistory, Sparklines
+from vagus_controller.models.usage import NodeUsage, UsageHistory
 from vagus_controller.models.views import FleetView
+from vagus_protocol.chart_values import LINK_METRICS
+from vagus_protocol.messages import Usage
 from vagus_protocol.metrics import METRICS, SENSORS
 
 _INSTANCES = {
@@ -50,6 +56,8 @@ class FakeCharts:
         self._fleet = fleet
         # Unix time at which the controller first ran. There is no data before this time.
         self.started_at = 0.0
+        # The real store for the workloads, without a database. It is empty until a test adds to it.
+        self.usage = UsageArchive(Mock(reading=nullcontext), lambda _: None, print)
 
     def has_node(self, node: str) -> bool:
         return node in {entry.name for entry in self._fleet().nodes}
@@ -71,6 +79,15 @@ class FakeCharts:
     def pair_history(self, a: str, b: str, start: int, end: int, step_s: int) -> PairHistory:
         ends = [(node, [self._chunk(node, start, end, step_s)]) for node in (a, b)]
         return charts.pair_history(ends, start, end, step_s)
+
+    def usage_now(self, node: str, usage: Usage | None, wall: float) -> NodeUsage:
+        return self.usage.table_now(node, usage, wall)
+
+    def usage_at(self, node: str, start: int, end: int) -> NodeUsage:
+        return self.usage.table_at(node, MINUTE, start, end)
+
+    def usage_history(self, node: str, start: int, end: int, step_s: int) -> UsageHistory:
+        return self.usage.history(node, MINUTE if end - start < 100_000 else HOUR, start, end, step_s)
 
     def sparklines(self) -> Sparklines:
         end = int(time.time()) // charts.SPARK_S * charts.SPARK_S

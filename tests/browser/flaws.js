@@ -1,6 +1,6 @@
 // Returns what a designer would object to on the open page. Folded parts must be open.
 () => {
-  const RAW = /`|\b[a-z0-9]+_[a-z0-9_]+\b|\b(undefined|null|NaN|Cpu|Dns|Io|Oom|Nvme)\b|\[object|backend is/;
+  const RAW = /`|\w--\w|\b[a-z0-9]+_[a-z0-9_]+\b|\b(undefined|null|NaN|Cpu|Dns|Io|Oom|Nvme)\b|\[object|backend is/;
   // A longer word may not fit on a phone's line at all.
   const LONGEST_WHOLE_WORD = 24;
   const flaws = new Set();

@@ -19,7 +19,6 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from checks_under_test import CheckParts
 from sim import settings
 from sim.agent import SimAgent
 from sim.broker import SimBroker
@@ -29,10 +28,12 @@ from sim.faults import Faults
 from sim.links import CoarseLinks, ProbedLinks
 from sim.network import SimNetwork
 from sim.scheduler import Scheduler
+from support.checks_under_test import CheckParts
 from vagus_agent import config as agent
 from vagus_agent.overlay.checks import TailscaleConnection
 from vagus_controller import config as controller
-from vagus_controller.checks.store import CheckDocument, CheckStore
+from vagus_controller.checks.layout import CheckDocument
+from vagus_controller.checks.store import CheckStore
 from vagus_controller.core.engine import TICK_S
 from vagus_controller.history.availability import Availability, AvailabilitySample
 from vagus_controller.models.records import IncidentView, LedgerEntry

@@ -8,6 +8,7 @@ from itertools import combinations
 from msgspec.structs import replace
 
 from vagus_controller.core.detect.link.status import UNUSABLE
+from vagus_controller.core.incidents.entries import with_ids
 from vagus_controller.models.records import (
     DrillPairView,
     DrillView,
@@ -37,7 +38,6 @@ from vagus_controller.models.views import (
     SummaryView,
     VerdictView,
 )
-from vagus_controller.views.fault_draft import with_ids
 from vagus_controller.views.severity import faults_by_node, rate_failover, rate_node, rate_pair, rate_quorum
 from vagus_protocol.messages import (
     Disk,
@@ -355,6 +355,13 @@ def rated(fleet: FleetView) -> FleetView:
     nodes, pairs = tuple(map(rate, fleet.nodes)), tuple(map(rated_pair, fleet.pairs))
     quorum_view = rate_quorum(fleet.quorum, {node.name: node for node in nodes})
     identified = tuple(with_ids(fleet.faults))
+    of_links = [fault for fault in identified if fault.kind == "link"]
+    pairs = tuple(
+        replace(
+            pair, fault_ids=pair.fault_ids or tuple(fault.id for fault in of_links if {*fault.nodes} & {*pair.nodes})
+        )
+        for pair in pairs
+    )
     return rate_failover(replace(fleet, nodes=nodes, pairs=pairs, quorum=quorum_view, faults=identified))
 
 

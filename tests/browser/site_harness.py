@@ -13,13 +13,14 @@ from typing import TYPE_CHECKING, Any, Literal
 from msgspec.structs import replace
 from playwright.sync_api import BrowserContext, Page
 
-from accounts_under_test import PASSWORD, make_access
 from browser import incident_samples, samples
 from browser.fake_charts import FakeCharts
-from settings_under_test import make_settings_store
-from static_snapshot import StaticSnapshot
-from unit.controller.core.survival.survival_harness import SurvivalHarness, troubled_fleet
-from vagus_controller.api.app import create_app, serve
+from sim.engine.survival.survival_harness import SurvivalHarness, troubled_fleet
+from support.accounts_under_test import PASSWORD, make_access
+from support.partial_app import create_app
+from support.settings_under_test import make_settings_store
+from support.static_snapshot import StaticSnapshot
+from vagus_controller.api.app import serve
 from vagus_controller.api.stream import ChangeFeed
 from vagus_controller.checks.listing import CheckListing
 from vagus_controller.config import Config
@@ -38,7 +39,7 @@ from vagus_controller.models.records import (
 )
 from vagus_controller.models.service_checks import ServiceCheckView
 from vagus_controller.models.shared_lines import SharedEnrolment
-from vagus_controller.models.survival import KubernetesView, SurvivalView
+from vagus_controller.models.survival import KubernetesView, RebootView, SurvivalView
 from vagus_controller.models.views import (
     AgentView,
     ChannelView,
@@ -58,6 +59,7 @@ from vagus_controller.upgrade.orders import Upgrades
 from vagus_controller.views.guide import Guide
 from vagus_lab.polling import DEFAULT_TIMEOUT_S
 from vagus_lab.ports import free_port, is_listening
+from vagus_protocol.messages import Usage
 
 if TYPE_CHECKING:
     from browser.reference_fleet import SimulatedFleet
@@ -91,6 +93,8 @@ class FakeOperator:
         self.incident_views = [incident_samples.osaka_overlay_incident(), incident_samples.past_spike_incident()]
         self.calls: list[tuple[Any, ...]] = []
         self.refusal = ""
+        self.reboot: RebootView | None = None
+        self.usages: dict[str, Usage] = {}
 
     @property
     def view(self) -> FleetView:
@@ -133,6 +137,13 @@ class FakeOperator:
 
     async def survival(self) -> SurvivalView:
         return self.homes.survival()
+
+    async def may_reboot(self, node: str, *, confirm: bool = True) -> RebootView:
+        assert not confirm, "the page must not wait for new reports"
+        return self.reboot or RebootView(node=node, answer="yes", reasons=(), notes=(), not_ready="")
+
+    def usage(self, node: str) -> Usage | None:
+        return self.usages.get(node)
 
     def kubernetes(self) -> KubernetesView:
         return self.homes.kubernetes()
@@ -369,7 +380,7 @@ class SiteHarness:
         operator.incident_views = sorted(fleet.incidents(), key=lambda incident: -incident.id)
         operator.event_entries, operator.channel_views = [], ()
         self._checks.listing = fleet.checks and fleet.checks.listing
-        self.availability.restore(fleet.availability.dump())
+        self.availability.fleet = fleet.availability.fleet
         self.publish("fleet", replace(fleet.view(), fleet="homelab", version=operator.view.version))
 
     def authenticate(self, context: BrowserContext) -> None:

@@ -8,11 +8,11 @@ from pathlib import Path
 import httpx2
 from playwright.sync_api import BrowserContext, Page, expect
 
-from accounts_under_test import PASSWORD, VIEWER, VIEWER_PASSWORD
 from browser import samples
 from browser.axe import serious_violations
 from browser.site_harness import FakeOperator, SiteHarness
 from contract.fake_oidc import FakeOidcProvider, oidc_settings
+from support.accounts_under_test import PASSWORD, VIEWER, VIEWER_PASSWORD
 from vagus_lab.polling import DEFAULT_TIMEOUT_S
 
 

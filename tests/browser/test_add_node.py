@@ -6,10 +6,10 @@ import pytest
 from msgspec.structs import replace
 from playwright.sync_api import Locator, Page, expect
 
-from accounts_under_test import VIEWER, VIEWER_PASSWORD
 from browser import samples
 from browser.axe import serious_violations
 from browser.site_harness import SiteHarness
+from support.accounts_under_test import VIEWER, VIEWER_PASSWORD
 from vagus_controller.models.records import Refused
 from vagus_controller.models.views import AddedView, JoiningView, LineView
 

@@ -42,9 +42,9 @@ def test_failover_page_explains_each_cause_once_with_the_cut_off_pairs_first(pag
     groups = table.locator(".pair-group")
     expect(groups).to_contain_text(
         [
-            "Cut off: 4 pairs. Tailscale on austin-2 is down.",
+            "Cut off: 4 pairs. Tailscale on austin-2 is down",
             "Node unreachable: 17 pairs. vps is unreachable",
-            "On backup: 12 pairs. Tailscale on austin-2 is down.",
+            "On backup: 12 pairs. Tailscale on austin-2 is down",
             "On backup: 1 pair. Tailscale between berlin-2 and berlin-3 is down.",
         ]
     )

@@ -12,15 +12,15 @@ import httpx2
 import pytest
 from playwright.sync_api import BrowserContext, Page, expect
 
-import wording
-from accounts_under_test import PASSWORD, VIEWER, VIEWER_PASSWORD
 from browser.axe import serious_violations
 from browser.gallery import capture
 from browser.gallery.site import COLUMNS, TOKEN, GallerySite, run_vagusctl
 from browser.gallery.situations import Situation
 from browser.reference_fleet import ONE_HOME
+from support import wording
+from support.accounts_under_test import PASSWORD, VIEWER, VIEWER_PASSWORD
+from support.partial_app import create_app
 from vagus_controller.api import status_page
-from vagus_controller.api.app import create_app
 from vagus_controller.models.service_checks import StoredCheck
 from vagus_controller.models.views import HistoryQuery
 from vagus_protocol.messages import CheckFailure, CheckHint, Service
@@ -134,7 +134,7 @@ def test_owner_adds_changes_and_removes_checks_on_a_phone(context: BrowserContex
 def test_viewer_sees_every_check_but_no_secret_and_changes_none(
     context: BrowserContext, home: GallerySite, api: httpx2.Client
 ) -> None:
-    own = Service(name="<b>own", ok=True, latency_s=0.1, target="http://ann:s3cret@nas/s3cret")
+    own = Service(name="<b>own", ok=True, latency_s=0.1, target="http://nas/s3cret")
     home.fleet.controller.own_checks["pi-2"] = (own,)
     assert httpx2.get(f"{home.url}/status").status_code == 404
     assert api.post("/check-trials", json={"target": SECRET_URL}).json()["ok"]
@@ -238,6 +238,30 @@ def test_check_has_a_page_and_commands_with_its_outages_and_its_mute(
     assert (outage["ongoing"], 25 <= outage["lasted_s"] <= 40) == (False, True)
 
 
+def test_check_page_shows_one_outage_across_a_gap(
+    context: BrowserContext, home: GallerySite, api: httpx2.Client
+) -> None:
+    assert api.post("/checks", json={"name": "Files", "target": "nas:445"}).status_code == 201
+    home.advance(20)
+    failures = home.fleet.controller.failures
+    failures["nas:445"] = REFUSED
+    home.advance(30)
+    page = open_fleet(context, home)
+    page.get_by_role("link", name="Files").click()
+    for is_still_down, expected in (
+        (True, r"\d+ (s|min) so far \(\d+ s unseen\)"),
+        (False, r"at least \d+ (s|min) \(\d+ s unseen\); its end was not seen"),
+    ):
+        home.fleet.broker_stops()
+        home.advance(40)
+        if not is_still_down:
+            failures.clear()
+        home.fleet.broker_starts("kept")
+        home.advance(30)
+        page.reload()
+        expect(page.locator(".outages li strong")).to_have_text([re.compile(expected)])
+
+
 def test_search_finds_the_incidents_and_events_of_a_check(
     context: BrowserContext, home: GallerySite, api: httpx2.Client
 ) -> None:
@@ -325,7 +349,7 @@ def test_check_from_the_settings_file_offers_only_a_mute_and_a_new_certificate(
         return " ".join(run_vagusctl(f"checks {command}", home.url).split())
 
     check = StoredCheck(target=ROUTER, node="pi-1", accept_self_signed=True, certificate="b" * 64, declared_by="brain")
-    home.fleet.checks.store.declare({"Router": check})
+    home.fleet.checks.store.update({"Router": check})
     home.advance(20)
     page = open_fleet(context, home)
     expect(page.locator("#checks")).to_contain_text("set in controller.toml")

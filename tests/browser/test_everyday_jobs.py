@@ -151,7 +151,7 @@ def test_last_night_is_found_by_period_and_shown_in_local_time(home: GallerySite
     phone.locator("#past a.title").tap()
     expect(phone.get_by_role("region", name=f"Load per core: {NODE}").locator("canvas")).to_be_visible()
     minutes = "|".join(local_time(began + offset, "%H:%M") for offset in (-30, 30))
-    expect(phone.locator("#standing")).to_contain_text(re.compile(f"began at ({minutes})"))
+    expect(phone.locator("#standing")).to_contain_text(re.compile(minutes))
     expect(phone.locator("main")).not_to_contain_text("UTC")
 
     phone.goto("/events")

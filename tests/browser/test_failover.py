@@ -6,11 +6,11 @@ import pytest
 from msgspec.structs import replace
 from playwright.sync_api import Page, expect
 
-from accounts_under_test import VIEWER, VIEWER_PASSWORD
 from browser import samples
 from browser.samples import BERLIN, LISBON, OSAKA, VPS
 from browser.site_harness import FakeOperator, SiteHarness
-from unit.controller.core.engine_harness import ControllerHarness
+from sim.engine.engine_harness import ControllerHarness
+from support.accounts_under_test import VIEWER, VIEWER_PASSWORD
 from vagus_controller.models.records import PlanRequest
 from vagus_controller.views.snapshot import EngineSnapshot
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 from collections.abc import Iterator
 
 import pytest
@@ -140,7 +141,10 @@ def test_incident_has_the_same_start_everywhere(home: GallerySite, phone: Page) 
     start = row.locator("time").get_attribute("datetime") or ""
     row.get_by_role("link").click()
     expect(phone.locator(".fault-head time")).to_have_attribute("datetime", start)
-    assert f"began at {start[11:19]} UTC" in phone.request.get(f"{home.url}/api/v1/incidents/1").json()["why"]
+    assert (
+        time.strftime("%H:%M:%S", time.gmtime(phone.request.get(f"{home.url}/api/v1/incidents/1").json()["at"]))
+        in start
+    )
     assert start[11:19] in run_vagusctl("incidents", home.url)
 
 
@@ -216,4 +220,5 @@ def test_recurring_fault_stays_in_sight_between_its_occurrences(phone: Page) -> 
         phone.get_by_role("link", name="Incident 1").click()
         expect(phone.get_by_role("region", name="3 occurrences").get_by_role("listitem")).to_have_count(3)
         expect(phone.locator("#standing")).not_to_contain_text("closes by itself")
+        expect(phone.get_by_role("heading", level=1)).to_contain_text("3 times in 9 minutes")
         assert_readable(phone)

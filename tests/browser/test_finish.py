@@ -2,13 +2,18 @@
 
 from __future__ import annotations
 
+import re
 from pathlib import Path
 
-from playwright.sync_api import Browser, Page
+import pytest
+from msgspec.structs import replace
+from playwright.sync_api import Browser, BrowserContext, Page, expect
 
 from browser.gallery import capture
-from browser.gallery.site import TOKEN
+from browser.gallery.site import TOKEN, run_vagusctl
 from browser.gallery.situations import SITUATIONS
+from browser.incident_samples import osaka_overlay_incident
+from browser.reference_fleet import THREE
 from browser.site_harness import SiteHarness
 
 FIND_FLAWS = Path(__file__).with_name("flaws.js").read_text()
@@ -38,6 +43,31 @@ def test_no_screen_has_raw_broken_or_clipped_text(browser: Browser) -> None:
                 page.evaluate(UNFOLD)
                 found += [f"{name} at {width} px: {flaw}" for flaw in page.evaluate(FIND_FLAWS)]
     assert not found, "\n".join(found)
+
+
+@pytest.mark.parametrize(("name", "advice"), [("approval", "Approve the move."), ("paused", "move it yourself")])
+def test_pages_offer_a_button_instead_of_a_command(context: BrowserContext, name: str, advice: str) -> None:
+    context.set_extra_http_headers({"Authorization": f"Bearer {TOKEN}"})
+    situation = SITUATIONS[name]._replace(sites=THREE)
+    with capture.play(situation) as site, context.new_page() as page:
+        assert "vagusctl" in run_vagusctl(f"why {situation.pair}", site.url)
+        site.stream()
+        for path in ("/", "/failover", "/events", "/incidents/1", f"/pairs/{situation.pair}"):
+            capture.open_page(page, site.url + path)
+            page.evaluate(UNFOLD)
+            assert not re.findall(r".*(?:vagusctl|`|\w--\w|overlay).*", page.inner_text("main")), path
+        expect(page.locator("#standing")).to_contain_text(advice)
+
+
+def test_refusal_and_tab_title_have_no_backticks(page: Page, site: SiteHarness, browser_errors: list[str]) -> None:
+    site.operator.incident_views = [replace(osaka_overlay_incident(), title="`k3s.service` has failed")]
+    site.operator.refusal = "set `automatic = true` first"
+    site.open(page, "/incidents/12")
+    expect(page).to_have_title(re.compile("#12 k3s.service has failed"))
+    page.get_by_role("button", name="Acknowledge").click()
+    page.get_by_role("dialog").get_by_role("button", name="Acknowledge").click()
+    expect(page.get_by_role("dialog").locator("code")).to_have_text("automatic = true")
+    browser_errors[:] = [error for error in browser_errors if "409" not in error]
 
 
 def test_sweep_notices_each_kind_of_flaw(page: Page) -> None:

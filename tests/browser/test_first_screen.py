@@ -24,6 +24,7 @@ def show_scene(page: Page, site: SiteHarness, scene) -> None:
     )
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     ("scene", "states", "links"),
     [

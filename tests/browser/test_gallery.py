@@ -10,7 +10,7 @@ from browser.gallery import capture
 from browser.gallery.site import COLUMNS, GallerySite
 from browser.gallery.situations import SITUATIONS
 from browser.reference_fleet import THREE, MetricsController
-from sources import OLD_NETWORK_NAME
+from support.sources import OLD_NETWORK_NAME
 from vagus_protocol.path_names import name_overlay
 
 # The situations run on three nodes, to be quick. "bad-day" needs more, and "node-cut" would repeat "three-nodes".
@@ -45,7 +45,7 @@ def test_each_kind_of_flaw_is_found(text: str) -> None:
 def test_move_off_a_lossy_link_is_one_fault() -> None:
     with capture.play(SITUATIONS["lossy"]._replace(sites=THREE)) as site:
         [fault] = site.operator.fleet().faults
-    assert fault.text == "Tailscale between berlin-1 and tokyo-1 loses packets; 1 pair moved to the backup"
+    assert fault.text.startswith("Tailscale between berlin-1 and tokyo-1 loses packets; 1 pair moved to the backup.")
 
 
 def test_fleet_without_tailscale_is_not_told_about_it(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -7,7 +7,7 @@ from playwright.sync_api import Page, expect
 from browser import samples, scenes
 from browser.axe import serious_violations
 from browser.site_harness import SiteHarness
-from unit.controller.core.engine_harness import ControllerHarness
+from sim.engine.engine_harness import ControllerHarness
 from vagus_controller.models.views import HeartbeatView
 
 

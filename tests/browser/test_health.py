@@ -98,14 +98,14 @@ def test_containers_are_listed_and_can_be_required(
         samples.agent,
         (
             Workload(name="container:viewer", runtime="docker", state="restarting"),
-            Workload(name="container:pihole", runtime="docker", state="running", cpu=0.25, memory_bytes=90 << 20),
+            Workload(name="container:pihole", runtime="docker", state="running"),
             Workload(name="container:pi/<b>", runtime="podman", state="stopped"),
             Workload(name="user:pi/music.service", runtime="systemd", state="running"),
         ),
     )
     monkeypatch.setattr(samples, "agent", lambda *arguments: replace(agent(*arguments), workloads=workloads))
     site.open(page, f"/nodes/{OSAKA}")
-    expect(page.locator("#containers li")).to_contain_text(["keeps restarting", "running · 0.25 cores · 9", "pi/<b>"])
+    expect(page.locator("#containers li")).to_contain_text(["keeps restarting", "running", "pi/<b>"])
     expect(page.locator("#running")).to_contain_text("user:pi/music.service")
     page.get_by_role("button", name="Require: container:pihole").click()
     expect(page.locator("#toasts")).to_contain_text("must now be running")

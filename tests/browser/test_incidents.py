@@ -2,14 +2,17 @@
 
 from __future__ import annotations
 
+import re
+
+import pytest
 from msgspec.structs import replace
-from playwright.sync_api import Page, expect
+from playwright.sync_api import Browser, Page, expect
 
 from browser import incident_samples, samples
 from browser.incident_samples import brief, osaka_overlay_incident, past_spike_incident
 from browser.samples import BERLIN, HOSTILE, OSAKA, VPS
 from browser.site_harness import SiteHarness
-from vagus_controller.models.records import NoteView
+from vagus_controller.models.records import NoteView, OccurrenceView, PhaseView, Severity
 from vagus_lab.chromium import bounding_box
 
 
@@ -215,3 +218,70 @@ def test_incidents_are_marked_in_the_charts_of_the_affected_node(page: Page, sit
     expect(page.locator("#incidents")).to_be_hidden()
     page.get_by_text("30 d", exact=True).click()
     expect(page.locator("#incidents")).to_contain_text("Load spike on pi-berlin.")
+
+
+def test_recurring_incident_shows_when_it_last_occurred(page: Page, site: SiteHarness) -> None:
+    starts = (samples.AT - 900, samples.AT - 41)
+    occurrences = tuple(OccurrenceView(at=at, lasted_s=41.0, severity=Severity.WARNING, ongoing=False) for at in starts)
+    site.operator.incident_views = [replace(osaka_overlay_incident(), recurring=True, occurrences=occurrences, times=2)]
+    site.open(page, "/incidents/12")
+    expect(page.locator("#standing")).to_contain_text(re.compile(r"last occurred at [^[]*\d\d:\d\d:\d\d"))
+    expect(page.locator("main")).not_to_contain_text("[object")
+
+
+def test_phases_come_first_and_earlier_occurrences_keep_their_story(page: Page, site: SiteHarness) -> None:
+    parts = (("at risk", 75, Severity.WARNING), ("lost", 50, Severity.CRITICAL), ("at risk", 30, Severity.WARNING))
+    phases = tuple(PhaseView(label=label, lasted_s=lasted_s, severity=severity) for label, lasted_s, severity in parts)
+    latest = OccurrenceView(at=samples.AT - 155, lasted_s=155, severity=Severity.CRITICAL, phases=phases)
+    earlier = replace(latest, at=samples.AT - 900, phases=(), title=HOSTILE, did="2 pairs moved", acknowledged_by="ann")
+    site.operator.incident_views = [replace(past_spike_incident(), occurrences=(earlier, latest), times=2)]
+    site.open(page, "/incidents/7")
+    line = page.locator("#standing > p").nth(1)
+    expect(line).to_have_text("Phases of the latest occurrence: at risk 75 s, lost 50 s, at risk 30 s.")
+    expect(line.locator("strong")).to_have_text("lost 50 s")
+    row = page.get_by_role("region", name="2 occurrences").get_by_role("listitem").last
+    expect(row).to_contain_text(HOSTILE, ignore_case=True)
+    expect(row).to_contain_text("2 pairs moved. Acknowledged by ann.")
+
+
+def test_explanation_is_in_the_viewers_time_zone(browser: Browser, site: SiteHarness) -> None:
+    why = "The controller stopped at about 03:00 UTC. This began at 03:00:20 UTC."
+    site.operator.incident_views = [replace(past_spike_incident(), why=why)]
+    with browser.new_context(timezone_id="Asia/Tokyo") as context:
+        site.authenticate(context)
+        site.open(page := context.new_page(), "/incidents/7")
+        expect(page.locator("#standing")).to_contain_text("at about 12:00. This began at 12:00:20.")
+
+
+@pytest.mark.parametrize("state", ["over", "resolved", "merged"])
+def test_closed_incident_shows_its_title_and_summary(page: Page, site: SiteHarness, state: str) -> None:
+    why, title = "The backup was down for 2 pairs.", "2 pairs were cut off"
+    closed = replace(osaka_overlay_incident(), state=state, title=title, why=why, ended_at=samples.AT, merged_into=7)
+    site.operator.incident_views = [closed]
+    site.open(page, "/incidents/12")
+    expect(page.get_by_role("heading", level=1)).to_have_text(title)
+    expect(page).to_have_title(re.compile(title))
+    expect(page.locator("#standing")).to_contain_text(why)
+    expect(page.locator(".state-line .icon.ok")).to_have_count(0 if state == "merged" else 1)
+
+
+def test_list_shows_which_past_incidents_were_critical(page: Page, site: SiteHarness) -> None:
+    outage = replace(osaka_overlay_incident(), state="over", ended_at=samples.AT)
+    site.operator.incident_views = [outage, past_spike_incident()]
+    site.open(page, "/incidents")
+    severe, mild = (page.locator("#past li").nth(index) for index in range(2))
+    expect(severe).to_contain_text("was critical")
+    expect(severe.locator(".icon.critical")).to_be_visible()
+    expect(mild.locator(".icon.ok")).to_be_visible()
+
+
+def test_list_folds_merged_incidents_into_the_one_that_took_them(page: Page, site: SiteHarness) -> None:
+    # Incident 15 was merged twice, and the one that took 13 is too old to be listed.
+    merges = {15: 14, 14: 12, 13: 2}
+    parts = [replace(past_spike_incident(part), state="merged", merged_into=into) for part, into in merges.items()]
+    site.operator.incident_views = [*parts, osaka_overlay_incident(12)]
+    site.open(page, "/incidents")
+    expect(page.locator("#past li")).to_have_text([re.compile("#13")])
+    expect(page.locator("#open").get_by_text("#15")).to_be_hidden()
+    page.locator("#open").get_by_text("Includes 2 merged incidents").click()
+    expect(page.locator("#open").get_by_text("#15")).to_be_visible()

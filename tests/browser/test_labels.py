@@ -16,9 +16,9 @@ from browser.gallery import capture
 from browser.gallery.site import TOKEN, GallerySite, run_vagusctl
 from browser.gallery.situations import SITUATIONS, Situation
 from browser.reference_fleet import THREE
-from profiles_under_test import ProfileParts
+from support.partial_app import create_app
+from support.profiles_under_test import ProfileParts
 from vagus_controller.api import operator
-from vagus_controller.api.app import create_app
 from vagus_lab.chromium import bounding_box
 
 LABELS = {"austin-1": "Küche", "berlin-1": "<i>St. Mary</i>", "tokyo-1": "Front door"}
@@ -30,7 +30,7 @@ def labelled(situation: Situation, folder: Path) -> Iterator[tuple[GallerySite, 
     parts: list[ProfileParts] = []
 
     def with_profiles(live: Any, *arguments: Any, **options: Any) -> Any:
-        parts.append(ProfileParts(folder, live._engine, options["settings"], operator.monotonic))
+        parts.append(ProfileParts(folder, live._commands._engine, options["settings"], operator.monotonic))
         return create_app(live, *arguments, **options, enrolment=parts[0], profiles=parts[0].editor)
 
     def story(site: GallerySite) -> None:

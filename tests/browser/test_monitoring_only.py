@@ -9,9 +9,9 @@ from playwright.sync_api import Page, expect
 
 from browser.reference_fleet import ONE_HOME, SimulatedFleet
 from browser.site_harness import SiteHarness
+from vagus_agent.base.kernel.entries import Route
 from vagus_agent.config import Config, SteeringConfig
-from vagus_agent.kernel.entries import Route
-from vagus_agent.routing.layout import MAIN_TABLE
+from vagus_agent.links.routes.rules import MAIN_TABLE
 from vagus_controller.core.survival.forecast import Forecast
 from vagus_controller.models.views import HeartbeatView
 

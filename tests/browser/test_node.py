@@ -97,7 +97,7 @@ def test_node_charts_are_drawn_and_match_api_values(osaka_page: Page, site: Site
     osaka_page.get_by_text("More charts").click()
     for title in CHARTS:
         expect(chart(osaka_page, title).locator("canvas")).to_be_visible()
-    with osaka_page.expect_response(lambda response: "/history?" in response.url) as response_info:
+    with osaka_page.expect_response(lambda response: f"{OSAKA}/history?" in response.url) as response_info:
         osaka_page.get_by_text("7 d", exact=True).click()
     history = response_info.value.json()
     figures = next(column for column in history["columns"] if column["metric"] == "load")
@@ -108,7 +108,7 @@ def test_node_charts_are_drawn_and_match_api_values(osaka_page: Page, site: Site
 
 def test_charts_load_the_chosen_time_range_and_keep_it_in_the_url(osaka_page: Page) -> None:
     for range_s, text in ((3600, "1 h"), (86_400, "24 h"), (604_800, "7 d"), (2_592_000, "30 d")):
-        with osaka_page.expect_request(lambda request: "/history?" in request.url) as request_info:
+        with osaka_page.expect_request(lambda request: f"{OSAKA}/history?" in request.url) as request_info:
             osaka_page.get_by_text(text, exact=True).click()
         params = query_params(request_info.value.url)
         # The range must be based on the controller's clock, not the browser's.
@@ -197,7 +197,7 @@ def test_dragging_across_chart_zooms_into_that_period(osaka_page: Page) -> None:
     osaka_page.mouse.move(box["x"] + box["width"] * 0.6, box["y"] + 30)
     osaka_page.mouse.down()
     osaka_page.mouse.move(box["x"] + box["width"] * 0.8, box["y"] + 30, steps=4)
-    with osaka_page.expect_request(lambda request: "/history?" in request.url) as request_info:
+    with osaka_page.expect_request(lambda request: f"{OSAKA}/history?" in request.url) as request_info:
         osaka_page.mouse.up()
     params = query_params(request_info.value.url)
     assert float(params["until"]) - float(params["since"]) == pytest.approx(0.2 * 86_400, rel=0.1)
@@ -270,7 +270,7 @@ def test_charts_show_an_error_when_history_cannot_be_loaded_and_recover_later(
         else:
             route.continue_()
 
-    page.route("**/history?**", handle)
+    page.route("**/nodes/*/history?**", handle)
     site.open(page, f"/nodes/{OSAKA}")
     expect(page.locator("#charts-trouble")).to_have_text("A bug in the controller. Retrying in 15 s.")
     expect(page.locator("#standing")).to_contain_text("This node is healthy")
@@ -286,7 +286,7 @@ def test_period_without_history_shows_no_data_message(page: Page, site: SiteHarn
     def empty_history(route: Route) -> None:
         route.fulfill(json={"node": OSAKA, "step_s": 60, "at": [], "columns": [], "links": []})
 
-    page.route("**/history?**", empty_history)
+    page.route("**/nodes/*/history?**", empty_history)
     site.open(page, f"/nodes/{OSAKA}")
     expect(page.locator("#charts-words")).to_contain_text("There is no data for this period")
 
@@ -337,7 +337,7 @@ def test_link_charts_show_the_worst_peers_until_the_user_selects_a_peer(page: Pa
     site.publish("fleet", samples.large(20))
     name = site.operator.view.nodes[3].name
     worst = {site.operator.view.nodes[number].name for number in (17, 18, 19)}
-    with page.expect_request("**/history?*") as request:
+    with page.expect_request("**/nodes/*/history?*") as request:
         site.open(page, f"/nodes/{name}")
     # With many peers, the page fetches history only for the peers that it draws.
     peers = parse_qs(urlsplit(request.value.url).query)["peer"]

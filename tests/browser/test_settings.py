@@ -12,12 +12,12 @@ from msgspec import UNSET
 from msgspec.structs import replace
 from playwright.sync_api import Browser, Page, expect
 
-import wording
-from accounts_under_test import VIEWER, VIEWER_PASSWORD
 from browser.axe import serious_violations
 from browser.site_harness import TOKEN, SiteHarness
 from contract.webhook_receiver import SECRET, WebhookReceiver
-from settings_under_test import FILE_CONFIG
+from support import wording
+from support.accounts_under_test import VIEWER, VIEWER_PASSWORD
+from support.settings_under_test import FILE_CONFIG
 from vagus_controller.config import FailoverConfig, Threshold, Window
 from vagus_lab.chromium import bounding_box
 

@@ -8,12 +8,12 @@ import pytest
 from msgspec.structs import replace
 from playwright.sync_api import BrowserContext, Page, expect
 
-from accounts_under_test import PASSWORD
 from browser import samples
 from browser.axe import serious_violations
 from browser.incident_samples import osaka_overlay_incident
 from browser.samples import LISBON, OSAKA
 from browser.site_harness import SET_TAB_HIDDEN, FakeOperator, SiteHarness
+from support.accounts_under_test import PASSWORD
 from vagus_controller.api import stream
 from vagus_lab.chromium import bounding_box
 
@@ -65,7 +65,7 @@ def test_page_shows_why_the_controller_refuses_live_data(
     second = page.context.new_page()
     second.goto(site.url + "/")
     refused = second.get_by_role("alert").filter(has_text="The controller refuses to send live data.")
-    expect(refused).to_contain_text("Too many streams are open; close some pages or `vagusctl watch`.")
+    expect(refused).to_contain_text("Too many streams are open; close some pages or vagusctl watch.")
     expect(page.get_by_role("alert")).to_have_count(0)
     monkeypatch.undo()
     expect(refused).to_have_count(0)
@@ -307,7 +307,7 @@ def test_fleet_pages_require_signing_in(context: BrowserContext, site: SiteHarne
     expect(page).to_have_url(site.url + "/login")
 
 
-def test_request_that_is_refused_while_signing_out_reports_no_expiry(context: BrowserContext, site: SiteHarness):
+def test_request_that_is_refused_while_signing_out_leaves_the_sign_out_running(context, site):
     page = context.new_page()
     page.goto(site.url + "/login?next=/events")
     page.get_by_label("User").fill("operator")
@@ -315,14 +315,15 @@ def test_request_that_is_refused_while_signing_out_reports_no_expiry(context: Br
     page.get_by_role("button", name="Sign in").click()
     expect(page.locator("#content")).to_be_visible()
     # End the session but stay on the page, as if the response to "Sign out" were slow.
-    page.evaluate("""() => document.addEventListener('submit', (event) => {
-        event.preventDefault();
-        fetch(event.target.action, { method: 'POST' });
-    })""")
-    page.get_by_label("Account and appearance").click()
-    page.get_by_role("button", name="Sign out").click()
-    page.wait_for_url("**/login*")
-    assert page.url == site.url + "/login"
+    navigations = page.evaluate("""async () => {
+        const api = await import(new URL('api.js', document.querySelector('script[type=module]').src));
+        const seen = [];
+        navigation.addEventListener('navigate', (event) => seen.push(event.destination.url));
+        document.querySelector('form[action="/logout"]').dispatchEvent(new Event('submit'));
+        await fetch('/logout', { method: 'POST' });
+        return api.me().then(() => 'signed in', () => seen);
+    }""")
+    assert navigations == []
 
 
 def test_signing_in_works_over_plain_http_from_another_machine(context: BrowserContext, site: SiteHarness) -> None:

@@ -21,7 +21,7 @@ def test_three_nodes_without_etcd_get_no_empty_cards(page: Page, site: SiteHarne
     site.open(page, "/")
     expect(page.locator("main h2:visible")).to_have_text(["Nodes", "Total downtime", "Links"])
     expect(page.locator("#vitals")).not_to_contain_text("etcd")
-    site.publish("fleet", run_scene(scenes.healthy).view())
+    site.load_fleet(run_scene(scenes.healthy))
     expect(page.locator("#map .site")).to_have_count(5)
     expect(page.locator("#quorum")).to_be_visible()
 

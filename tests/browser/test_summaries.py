@@ -15,6 +15,7 @@ from browser.gallery.site import TOKEN, GallerySite
 from browser.gallery.situations import SITUATIONS
 from browser.reference_fleet import THREE
 from browser.site_harness import SiteHarness
+from vagus_protocol.path_names import name_overlay
 
 PAIR = "berlin-1--tokyo-1"
 
@@ -28,6 +29,8 @@ def failed_over() -> Iterator[GallerySite]:
 
 @pytest.fixture
 def visitor(context: BrowserContext) -> Page:
+    # Each test starts without this knowledge, but the shared site was played before.
+    name_overlay(tailscale=True)
     context.set_extra_http_headers({"Authorization": f"Bearer {TOKEN}"})
     return context.new_page()
 
@@ -82,7 +85,7 @@ def test_incident_whose_traffic_has_moved_shows_no_red_icon(visitor: Page, faile
 def test_node_that_has_never_reported_is_on_the_map_and_in_the_list(visitor: Page) -> None:
     with three_nodes_in("new-fleet") as site:
         visitor.goto(site.url)
-        expect(visitor.locator("h1")).to_contain_text("tokyo-1 is unreachable and has not reported yet")
+        expect(visitor.locator("h1")).to_contain_text("tokyo-1 has not reported yet")
         expect(visitor.locator("#nodes tbody", has_text="tokyo-1")).to_contain_text("No report yet")
         expect(visitor.locator('#map .dot[data-key="tokyo-1"] .icon')).to_have_class("icon critical")
         expect(visitor.locator('#map .pill[data-state="dead"]')).to_have_count(2)

@@ -15,7 +15,7 @@ from browser.gallery.situations import SITUATIONS
 from browser.reference_fleet import ONE_HOME
 from browser.samples import HOSTILE
 from browser.site_harness import SET_TAB_HIDDEN, FakeOperator, SiteHarness
-from unit.controller.core.survival.survival_harness import SITES, SurvivalHarness
+from sim.engine.survival.survival_harness import SITES, SurvivalHarness
 from vagus_controller.models.survival import CLUSTER_NOTES
 from vagus_protocol.messages import KubernetesNode
 

@@ -7,7 +7,7 @@ from playwright.sync_api import Page, expect
 
 from browser.samples import AT
 from browser.site_harness import SiteHarness
-from unit.controller.core.incidents.relay_harness import EIGHTEEN_NODES, RelayHarness
+from sim.engine.incidents.relay_harness import EIGHTEEN_NODES, RelayHarness
 
 
 @pytest.mark.parametrize("operator", [lambda: RelayHarness().view(AT)], indirect=True)

@@ -6,7 +6,7 @@ from playwright.sync_api import Page, expect
 
 from browser.axe import serious_violations
 from browser.site_harness import SiteHarness
-from unit.controller.upgrade.checklist_harness import NEW, OLD, UNDECIDED, ChecklistHarness
+from sim.engine.upgrade.checklist_harness import NEW, OLD, UNDECIDED, ChecklistHarness
 from vagus_protocol.workloads import WATCH_COMMAND
 
 

@@ -11,12 +11,13 @@ from typing import Any, Literal, Self
 
 import msgspec
 
-from accounts_under_test import make_access
 from browser import incident_samples, samples
-from settings_under_test import make_settings_store
-from static_snapshot import StaticSnapshot
-from unit.controller.core.survival.survival_harness import SurvivalHarness, troubled_fleet
-from vagus_controller.api.app import create_app, serve
+from sim.engine.survival.survival_harness import SurvivalHarness, troubled_fleet
+from support.accounts_under_test import make_access
+from support.partial_app import create_app
+from support.settings_under_test import make_settings_store
+from support.static_snapshot import StaticSnapshot
+from vagus_controller.api.app import serve
 from vagus_controller.api.stream import ChangeFeed
 from vagus_controller.config import HistoryConfig
 from vagus_controller.history.archive import Archive
@@ -82,8 +83,11 @@ class MemoryOperator:
     async def survival(self) -> SurvivalView:
         return self.homes.survival()
 
-    async def may_reboot(self, node: str) -> RebootView:
+    async def may_reboot(self, node: str, *, confirm: bool = True) -> RebootView:
         return self.homes.may_reboot(node)
+
+    def usage(self, node: str) -> None:
+        return None
 
     def kubernetes(self) -> KubernetesView:
         return self.homes.kubernetes()

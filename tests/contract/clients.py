@@ -10,8 +10,8 @@ from typing import Any
 
 import httpx2
 
-from accounts_under_test import PASSWORD
 from contract.api_harness import TOKEN, ApiServer
+from support.accounts_under_test import PASSWORD
 from vagus_lab.polling import DEFAULT_TIMEOUT_S
 
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from contract.api_harness import MemoryOperator
-from unit.controller.core.engine_harness import ControllerHarness
+from sim.engine.engine_harness import ControllerHarness
 from vagus_controller.core.commands import Commands
 from vagus_controller.core.engine import Engine
 from vagus_controller.models.records import (

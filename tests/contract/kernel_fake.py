@@ -10,9 +10,9 @@ from collections.abc import AsyncIterator
 from dataclasses import dataclass, replace
 from ipaddress import ip_address, ip_network
 
+from vagus_agent.base.kernel.entries import Route, Rule, StrayRoute
+from vagus_agent.base.kernel.routes import InterfaceState, Lookup, RouteTable, SteeringError
 from vagus_agent.config import SteeringConfig
-from vagus_agent.kernel.entries import Route, Rule, StrayRoute
-from vagus_agent.kernel.routes import InterfaceState, Lookup, RouteTable, SteeringError
 
 _LOCAL, _MAIN = 255, 254
 

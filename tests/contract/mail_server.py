@@ -5,18 +5,27 @@ from __future__ import annotations
 import socketserver
 import ssl
 import threading
+import time
 from base64 import b64decode
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
+from email import message_from_bytes
+from itertools import takewhile
 
 
-class MailServer(socketserver.TCPServer):
-    """Accepts a login with `password` through `method`, and mail for everyone except "nobody"."""
+class MailServer(socketserver.ThreadingTCPServer):
+    """Accepts a login with `password` through `method`, and mail for everyone except those in `refused`."""
+
+    daemon_threads = True
 
     def __init__(self, password: str, method: str) -> None:
         super().__init__(("127.0.0.1", 0), _Session)
         self.port, self.password, self.method = self.server_address[1], password, method
         self.recipients: list[str] = []
+        self.refused = {"nobody@example.org"}
+        # Each complete mail as (recipient, subject), and the seconds that pass before the server confirms it.
+        self.mails: list[tuple[str, str]] = []
+        self.delay_s = 0.0
         # If set, the server offers STARTTLS.
         self.starttls: ssl.SSLContext | None = None
         # Whether each login was encrypted.
@@ -28,12 +37,14 @@ class _Session(socketserver.StreamRequestHandler):
     greeting = "220 ready"
 
     def exchange(self, reply: str) -> str:
-        if reply:
-            self.wfile.write(f"{reply}\r\n".encode())
-        return self.rfile.readline().decode().strip()
+        with suppress(ConnectionError):
+            if reply:
+                self.wfile.write(f"{reply}\r\n".encode())
+            return self.rfile.readline().decode().strip()
+        return ""
 
     def handle(self) -> None:
-        reply = self.greeting
+        reply, envelope = self.greeting, []
         while command := self.exchange(reply):
             reply = "250 ok"
             match command[:4].upper():
@@ -51,14 +62,17 @@ class _Session(socketserver.StreamRequestHandler):
                         self.exchange("334 ")
                     password = b64decode(self.exchange("334 ")).decode().rpartition("\0")[2]
                     reply = "235 ok" if password == self.server.password else "535 wrong password"
-                case "RCPT" if "nobody" in command:
+                case "RCPT" if command.partition(":")[2].strip("<>") in self.server.refused:
                     reply = "550 unknown"
                 case "RCPT":
-                    self.server.recipients.append(command.partition(":")[2].strip("<>"))
+                    envelope.append(command.partition(":")[2].strip("<>"))
+                    self.server.recipients.append(envelope[-1])
                 case "DATA":
-                    self.exchange("354 go on")
-                    while self.rfile.readline() not in (b".\r\n", b""):
-                        pass
+                    self.wfile.write(b"354 go on\r\n")
+                    mail = message_from_bytes(b"".join(takewhile(b".\r\n".__ne__, self.rfile)))
+                    self.server.mails += [(recipient, mail["Subject"]) for recipient in envelope]
+                    envelope = []
+                    time.sleep(self.server.delay_s)
 
 
 class _EncryptedSession(_Session):

@@ -22,16 +22,16 @@ from typing import Any
 import msgspec
 import pytest
 
-import wording
-from accounts_under_test import no_audit
 from contract.netns import Netns
 from contract.postgresql import PostgresDatabase, PostgreSQL
 from contract.recordings import differences
 from contract.stored import joined, record
 from install_release import RECORD, Release, Tree, read_lock, this_node
-from vagus_agent.cluster.service import ClusterService
-from vagus_agent.failover.state_file import StateFile
-from vagus_agent.settings.loader import load
+from support import wording
+from support.accounts_under_test import no_audit
+from vagus_agent.base.settings.loader import load
+from vagus_agent.links.assigned.state_file import StateFile
+from vagus_agent.links.pods.pod_watch import PodWatch
 from vagus_agent.uplink.membership import with_roster
 from vagus_controller.accounts import files
 from vagus_controller.accounts.access import AccessManager
@@ -46,7 +46,9 @@ from vagus_install.system import LocalSystem
 from vagus_lab.polling import until
 from vagus_lab.ports import free_port
 
-RELEASES = sorted(path for path in record.STORED.iterdir() if (path / "shown.json").exists())
+RELEASES = sorted(
+    (path.parent for path in record.STORED.glob("*/shown.json")), key=lambda path: [*map(int, path.name.split("."))]
+)
 
 
 @pytest.fixture(params=RELEASES, ids=lambda path: path.name)
@@ -139,6 +141,7 @@ def test_fields_of_the_account_files_change_only_together_with_their_format_vers
                 token.pop(field, None)
         # Without these, the times of the accounts' changes are inferred again after the next upgrade.
         for field in ("stamps", "has_ledger_times"):
+            stored.pop(field, None)
             rewritten.pop(field, None)
         assert rewritten == stored or stored["v"] < files.VERSION, (
             f"raise VERSION in accounts/files.py: {name} has other fields"
@@ -327,7 +330,7 @@ def test_agent_loads_the_pod_subnets_that_an_earlier_release_saved(release: Path
     (tmp_path / "subnet.env").write_text(joined.SUBNET_ENV)
     own = f'state_dir = "{tmp_path}"\ncluster.flannel_dir = "{tmp_path}"\n'
     (tmp_path / "agent.toml").write_text(own + node["/etc/vagus/agent.toml"])
-    service = ClusterService(load(tmp_path / "agent.toml"), lambda: None, pytest.fail)
+    service = PodWatch(load(tmp_path / "agent.toml"), lambda: None, pytest.fail)
     asyncio.run(service.start())
     [network] = service.report(0.0)
     assert network.backend == "vxlan"

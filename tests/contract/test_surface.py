@@ -21,24 +21,7 @@ from contract.surface.record import REPOSITORY, SURFACE, check_setting, describe
 RELEASES = sorted(SURFACE.glob("*.json"))
 # Incompatible changes that are allowed, each with the reason why the earlier release was wrong. List only bug fixes
 # here; behaviour that worked must not change.
-ACCEPTED_CHANGES: dict[str, str] = {
-    "setting tailscale.enforce_access of the agent was False by default, not True": (
-        "The backup bypassed the tailnet's access rules on upgraded nodes and on those installed by hand"
-    ),
-    "setting failover.quality.heavy_loss of the controller was 0.0 by default, not 0.1": (
-        "A pair stayed on a path that lost a tenth of its packets, unless setup had written the fleet's settings"
-    ),
-    "setting history.max_mb of the controller was 1000.0 by default, not 9000.0": (
-        "A fleet of the supported size lost its oldest charts early"
-    ),
-    "variable vagus_discover was False by default, not None": (
-        "A fleet from the example inventory did not watch etcd, and so missed the loss of its quorum"
-    ),
-    "variable vagus_repair_tailscale was False by default, not None": (
-        "New nodes lacked the protection that setup gives them, and nodes that had joined with a line lost it"
-    ),
-    "scripts/record-wire was a command": "It was an alias for contributors, which the manual did not show",
-}
+ACCEPTED_CHANGES: dict[str, str] = {}
 
 
 @pytest.fixture(params=RELEASES, ids=lambda path: path.stem)

@@ -18,14 +18,16 @@ from contract.recordings import differences
 from contract.wire import datagrams
 from contract.wire.reader import SchemaDecoder
 from contract.wire.record import PROTOCOL, WIRE, decode_requests, encode_samples, member, record, run_codec
-from unit.agent.failover.selector_harness import SelectorHarness
-from unit.controller.core.engine_harness import KEY, ControllerHarness, MemoryOutbox
+from sim.engine.engine_harness import KEY, ControllerHarness, MemoryOutbox
+from unit.agent.failover.selection.selector_harness import SelectorHarness
 from vagus_controller.views.snapshot import EngineSnapshot
 from vagus_protocol import topics
 from vagus_protocol.messages import Desired, Roster
 from vagus_protocol.signing import node_key, open_roster, open_sealed
 
 RELEASES = sorted(path for path in WIRE.iterdir() if (path / "messages.json").exists())
+# Optional fields that the recorded release sends, but never reads. Delete an entry together with that recording.
+REMOVED_FIELDS = {"ControllerPresence": {"paced", "expands", "has_dictionary"}}
 _samples = cache(encode_samples)
 
 
@@ -56,7 +58,8 @@ def decoding_differences(release: Path, protocol: Path, samples: list[list[str]]
     reader = SchemaDecoder(schemas)
     requests = [["read", kind, payload] for kind, payload in samples if kind in schemas]
     for (_, kind, payload), actual in zip(requests, run_codec(protocol, requests), strict=True):
-        expected = reader.decode(kind, payload)
+        removed = REMOVED_FIELDS.get(kind, ())
+        expected = {name: value for name, value in reader.decode(kind, payload).items() if name not in removed}
         problems = (
             [f"the older one does not read it: {expected}"] if "rejected" in expected else differences(expected, actual)
         )
@@ -104,9 +107,6 @@ def test_freshly_recorded_messages_pass_the_compatibility_check(tmp_path: Path) 
 def test_packet_and_message_formats_are_unchanged_since_earlier_releases(file: Path) -> None:
     current = datagrams.encode_samples()
     for name, sample in json.loads(file.read_text()).items():
-        # The recording has this sample, but no agent of 0.9 sends such a packet.
-        if name == "probe beat":
-            continue
         assert (
             list(differences(sample["meaning"], datagrams.decode_sample(name, bytes.fromhex(sample["bytes"])), name))
             == []
@@ -121,13 +121,13 @@ def test_packet_and_message_formats_are_unchanged_since_earlier_releases(file: P
 # The check is the same code for every release, so one recording is enough to test it.
 
 
-def changed_protocol(directory: Path, old_text: str, new_text: str, file: str = "messages.py") -> Path:
+def changed_protocol(directory: Path, old_text: str, new_text: str, file: str = "messages/*.py") -> Path:
     """Copy the current protocol package to `directory`, replacing the text `old_text` with `new_text` in `file`."""
     shutil.copytree(PROTOCOL / "vagus_protocol", directory / "vagus_protocol")
-    source = directory / "vagus_protocol" / file
-    text = source.read_text()
-    assert old_text in text, f"{file} does not contain {old_text!r}: update this test"
-    source.write_text(text.replace(old_text, new_text))
+    sources = [each for each in (directory / "vagus_protocol").glob(file) if old_text in each.read_text()]
+    assert sources, f"{file} does not contain {old_text!r}: update this test"
+    for source in sources:
+        source.write_text(source.read_text().replace(old_text, new_text))
     return directory
 
 
@@ -149,16 +149,16 @@ def test_adding_optional_message_fields_is_compatible(tmp_path: Path, old_text: 
 @pytest.mark.parametrize(
     ("old_text", "new_text", "file"),
     [
-        ("    interval_s: Seconds\n", "    interval_s: Seconds\n    fans: Count\n", "messages.py"),
-        ("proven_s: Seconds | None = None", "age_s: Seconds | None = None", "messages.py"),
-        ('    IDLE = "idle"\n', '    IDLE = "idle"\n    SLOW = "slow"\n', "messages.py"),
-        ('"orphaned", "always", "off"', '"orphaned", "always", "off", "ask"', "messages.py"),
-        ("online: bool\n    leader: bool = False", "online: str\n    leader: bool = False", "messages.py"),
-        ("    metered: bool = False", "    metered: bool = True", "messages.py"),
-        ("    confirm_within_s: Seconds = 10.0", "    confirm_within_s: Seconds = 20.0", "messages.py"),
-        ("max_length=1024", "max_length=512", "messages.py"),
-        ("max_length=1024", "max_length=4096", "messages.py"),
-        ("    v: Literal[1]\n\n\n#", "    v: Literal[2]\n\n\n#", "messages.py"),
+        ("    interval_s: Seconds\n", "    interval_s: Seconds\n    fans: Count\n", "messages/*.py"),
+        ("proven_s: Seconds | None = None", "age_s: Seconds | None = None", "messages/*.py"),
+        ('    IDLE = "idle"\n', '    IDLE = "idle"\n    SLOW = "slow"\n', "messages/*.py"),
+        ('"orphaned", "always", "off"', '"orphaned", "always", "off", "ask"', "messages/*.py"),
+        ("online: bool\n    leader: bool = False", "online: str\n    leader: bool = False", "messages/*.py"),
+        ("    metered: bool = False", "    metered: bool = True", "messages/*.py"),
+        ("    confirm_within_s: Seconds = 10.0", "    confirm_within_s: Seconds = 20.0", "messages/*.py"),
+        ("max_length=1024", "max_length=512", "messages/*.py"),
+        ("max_length=1024", "max_length=4096", "messages/*.py"),
+        ("    v: Literal[1]\n", "    v: Literal[2]\n", "messages/*.py"),
         ('b"vagus/1/desired\\0"', 'b"vagus/2/desired\\0"', "signing.py"),
         ('b"vagus/1/orders-key"', 'b"vagus/2/orders-key"', "signing.py"),
         ("purpose, body), msgspec.Raw", "purpose, body).upper(), msgspec.Raw", "signing.py"),

@@ -15,7 +15,7 @@ class WebhookReceiver:
     """A webhook server whose behaviour is set by `mode`.
 
     "takes" accepts and records the request, "hangs" reads it and never responds, and "fails" responds with 500.
-    In every mode, a request that contains `rejects` is answered with 400.
+    In every mode, a request that contains `rejects` is answered with 400. `delay_s` delays the other answers.
     """
 
     def __init__(self, tls: ssl.SSLContext | None = None) -> None:
@@ -23,6 +23,7 @@ class WebhookReceiver:
         self.received: list[dict[str, Any]] = []
         self.headers: list[dict[str, str]] = []
         self.request_count = 0
+        self.delay_s = 0.0
         self.reply = self.rejects = b""
         self.unblock = threading.Event()
         receiver = self
@@ -40,6 +41,7 @@ class WebhookReceiver:
                 if receiver.mode == "takes":
                     receiver.headers.append(dict(self.headers))
                     receiver.received.append(json.loads(body or "{}"))
+                receiver.unblock.wait(receiver.delay_s)
                 self.send_response(200 if receiver.mode == "takes" else 500)
                 self.send_header("content-length", str(len(receiver.reply)))
                 self.end_headers()

@@ -1,16 +1,27 @@
-// Runs ESLint and TypeScript on the page's scripts. Start it with scripts/check-js.
+// Runs Prettier, ESLint and TypeScript on the page's scripts. Start it with scripts/check-js.
 
-import { readdirSync, readFileSync } from 'node:fs';
+import { readdirSync, readFileSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { fileURLToPath } from 'node:url';
 import js from '@eslint/js';
 import { ESLint } from 'eslint';
+import { format } from 'prettier';
 import { API, formatDiagnostics, ModuleKind, ModuleResolutionKind, ScriptTarget } from 'typescript/sync';
 
 const here = (path) => fileURLToPath(new URL(path, import.meta.url));
 const STATIC = here('../../controller/vagus_controller/api/static');
 const scripts = readdirSync(STATIC).filter((name) => name.endsWith('.js'));
 const untyped = readFileSync(here('untyped.txt'), 'utf8').split('\n').filter((line) => line && !line.startsWith('#'));
+
+async function layout(name) {
+  const file = join(STATIC, name);
+  const text = readFileSync(file, 'utf8');
+  const formatted = await format(text, { parser: 'babel', printWidth: 120, singleQuote: true });
+  if (formatted === text) return '';
+  if (!process.argv.includes('--format')) return `${name} is not formatted; run scripts/check-js --format\n`;
+  writeFileSync(file, formatted);
+  return '';
+}
 
 async function lint() {
   const rules = {
@@ -46,6 +57,6 @@ function types() {
 }
 
 const gone = untyped.filter((name) => !scripts.includes(name)).map((name) => `untyped.txt: ${name} does not exist; remove the line\n`);
-const report = [await lint(), types(), ...gone].join('');
+const report = [...(await Promise.all(scripts.map(layout))), await lint(), types(), ...gone].join('');
 process.stderr.write(report);
 process.exitCode = report ? 1 : 0;

@@ -17,13 +17,13 @@ _FOLDER = "/opt/vagus/current/bin"
 # This fleet has no controller to allow copies. So this program allows them, and then runs the agent unchanged.
 _AGENT = f"""
 from vagus_agent.__main__ import main
-from vagus_agent.failover.selector import PathSelector
+from vagus_agent.failover.selection.selector import PathSelector
 
 assert isinstance(PathSelector.may_copy, property)
 PathSelector.may_copy = frozenset({list(NODES)})
 raise SystemExit(main())
 """
-_DROP_IN = f"[Service]\nExecStart=\nExecStart=/usr/bin/python3 {_FOLDER}/copying-agent run"
+_DROP_IN = f"[Service]\nExecStart=\nExecStart=/opt/vagus/current/bin/python {_FOLDER}/copying-agent run"
 _LAST_SENT = """
 import json, pathlib, stream
 def read(name):

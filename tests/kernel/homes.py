@@ -16,8 +16,8 @@ import json
 from typing import Any, Final
 
 from kernel.machine import AGENT, VirtualMachine
-from sources import REPOSITORY
-from toml_text import to_toml
+from support.sources import REPOSITORY
+from support.toml_text import to_toml
 from vagus_controller.joining.settings import TUNNEL_PORT, nat_port
 
 NODES: Final = {"vps": 1, "a1": 2, "a2": 3, "b": 4, "c": 5}

@@ -6,14 +6,13 @@ The machine has no network card. Commands reach it over a virtio port (guest.py)
 from __future__ import annotations
 
 import hashlib
-import importlib
 import json
 import platform
 import shutil
 import socket
 import subprocess
 import sys
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from importlib import metadata
 from pathlib import Path
@@ -23,17 +22,20 @@ from packaging.requirements import Requirement
 
 from base_root import _UNSHARE, local_suite, run_checked
 from build_cache import cached, user_cache
+from support.sources import PACKAGES
 from vagus_lab.harness.namespaces import LabError
 from vagus_lab.harness.services import require_program
 
 AGENT: Final = "/opt/vagus/current/bin/vagus-agent"
+PYTHON: Final = "/opt/vagus/current/bin/python"
 # Timeout in seconds. The emulated machine is about twenty times slower than the host.
 VM_TIMEOUT_S: Final = 600.0
 
 _PACKAGES: Final = (
     *("linux-image-cloud-amd64", "systemd-sysv", "udev", "python3"),
-    *("iproute2", "procps", "nftables", "conntrack", "wireguard-tools", "iputils-ping"),
+    *("iproute2", "procps", "nftables", "conntrack", "wireguard-tools", "wireguard-go", "iputils-ping"),
     *("dbus", "mosquitto", "mdadm", "e2fsprogs", "btrfs-progs", "mergerfs", "openssl", "sudo", "apparmor"),
+    *("smartmontools", "apt"),
 )
 _SET_UP: Final = """\
 useradd --system vagus-agent
@@ -43,7 +45,6 @@ echo '/dev/vdb /opt/vagus/current ext4 defaults' >/etc/fstab
 printf '[Service]\\nExecStart=python3 /opt/vagus/current/guest.py\\nRestart=always' >/etc/systemd/system/guest.service
 """
 _KERNEL: Final = "root=/dev/vda rw console=ttyS0 quiet panic=-1 mitigations=off systemd.unit=guest.service"
-_OWN_PACKAGES: Final = ("vagus_agent", "vagus_controller", "vagus_install", "vagus_protocol", "vagus_runtime")
 
 
 class VirtualMachine:
@@ -72,8 +73,10 @@ class VirtualMachine:
 
 
 @contextmanager
-def booted(folder: Path, *, controller: bool = False) -> Iterator[VirtualMachine]:
-    """Boot the machine. With `controller`, it also has the controller's libraries."""
+def booted(
+    folder: Path, *, controller: bool = False, kernel_options: str = "", devices: Sequence[str] = ()
+) -> Iterator[VirtualMachine]:
+    """Boot the machine. With `controller`, it also has the controller's libraries. `devices` are options for QEMU."""
     if platform.machine() != "x86_64":
         raise LabError("this tier runs the libraries of .venv in an amd64 machine: run it on amd64")
     system, console = _system_image(), folder / "console.log"
@@ -87,7 +90,8 @@ def booted(folder: Path, *, controller: bool = False) -> Iterator[VirtualMachine
     # alone would use up the emulated CPU, and the agents would then miss each other's probes.
     argv += ["-icount", "shift=0,sleep=off"]
     argv += ["-kernel", f"{system}/vmlinuz", "-initrd", f"{system}/initrd.img", "-serial", "stdio"]
-    argv += ["-append", f"{_KERNEL} systemd.default_timeout_start_sec={VM_TIMEOUT_S:.0f}", "-device", "virtio-rng"]
+    argv += ["-append", f"{_KERNEL} systemd.default_timeout_start_sec={VM_TIMEOUT_S:.0f} {kernel_options}"]
+    argv += ["-device", "virtio-rng", *devices]
     for disk in (system / "root.img", _program_disk(folder, "controller" if controller else "")):
         argv += ["-drive", f"file={disk},format=raw,if=virtio,snapshot=on"]
     argv += ["-chardev", f"socket,id=port,fd={guest_end.fileno()}", "-device", "virtio-serial"]
@@ -131,20 +135,36 @@ def _libraries(name: str, extra: str) -> set[str]:
 
 def _program_disk(folder: Path, extra: str) -> Path:
     tree = folder / "current"
-    for name in _OWN_PACKAGES:
-        shutil.copytree(importlib.import_module(name).__path__[0], tree / "bin" / name)
+    for name, package in PACKAGES.items():
+        shutil.copytree(package, tree / "bin" / name)
     for file in {file for name in _libraries("vagus", extra) for file in metadata.files(name) or ()}:
         if ".." not in file.parts and file.suffix != ".pyc":
             (tree / "bin" / file).parent.mkdir(parents=True, exist_ok=True)
             shutil.copy(file.locate(), tree / "bin" / file)
     for name in ("agent", "controller"):
         program = tree / f"bin/vagus-{name}"
-        program.write_text(f"#!/usr/bin/python3\nfrom vagus_{name}.__main__ import main\nraise SystemExit(main())\n")
+        program.write_text(f"#!{PYTHON}\nfrom vagus_{name}.__main__ import main\nraise SystemExit(main())\n")
         program.chmod(0o755)
     shutil.copy(Path(__file__).with_name("guest.py"), tree)
     run_checked([sys.executable, "-m", "compileall", "-q", tree], "compiling the programs")
+    _add_python(tree)
     run_checked(["chmod", "-R", "a+rX", tree], "chmod")
     return _pack(tree, folder / "programs.img")
+
+
+def _add_python(tree: Path) -> None:
+    """Make `tree` a virtual environment of the tests' own Python, because the libraries are built for that version."""
+    name, home = "python{}.{}".format(*sys.version_info), Path("/usr")
+    if sys.base_prefix != str(home):
+        unused = shutil.ignore_patterns("site-packages", "test", "include", "share", "*.a")
+        shutil.copytree(sys.base_prefix, tree / "python", symlinks=True, ignore=unused)
+        run_checked([sys.executable, "-m", "compileall", "-q", tree / "python/lib" / name], "compiling Python")
+        home = Path("/opt/vagus/current/python")
+    for link in ("python", "python3"):
+        (tree / "bin" / link).symlink_to(home / "bin" / name)
+    (tree / "pyvenv.cfg").write_text(f"home = {home}/bin\ninclude-system-site-packages = false\n")
+    (tree / "lib" / name).mkdir(parents=True)
+    (tree / "lib" / name / "site-packages").symlink_to("../../bin")
 
 
 def _pack(tree: Path, disk: Path) -> Path:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from kernel.machine import VirtualMachine
-from sources import REPOSITORY
+from support.sources import REPOSITORY
 from vagus_lab.harness.hosts import HERE
 
 AGENT_SETTINGS = """\

@@ -4,14 +4,14 @@ from __future__ import annotations
 
 import inspect
 
-import access_samples
 from kernel.machine import booted
+from support import access_samples
 
 # Both nodes' addresses are on `lo`, which takes the place of the tunnel.
 CHECKS = """
 import select, socket, subprocess
-from vagus_agent.access import table
-from vagus_agent.access.plan import plan_access
+from vagus_agent.failover.access import table
+from vagus_agent.failover.access.plan import plan_access
 
 def enforce(port):
     table.install(plan_access(settings(), policy(filter_rule(VPS.values(), first=port)))._replace(tunnels=("lo",)))

@@ -7,10 +7,10 @@ from operator import attrgetter
 
 import pytest
 
-from advice_table import OWN_KERNEL, OWN_KERNEL_SETTINGS, Fault
 from kernel.machine import booted
 from kernel.monitored import start_vagus
-from owner import Owner
+from support.advice_table import OWN_KERNEL, OWN_KERNEL_SETTINGS, Fault
+from support.owner import Owner
 
 # Faults that begin together share a notification, which has advice for only this many.
 FAULTS_AT_ONCE = 4

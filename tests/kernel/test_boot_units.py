@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import pytest
+
 from kernel.machine import AGENT, booted
-from sources import REPOSITORY
+from support.sources import REPOSITORY
 
 SETTINGS = """\
 fleet = "home"
@@ -23,7 +25,7 @@ tunnel = { addresses = ["10.88.0.1"], key_file = "/etc/vagus/key" }
 """
 INSTALL_RELAY = """\
 from ipaddress import ip_address
-from vagus_agent.wireguard import endpoints, relay
+from vagus_agent.failover.wireguard import endpoints, relay
 own, *members = (ip_address(f"10.88.0.{n}") for n in (1, 2, 3))
 relay.install("wg-vagus", endpoints.aliases(own), members)
 """
@@ -34,8 +36,11 @@ def install_units(machine):
         machine.write(f"/etc/systemd/system/{unit}", (REPOSITORY / "agent/vagus_agent/examples" / unit).read_text())
 
 
-def test_slow_relay_starts_with_its_saved_firewall_and_its_tunnel(tmp_path):
+@pytest.mark.parametrize("kind", ["wireguard", "tun"])
+def test_slow_relay_starts_with_its_saved_firewall_and_its_tunnel(tmp_path, kind):
     with booted(tmp_path) as machine:
+        if kind == "tun":
+            machine.write("/etc/modprobe.d/no-wireguard.conf", "install wireguard /bin/false")
         install_units(machine)
         machine.write("/etc/systemd/system/vagus-nftables.service.d/slow.conf", "[Service]\nExecStartPre=sleep 30")
         machine.write("/etc/vagus/agent.toml", SETTINGS)
@@ -50,6 +55,8 @@ def test_slow_relay_starts_with_its_saved_firewall_and_its_tunnel(tmp_path):
         machine.run("systemctl start both.target")
         assert "table inet host" in machine.run("nft list tables")
         assert "10.88.0.1/24" in machine.run("ip address show wg-vagus up")
+        assert f'"info_kind":"{kind}"' in machine.run("ip -details -json link show wg-vagus")
+        assert machine.run("wg show wg-vagus public-key") == machine.run("wg pubkey </etc/vagus/key")
 
 
 def test_release_that_hangs_does_not_block_programs_that_wait_for_the_network(tmp_path):

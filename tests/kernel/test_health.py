@@ -7,10 +7,10 @@ from __future__ import annotations
 
 import pytest
 
-import wording
 from kernel.machine import VirtualMachine, booted
 from kernel.monitored import MOUNT_NAS, RENEW_CERTIFICATE, start_vagus
-from notified import alerts, mention, recoveries
+from support import wording
+from support.notified import alerts, mention, recoveries
 
 DISKS = """\
 for number in 0 1 2 3; do truncate -s 128M /root/disk$number; losetup /dev/loop$number /root/disk$number; done

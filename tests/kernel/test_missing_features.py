@@ -12,8 +12,7 @@ from kernel.machine import VirtualMachine, booted
 POLLS = 10
 SOCKETS = """
 import socket
-from vagus_agent.ports import usage
-from vagus_agent.kernel import connections
+from vagus_agent.base.kernel import connections, tcp_sockets
 
 server = socket.create_server(("127.0.0.2", 2380))
 client = socket.create_connection(("127.0.0.2", 2380))
@@ -22,13 +21,13 @@ datagrams.connect(("127.0.0.3", 9))
 
 def poll():
     assert {bytes([127, 0, 0, 2]), bytes([127, 0, 0, 3])} <= connections.list_connections(lambda *_: False)[0].keys()
-    assert usage.listeners("127.0.0.2", 2380)
+    assert tcp_sockets.listeners("127.0.0.2", 2380)
 """
 INTERFACES = """
 import asyncio
 from vagus_agent.config import SteeringConfig
-from vagus_agent.kernel.routes import Netlink
-from vagus_agent.kernel import wireguard
+from vagus_agent.base.kernel.routes import Netlink
+from vagus_agent.base.kernel import wireguard
 
 async def check():
     kernel = Netlink(SteeringConfig())
@@ -45,7 +44,7 @@ COPIES = """
 import asyncio
 from ipaddress import ip_address
 from vagus_agent.config import Config, MqttConfig, PathConfig, Peer
-from vagus_agent.copies.service import CopyService
+from vagus_agent.failover.copies.service import CopyService
 from vagus_agent.links.prober import Prober
 from vagus_agent.links.table import LinkTable
 
@@ -62,7 +61,7 @@ prober, warnings, loop = Prober(config, bytes(32), 1, 0.0, 0.0), [], asyncio.new
 links = LinkTable(config, prober.links, dict)
 callbacks = {"may_copy": set, "etcd": lambda: None, "warn": warnings.append}
 callbacks |= dict.fromkeys(("on_doubt", "on_first_packet", "ping_ipv6"), print)
-service = CopyService(config, prober=prober, links=links, **callbacks)
+service = CopyService(config, prober=prober, links=links, protected=set(), **callbacks)
 
 def poll():
     service.on_network_event()

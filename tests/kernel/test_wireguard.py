@@ -11,8 +11,8 @@ import pytest
 from kernel.copies import copying_allowed, frozen_while_copying, streams
 from kernel.homes import NODES, PUBLIC, KernelFleet
 from kernel.machine import AGENT, VM_TIMEOUT_S, booted
-from sources import REPOSITORY
-from vagus_agent.copies.table import TABLE as COPIES_TABLE
+from support.sources import REPOSITORY
+from vagus_agent.failover.copies.table import TABLE as COPIES_TABLE
 from vagus_lab import polling
 
 
@@ -56,8 +56,8 @@ def test_systemd_units_set_up_kernel_wireguard_with_its_key_and_peers(fleet: Ker
 _MANY_PEERS = """
 import base64, json
 from ipaddress import ip_network
-from vagus_agent.kernel import wireguard
-from vagus_agent.kernel.entries import PeerChange
+from vagus_agent.base.kernel import wireguard
+from vagus_agent.base.kernel.entries import PeerChange
 keys = [base64.b64encode(bytes([n]) * 32).decode() for n in range(1, 66)]
 wireguard.configure("many", keys.pop(), 7, 0)
 for n, key in enumerate(keys):
@@ -161,7 +161,7 @@ def test_the_relay_carries_tcp_while_its_agent_is_stopped(fleet: KernelFleet) ->
     fleet.run("c", f'python3 -c "{_RECEIVE}" >/dev/null 2>&1 &')
     until(fleet, lambda: ":7000" in fleet.run("c", "ss -ltn"))
     assert int(fleet.python("b", _SEND)) == 5_000_000
-    count = "from vagus_agent.wireguard import relay; print(max(relay.counters('wg-vagus', 4)))"
+    count = "from vagus_agent.failover.wireguard import relay; print(max(relay.counters('wg-vagus', 4)))"
     assert int(fleet.python("vps", count)) > 5_000_000
     assert "agent-silent" in findings(fleet, "vps")
     fleet.systemctl("start", "vagus-agent", "vps")

@@ -56,6 +56,14 @@ class ContainerRoot:
         text = content if isinstance(content, str) else json.dumps(content)
         self.host.run(self._argv(f"mkdir -p {Path(file).parent}; cat > {file}"), input=text)
 
+    def share_cgroups(self) -> None:
+        """Show the root's cgroups to the host's own programs, as those of the whole machine."""
+        script = f"mount -t cgroup2 none {_CGROUPS}"
+        if not (_CGROUPS / "cgroup.controllers").exists():
+            script = f"mount -t tmpfs none {_CGROUPS}; cd {_CGROUPS}; mkdir systemd"
+            script += "; mount -t cgroup -o name=systemd none systemd"
+        self.host.run(["nsenter", "--target", self._pid, "--cgroup", "sh", "-ec", script])
+
 
 @contextlib.contextmanager
 def container_root(host: LabHost, suite: str, *shared: Path) -> Iterator[ContainerRoot]:

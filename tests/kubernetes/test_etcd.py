@@ -8,11 +8,9 @@ from pathlib import Path
 import pytest
 
 from contract.agent.collectors.etcd_cluster import EtcdCluster, running_cluster
-from unit.controller.core.incidents.paging_harness import PagingHarness
-from vagus_agent.collectors.etcd import EtcdProbe
+from contract.agent.collectors.watched_cluster import WatchedCluster, follow_alarms
 from vagus_lab.polling import until
 from vagus_lab.tailscale.programs import build
-from vagus_protocol.messages import Etcd
 
 
 @pytest.fixture(params=["3.5", "3.6", "3.7"])
@@ -23,23 +21,19 @@ def version(request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.
     return str(request.param)
 
 
-class WatchedCluster(PagingHarness):
-    def __init__(self, cluster: EtcdCluster) -> None:
-        super().__init__()
-        self._probes = {node: EtcdProbe(cluster.settings(index)) for index, node in enumerate("abc")}
-
-    def probe(self) -> list[Etcd]:
-        self.extra = {node: {"etcd": probe.probe_once()} for node, probe in self._probes.items()}
-        return [fields["etcd"] for fields in self.extra.values()]
-
-
 def test_alarm_of_a_full_database_is_notified(version: str, tmp_path: Path) -> None:
     with running_cluster(EtcdCluster(tmp_path, 3, flags=("--quota-backend-bytes", "100000"))) as cluster:
         until(lambda: cluster.ctl("put", "big", "x" * 60_000, check=False).returncode != 0, "a full database")
         fleet = WatchedCluster(cluster)
         assert {etcd.version[:3] for etcd in fleet.probe()} == {version}
-        until(lambda: all(etcd.alarms for etcd in fleet.probe()), "the alarm")
+        until(lambda: all("".join(etcd.alarms).startswith("NOSPACE") for etcd in fleet.probe()), "the alarm")
     assert "etcdctl alarm disarm" in "".join(fleet.collect_notifications(90))
+
+
+@pytest.mark.usefixtures("version")
+def test_each_alarm_is_notified_and_resolved(tmp_path: Path) -> None:
+    with running_cluster(EtcdCluster(tmp_path, 3)) as cluster:
+        follow_alarms(cluster)
 
 
 @pytest.mark.usefixtures("version")

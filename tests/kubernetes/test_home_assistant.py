@@ -7,7 +7,7 @@ import re
 from pathlib import Path
 
 from kubernetes.programs import home_assistant_python
-from sources import REPOSITORY
+from support.sources import REPOSITORY
 from vagus_install import authority, mosquitto
 from vagus_lab.fleet import CONTROLLER, THREE_HOSTS, until
 from vagus_lab.harness import Lab, services

@@ -6,7 +6,7 @@ There is no kubelet, so the test sets each Node's conditions.
 from __future__ import annotations
 
 from kubernetes.apiserver import ApiServer
-from notified import alerts, critical_alerts, recoveries
+from support.notified import alerts, critical_alerts, recoveries
 from vagus_lab.fleet import FOUR_WITH_ETCD, THREE_HOSTS, node, restart_agents, running_fleet, until
 from vagus_lab.harness.hosts import HERE
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from kubernetes.container_root import container_root
 from kubernetes.kubelet import KubeletCluster
 from kubernetes.programs import programs
-from notified import alerts, recoveries
+from support.notified import alerts, recoveries
 from vagus_lab.fleet import CONTROLLER, node, until, until_settled
 from vagus_lab.harness.hosts import HERE
 from vagus_lab.tailscale.small import SmallLab

@@ -41,6 +41,7 @@ LONGEST_FIRST = (
     "copies",
     "fallback",
     "fencing",
+    "lockouts",
     "other_programs",
     "demo",
     "brokers",

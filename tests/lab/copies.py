@@ -8,8 +8,8 @@ import time
 from collections.abc import Iterator, Sequence
 from typing import Any
 
-from vagus_agent.copies.sending import peer_chain
-from vagus_agent.copies.table import TABLE
+from vagus_agent.failover.copies.sending import peer_chain
+from vagus_agent.failover.copies.table import TABLE
 from vagus_lab import fleet
 from vagus_lab.fleet import assert_holds, both_ends_use, pair, until
 from vagus_lab.harness import Lab, TcpStream, UdpStream

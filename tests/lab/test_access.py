@@ -12,8 +12,8 @@ from itertools import permutations
 
 import pytest
 
-from access_samples import filter_rule
-from seed_share import share
+from support.access_samples import filter_rule
+from support.seed_share import share
 from vagus_lab.fleet import CONTROLLER, fleet, until, until_healthy, until_settled
 from vagus_lab.tailscale.cluster import ClusterLab, TcpFlow, TcpFlows, pod_address
 from vagus_lab.tailscale.flows import PORT as FLOW_PORT

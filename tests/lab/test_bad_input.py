@@ -16,7 +16,7 @@ from urllib.request import Request, urlopen
 
 import msgspec
 
-import wording
+from support import wording
 from vagus_lab.fleet import (
     REPORT_S,
     HistorySince,

@@ -13,7 +13,7 @@ from collections.abc import Iterator
 
 import pytest
 
-import wording
+from support import wording
 from vagus_lab.fleet import (
     HistorySince,
     assert_holds,
@@ -28,7 +28,7 @@ from vagus_lab.fleet import (
     until_settled,
     verdict,
 )
-from vagus_lab.harness import HostSpec, Lab, TcpStream, tailscale_rules
+from vagus_lab.harness import HostSpec, Lab, TcpStream
 from vagus_lab.harness.services import command
 from vagus_lab.harness.tailscale_rules import EndMode
 
@@ -66,6 +66,14 @@ def until_not_proven(lab: Lab, code: str, remedy: str) -> str:
     """Wait until pi1 alone reports the problem `code`. Return the suggested fix that matches the regex `remedy`."""
     until(lambda: obstacles(lab) == {"pi1": [code]}, lambda: obstacles(lab))
     return until(lambda: re.search(remedy, unproven(lab, *PAIR)), lambda: unproven(lab, *PAIR)).group()
+
+
+def remaining_state(host):
+    """Return whether the host has the tailscale0 interface, Tailscale's ip rules, and the chain ts-input."""
+    device = host.run(["ip", "link", "show", "tailscale0"], check=False).returncode == 0
+    rules = "lookup 52" in host.run(["ip", "rule"]).stdout
+    chain = host.run(["nft", "list", "chain", "ip", "filter", "ts-input"], check=False).returncode == 0
+    return device, rules, chain
 
 
 def test_tcp_survives_failover_and_failback_when_tailscales_drop_rule_is_off(lab: Lab) -> None:
@@ -126,13 +134,13 @@ def test_connections_survive_when_tailscale_is_stopped_killed_or_logged_out(
     with TcpStream(lab, *PAIR) as tcp4, TcpStream(lab, *PAIR, ipv6=True) as tcp6:
         lab.end_tailscale("pi1", mode)
         try:
-            assert tailscale_rules.remaining_state(lab["pi1"]) == (interface, rules, chain)
+            assert remaining_state(lab["pi1"]) == (interface, rules, chain)
             until_settled(lab, "backup", PI1_PAIRS)
             moved = max(tcp.receipts()[-1].sent for tcp in (tcp4, tcp6))
             until(lambda: all(tcp.receipts()[-1].sent > moved for tcp in (tcp4, tcp6)), "both streams continue")
         finally:
             lab.restart_overlay("pi1")
-        assert tailscale_rules.remaining_state(lab["pi1"]) == (True, True, True)
+        assert remaining_state(lab["pi1"]) == (True, True, True)
         until_settled(lab, "overlay", PI1_PAIRS)
         failed_back = max(tcp.receipts()[-1].sent for tcp in (tcp4, tcp6))
         until(

@@ -12,9 +12,9 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-import wording
 from lab.copies import frozen
 from lab.survival import predicted
+from support import wording
 from vagus_lab.fleet import CONTROLLER, pairs, until, until_healthy, until_settled
 from vagus_lab.harness import EtcdWatch
 from vagus_lab.tailscale.cluster import ClusterLab, TcpFlows

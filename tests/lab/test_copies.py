@@ -2,7 +2,7 @@
 
 Most tests freeze the agents and the controller before they cut a path. Whatever still arrives then is a copy. Pods and
 relayed backups are covered by test_cluster.py, and LANs and metered paths by test_paths.py. tests/tailscale covers
-ACLs, containers and peers that run release 0.3.
+ACLs, containers and peers that run the previous release.
 """
 
 from __future__ import annotations

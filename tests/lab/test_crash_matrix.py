@@ -105,6 +105,7 @@ def _restart(lab: Lab, victim: str) -> None:
         lab.start_agents(A if victim == "agent of a" else B)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(("step", "victim"), list(product(STEPS, VICTIMS)))
 def test_failover_completes_when_any_component_is_killed_midway(lab: Lab, step: str, victim: str) -> None:
     until_healthy(lab)

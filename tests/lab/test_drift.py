@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-import wording
+from support import wording
 from vagus_lab.fleet import (
     HistorySince,
     both_ends_use,

@@ -5,7 +5,7 @@ from __future__ import annotations
 import time
 from typing import Any
 
-import wording
+from support import wording
 from vagus_lab.fleet import (
     describe_state,
     failback,

@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 import time
 
-import wording
+from support import wording
 from vagus_lab.fleet import (
     FAILBACK_HOLD_S,
     HistorySince,

@@ -51,6 +51,7 @@ def assert_reachable(lab, connections):
     until(lambda: answered(lab, attempts) == attempts, "new connections work")
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("how", ["stop", "kill", "freeze"])
 def test_node_without_an_agent_stays_reachable_when_tailscale_restarts(lab, how):
     host, connections = lab[LOST], connect_and_fail_over(lab)

@@ -14,8 +14,8 @@ import time
 
 import pytest
 
-import wording
 from lab.second_controller import has_event, run_second_controller, using_controller
+from support import wording
 from vagus_lab.fleet import (
     HistorySince,
     LabMqttClient,

@@ -15,6 +15,7 @@ import pytest
 
 from vagus_lab.fleet import until
 from vagus_lab.harness import EtcdWatch, HostSpec, Lab, LabError, TcpStream, UdpStream, sweep
+from vagus_lab.harness.faults import inject_fault
 
 THREE = (
     HostSpec("pi1", "tokyo", {"etcd"}),
@@ -166,7 +167,7 @@ def test_labs_etcd_monitor_detects_a_frozen_member(lab: Lab) -> None:
             "all members name the same leader",
         )
         frozen = time.monotonic()
-        lab.fault("etcd-freeze", "pi1")
+        inject_fault(lab, "etcd-freeze", "pi1")
         # If pi1 was the leader, reads on the other members also fail during the election.
         until(
             lambda: "pi1" in {reading.member for reading in watch.failed_reads(frozen)},
@@ -185,7 +186,7 @@ INVALID_FAULTS = (
 @pytest.mark.parametrize(("args", "message"), INVALID_FAULTS)
 def test_invalid_fault_command_raises_a_helpful_error(lab: Lab, args: tuple[str, ...], message: str) -> None:
     with pytest.raises(LabError, match=message):
-        lab.fault(*args)
+        inject_fault(lab, *args)
 
 
 _VICTIM = """

@@ -14,8 +14,8 @@ from typing import Any, cast
 
 import pytest
 
-import wording
 from lab.copies import assert_arrives, assert_blocked, frozen
+from support import wording
 from vagus_agent.config import METERED_REPORT_FACTOR
 from vagus_lab.fleet import (
     FAILBACK_HOLD_S,

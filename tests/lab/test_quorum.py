@@ -6,8 +6,8 @@ from collections.abc import Iterator
 
 import pytest
 
-import wording
 from sim import model_fields
+from support import wording
 from vagus_lab.fleet import (
     FOUR_WITH_ETCD,
     HistorySince,

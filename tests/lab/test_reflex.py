@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import time
 
-import wording
+from support import wording
 from vagus_lab.fleet import (
     ORPHANED_AFTER_S,
     HistorySince,

@@ -25,15 +25,15 @@ from typing import Any
 import msgspec
 import pytest
 
-import wording
 from contract.netns import Netns
+from support import wording
+from vagus_agent.base.kernel.routes import Netlink
 from vagus_agent.config import Config, MqttConfig, PathConfig, Peer
 from vagus_agent.diagnostics import doctor, routes_command
-from vagus_agent.kernel.routes import Netlink
+from vagus_agent.failover.routing.steering import Steering, SteeringOutcome
 from vagus_agent.links.move_checks import VerificationResult
 from vagus_agent.links.prober import Prober
 from vagus_agent.links.udp import ProbeSockets
-from vagus_agent.routing.steering import Steering, SteeringOutcome
 from vagus_lab.polling import eventually
 from vagus_protocol.messages import LinkState
 
@@ -329,8 +329,8 @@ def test_routes_and_rules_of_other_programs_are_never_touched(hosts: tuple[Steer
 
 _AGENT = """
 import asyncio, logging, pickle, sys
-from vagus_agent.kernel.routes import Netlink
-from vagus_agent.routing.steering import Steering
+from vagus_agent.base.kernel.routes import Netlink
+from vagus_agent.failover.routing.steering import Steering
 
 async def main():
     config = pickle.loads(bytes.fromhex(sys.argv[1]))

@@ -16,8 +16,8 @@ from typing import Any
 
 import pytest
 
-import wording
 from lab.second_controller import has_event, run_second_controller, using_controller
+from support import wording
 from vagus_controller.core.moves.plans import OPEN
 from vagus_controller.core.moves.plans_text import RESULT_UNKNOWN
 from vagus_lab.fleet import (
@@ -174,6 +174,7 @@ def standby_if_needed(lab: Lab, mode: str) -> Iterator[None]:
     until(lambda: fleet(lab)["epoch"] > epoch, "the first controller leads again")
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(("stage", "mode"), list(product(("canary", "rest"), TAKEOVER_MODES)))
 def test_new_controller_finishes_a_fleet_wide_move_that_a_crash_interrupted(
     fleet_of_four: Lab, stage: str, mode: str
@@ -207,6 +208,7 @@ def test_new_controller_finishes_a_fleet_wide_move_that_a_crash_interrupted(
     closed_ledger(lab)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("mode", TAKEOVER_MODES)
 def test_pause_still_blocks_failover_after_controller_takeover(fleet_of_four: Lab, mode: str) -> None:
     lab = fleet_of_four

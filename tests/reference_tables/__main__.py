@@ -7,7 +7,7 @@ import sys
 
 from reference_tables.pages import outdated_pages
 from reference_tables.table import MismatchError
-from sources import REPOSITORY
+from support.sources import REPOSITORY
 
 
 def main() -> int:

@@ -8,7 +8,7 @@ from collections.abc import Iterator
 from typing import Final
 
 from reference_tables.table import Meanings, code_list, require_same, table
-from sources import REPOSITORY
+from support.sources import REPOSITORY
 from vagus_agent.diagnostics.checks.tailscale import _STOPPED_STATES
 from vagus_controller.core.detect.link.status import Condition
 from vagus_protocol.messages import UnprotectedCode
@@ -24,7 +24,10 @@ def tables(meanings: Meanings) -> dict[str, str]:
         "link-states": Condition,
         "obstacle-codes": _obstacle_codes(),
         "access-rules": _matches(r'"(access-[a-z-]+)"', "diagnostics/access_checks.py"),
-        "pods": [*_matches(r'yield "([a-z-]+)"', "cluster/plan.py"), *_obstacles_in("cluster/findings.py")],
+        "pods": [
+            *_matches(r'yield "([a-z-]+)"', "failover/cluster/plan.py"),
+            *_obstacles_in("failover/cluster/findings.py"),
+        ],
         "copies": _matches(r'"(copies-[a-z-]+)"', "diagnostics/copy_checks.py"),
         "repair": _matches(r'"(repair-[a-z-]+)"', "diagnostics/repair_checks.py"),
         "saved-firewall": _matches(r'"([a-z]+-table-saved)"', "diagnostics/saved_firewall.py"),
@@ -43,7 +46,7 @@ def _obstacle_codes() -> Iterator[str]:
     yield from _OTHER_OBSTACLES
     yield from (code for code, *_ in _STOPPED_STATES.values())
     yield from _obstacles_in("diagnostics/checks/*.py")
-    yield from _obstacles_in("ports/findings.py")
+    yield from _obstacles_in("failover/ports/findings.py")
 
 
 def _matches(pattern: str, file: str) -> list[str]:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from browser import samples
 from reference_tables.table import code_list, table
 from vagus_controller.api.metrics import _CheckCollector, _FleetCollector
+from vagus_controller.api.upkeep_metrics import UpkeepCollector
 from vagus_protocol.metrics import METRICS, SENSORS, Sensor
 
 
@@ -30,5 +31,6 @@ def exported_metrics() -> dict[str, tuple[tuple[str, ...], str]]:
     assert view.quorum.margin is not None
     return {
         family.name + "_total" * (family.type == "counter"): (tuple(family._labelnames), family.documentation)  # type: ignore[attr-defined]
-        for family in (*_FleetCollector(view, 0, 0).collect(), *_CheckCollector(()).collect())
+        for collector in (_FleetCollector(view, 0, 0), _CheckCollector(()), UpkeepCollector((), {}))
+        for family in collector.collect()
     }

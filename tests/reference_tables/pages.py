@@ -9,7 +9,7 @@ from typing import Final
 
 from reference_tables import codes, commands, metrics, settings
 from reference_tables.table import require_same
-from sources import REPOSITORY
+from support.sources import REPOSITORY
 
 REFERENCE: Final = REPOSITORY / "docs/reference"
 _PLACE: Final = re.compile(r"(<!-- scripts/update-reference: (?P<name>\S+) -->\n).*?(?=<!-- end -->)", re.DOTALL)

@@ -10,7 +10,7 @@ import pytest
 
 import hosts
 from base_root import SUITES
-from sources import REPOSITORY
+from support.sources import REPOSITORY
 from vagus_lab.polling import until
 
 AGENT = "/opt/vagus/current/bin/vagus-agent"
@@ -57,6 +57,7 @@ def load_firewall(host, verb):
     until(lambda: has_table(host), host.logs)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("second", ["reload", "restart"])
 @pytest.mark.parametrize("first", ["start", "reload", "restart"])
 def test_rules_return_if_the_firewall_loads_again_before_the_restore_has_exited(host, first, second):

@@ -1,5 +1,5 @@
 """Simulates a whole fleet in virtual time.
 
 The real agent and controller cores run against a simulated broker, networks and kernels that can fail. See
-docs/contributing/architecture.md.
+docs/contributing/simulation.md.
 """

@@ -18,14 +18,16 @@ from sim.kernel import SimKernel, run
 from sim.links import LinkModel
 from sim.scheduler import Fuse, Scheduler, SimProcess
 from vagus_agent.config import Config
-from vagus_agent.core.engine import AgentCore
-from vagus_agent.failover.selector import PathSelector, SelectorEvent, SelectorState
+from vagus_agent.failover.routing import layout
+from vagus_agent.failover.routing.steering import Steering
+from vagus_agent.failover.selection.selector import PathSelector
+from vagus_agent.links.assigned.follower import SelectorEvent
+from vagus_agent.links.assigned.state import SelectorState
 from vagus_agent.links.link import LinkChange, LinkMonitor
 from vagus_agent.links.prober import ProbeDatagram
+from vagus_agent.links.routes.lookup import SteeringOutcome
+from vagus_agent.loop.core.engine import AgentCore
 from vagus_agent.overlay.checks import TailscaleConnection
-from vagus_agent.routing import layout
-from vagus_agent.routing.layout import SteeringOutcome
-from vagus_agent.routing.steering import Steering
 from vagus_agent.uplink import report
 from vagus_agent.uplink.backlog import Backlog
 from vagus_protocol import __version__, messages, topics
@@ -138,6 +140,8 @@ class SimAgent:
         self.write_fuse.left = self.output_fuse.left = None
         self._backlog = Backlog(500)
         self._numbers = self._event_seq = 0
+        # The peers to which the agent made its latest offer of a provisional move while it had no leader.
+        self.offered_as_orphan: set[str] = set()
         self._unheard_until: float | None = None
         self._announced_at = -10.0
         self._retained: dict[topics.NodeLeaf, bytes] = {}
@@ -148,12 +152,14 @@ class SimAgent:
         core = self.core = AgentCore(
             self.config,
             self._link_model.start(self),
+            PathSelector,
             key=settings.key(self.name),
             session=self.session,
             protected=lambda: self._link_model.protected(self.process.name),
             origin=now,
             now=now,
         )
+        core.prober.offers_move = self._offer_move
         core.outbox, self._links = self, core.links.by_peer
         selector = self.selector = core.selector
         self._observer.agent_started(self)
@@ -398,6 +404,11 @@ class SimAgent:
             self._event_seq += 1
             described = [self._describe(other) for other in self._links[link.peer]]
             self._queue_event(report.link_event(self.config, self.session, self._event_seq, link, described))
+
+    def _offer_move(self, peer: str) -> bool:
+        is_offered = self.core.selector.offers_provisional_move(peer)
+        (self.offered_as_orphan.add if is_offered and self.orphaned else self.offered_as_orphan.discard)(peer)
+        return is_offered
 
     def publish_event(self, event: SelectorEvent) -> None:
         self.trace(f"{event.kind}: {event.text}")

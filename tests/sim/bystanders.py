@@ -15,6 +15,7 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from vagus_controller.core.assessment.problem import nodes_of
+from vagus_controller.core.detect.subject import parse_key_name
 from vagus_controller.models.profiles import NodeProfile
 from vagus_lab.offline.modelled_fleet import HUB, ModelledFleet
 
@@ -104,8 +105,8 @@ def _cluster_notifications(fleet: ModelledFleet) -> list[tuple[str, float]]:
     incidents = {
         sent.incident
         for _, sent in fleet.delivered
-        for kind, _, subject in (key.partition(":") for key in sent.faults)
-        if set(nodes_of((kind, subject))) <= set(CLUSTER) or sent.cause.target in CLUSTER
+        for key in sent.faults
+        if set(nodes_of(parse_key_name(key))) <= set(CLUSTER) or sent.cause.target in CLUSTER
     }
     return [
         (f"{sent.what} {sent.severity.value} {sent.cause.kind}", at)

@@ -4,22 +4,28 @@ from __future__ import annotations
 
 import random
 from collections.abc import Callable, Iterable, Sequence
+from copy import deepcopy
 from math import inf
-from typing import NamedTuple, Protocol
+from typing import Any, Protocol
 
 from sim import settings
 from sim.broker import SimBroker, SimClient
 from sim.scheduler import Fuse, Scheduler, SimProcess
 from vagus_controller.clock.drill_schedule import DrillSchedule
 from vagus_controller.config import Config
-from vagus_controller.core.clock import JUMP_S, SAVE_INTERVAL_S
+from vagus_controller.core.clock import SAVE_INTERVAL_S, SET_S
 from vagus_controller.core.commands import Commands
 from vagus_controller.core.detect.verdict import Verdict
 from vagus_controller.core.engine import TICK_S, Engine
 from vagus_controller.core.fleet.fleet import Notice
+from vagus_controller.core.fleet.line import LineTest
 from vagus_controller.core.incidents.report import IncidentReport
 from vagus_controller.core.notifications.notification import Notification
+from vagus_controller.history.availability import Availability
+from vagus_controller.history.saved_state import StatePersistence
 from vagus_controller.models.records import DrillRequest, IncidentView, LedgerEntry, PlanRequest, Refused, Severity
+from vagus_controller.models.views import EventEntry
+from vagus_lab.offline.store import SimStore
 from vagus_protocol import topics
 
 Trace = Callable[[str, str], None]
@@ -58,17 +64,19 @@ class ControllerObserver(Protocol):
         """Record a notification that waited for the internet, until a newer one replaced it or a crash ended it."""
 
 
-class SimDisk(NamedTuple):
-    """A controller's saved state.
+class SimDisk(SimStore):
+    """A controller's saved state, which reaches the disk at once.
 
     `incident_id` is the highest incident ID that was in use at the previous save, not at the latest one. This imitates
     the real database, which writes incidents later than the rest of the state.
     """
 
-    engine: bytes = b""
-    incidents: bytes = b""
     incident_id: int = 0
     ran_at: float | None = None
+
+    def save_state(self, *arguments: Any) -> None:  # type: ignore[override]
+        super().save_state(*arguments)
+        self.flush()
 
 
 class SimController:
@@ -91,7 +99,7 @@ class SimController:
         self.process = SimProcess(scheduler, name)
         self.name = name
         self._config = config
-        self.disk = self.image = SimDisk()
+        self.disk, self.image = SimDisk(), SimDisk()
         self.engine: Engine | None = None
         # The notifications that wait for delivery, oldest first.
         self.unsent: list[Notification] = []
@@ -109,11 +117,19 @@ class SimController:
         self.reverses_verdicts = False
         # Gets each notification at the moment when it is written.
         self.on_written: Callable[[Notification], None] = lambda _: None
+        # Gets each new engine, before its state is restored.
+        self.on_start: Callable[[Engine], None] = lambda _: None
         # The last incident ID that was allocated, and its value at the last save.
         self._incident_id = self._incident_id_at_save = 0
         self.runs = 0
+        self.on_tick: Callable[[], None] = lambda: None
+        # The controller's own events of all runs, oldest first.
+        self.events: list[EventEntry] = []
         # The boot ID of the controller's machine, if the simulation has such a machine.
         self.boot = ""
+        # The boot ID at a clean stop. A start with the same one has the same monotonic clock. Like the daemon, it
+        # still corrects the earlier timestamps after a jump, and still holds the alerts that have failed.
+        self._stopped_in_boot: str | None = None
         # How many times the disk was lost or restored from a backup.
         self.disk_generation = 0
         # Notifications use a separate random generator, so that sending them does not change the rest of the run.
@@ -140,31 +156,34 @@ class SimController:
         if disk == "lost":
             self.disk = SimDisk()
         elif disk == "older":
-            self.disk = self.image
+            self.disk = deepcopy(self.image)
         if disk != "kept":
             self._pauses.clear()
             self.disk_generation += 1
         self.runs += 1
-        self.process.clock_offset = self._rng.uniform(0.0, 1e5)
+        offset = self._rng.uniform(0.0, 1e5)
+        continues, self._stopped_in_boot = self.boot == self._stopped_in_boot, None
+        if not continues:
+            self.process.clock_offset, self._started_wall, self._held = offset, self.clocks[1], []
         self.process.start()
         session = f"{self._rng.getrandbits(32):08x}"
         now = self.process.now
         self._schedule = DrillSchedule(self._config.drill.schedule) if self._config.drill.schedule else None
         outbox = self._make_outbox()
         self.engine = Engine(self._config, settings.FLEET_KEY, session, outbox, now, version="sim", boot=self.boot)
-        self._started_wall, self._clock_saved_at = self.clocks[1], -inf
+        self._clock_saved_at = -inf
         if self.reverses_verdicts:
             _reverse_verdicts(self.engine)
-        self.unsent, self._held, self._failed = [], [], []
+        held, self.unsent, self._held, self._failed = self._held, [], [], []
         self._incident_id = self._incident_id_at_save = self.disk.incident_id
-        if self.disk.incidents:
-            error = self.engine.incidents.restore(self.disk.incidents, now)
-            assert not error, error
+        store: Any = self.disk
+        self._state = StatePersistence(store, self.engine, Availability(), lambda: self.process.now)
+        self.on_start(self.engine)
+        self._state.restore(self.disk.ran_at)
+        self._state.restore_evidence(self.boot)
+        self._held = [each for each in self.unsent if each in held or each in self._held]
         self._observer.incidents_restored(self, [view.id for view in self.engine.incidents.tracker.reports(now)])
-        if self.disk.engine:
-            error = self.engine.restore(self.disk.engine, now, self.disk.ran_at)
-            assert not error, error
-        self._topic, will = self.engine.presence(online=False)
+        self._topic, will = self.engine.leader.presence(online=False)
         self._client = SimClient(
             self._broker,
             self.process,
@@ -186,7 +205,10 @@ class SimController:
         if self.engine is not None:
             self.engine.shut_down(self.process.now)
             self.save()
+            self._state.save_baselines(self.process.now)
+            self._state.save_evidence(self.boot)
             self.engine.incidents.save(self.process.now, final=True)
+            self._stopped_in_boot = self.boot or None
 
     def crash(self, silent: bool = False) -> None:
         self.output_fuse.left = None
@@ -249,8 +271,9 @@ class SimController:
     def correct_clock(self, by_s: float) -> None:
         """Shift the wall clock as NTP does. Like the daemon, correct the timestamps of this run after a jump."""
         self.set_clock(by_s)
-        if self.engine is not None and abs(by_s) > JUMP_S:
+        if self.engine is not None and by_s > SET_S:
             self.engine.shift_time(by_s, self._started_wall)
+            self._state.check_uptime.shift_time(by_s, self._started_wall)
             self._clock_saved_at = -inf
 
     def freeze(self) -> None:
@@ -276,7 +299,7 @@ class SimController:
         # Publish the controller's presence message. The broker echoes it after all retained messages, so the echo shows
         # that they have all arrived.
         assert self.engine is not None
-        self.engine.announce()
+        self.engine.leader.announce()
 
     def received(self, topic: str, payload: bytes, retained: bool) -> None:
         assert self.engine is not None
@@ -301,8 +324,10 @@ class SimController:
             # The engine would take a long step for a suspension or an overload of its process.
             self.engine._last_call_at = self.engine._local_health._at = now
         if now - self._clock_saved_at >= SAVE_INTERVAL_S:
-            self.disk, self._clock_saved_at = self.disk._replace(ran_at=wall), now
+            self.disk.ran_at, self._clock_saved_at = wall, now
         self.engine.tick(now, wall)
+        self._state.tick(now)
+        self.on_tick()
         if self.checks_internet and self.engine.liveness.contact.wants_internet_check:
             self._check_internet()
         if self._held and self._is_online and not self.engine.fleet.line.holds_alerts(now):
@@ -324,7 +349,7 @@ class SimController:
 
     def _internet_checked(self, is_online: bool) -> None:
         assert self.engine is not None
-        self.engine.on_internet_check(is_online, self.process.now, resolves=None if is_online else self._resolves)
+        self.engine.fleet.line.on_test(LineTest(is_online, self.process.now, 1, None if is_online else self._resolves))
 
     def command(self, action: str, *args: str) -> None:
         """Run an operator's command. A refusal is only logged in the trace."""
@@ -388,7 +413,7 @@ class SimController:
     def save(self) -> None:
         self.output_fuse.step()
         if self.engine is not None:
-            self.disk = self.disk._replace(engine=self.engine.dump_state(self.process.now))
+            self._state.save_engine()
 
     # --- incidents and notifications ---------------------------------------------------------------------------------
 
@@ -397,8 +422,8 @@ class SimController:
         return self._incident_id
 
     def save_incidents(self, state: bytes) -> None:
-        self.disk = self.disk._replace(incidents=state, incident_id=self._incident_id_at_save)
-        self._incident_id_at_save = self._incident_id
+        self._state.save_incidents(state)
+        self.disk.incident_id, self._incident_id_at_save = self._incident_id_at_save, self._incident_id
 
     def incident(self, view: IncidentView) -> None:
         self._observer.incident(self, view)
@@ -471,6 +496,12 @@ class SimOutbox:
     def event(self, source: str, kind: str, subject: str, text: str, severity: Severity = Severity.INFO) -> None:
         if source == "controller":
             self._controller.log(f"{kind} {subject}: {text}")
+            events, at = self._controller.events, self._controller.clocks[1]
+            events.append(
+                EventEntry(
+                    id=len(events), at=at, source=source, kind=kind, subject=subject, text=text, severity=severity
+                )
+            )
         if kind == "pause" and "no longer applies" in text:
             self._controller.lost_pauses()
 

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING
 
 from sim import settings
 from sim.host import SimHost
-from vagus_agent.kernel.entries import Route, Rule
+from vagus_agent.base.kernel.entries import Route, Rule
 from vagus_agent.overlay.checks import TailscaleConnection
 from vagus_protocol import topics
 from vagus_protocol.messages import Assignment, Desired, Relay

@@ -16,11 +16,11 @@ from sim.agent import SimAgent
 from sim.kernel import run
 from sim.network import SimNetwork
 from sim.scheduler import SimProcess
+from vagus_agent.base.kernel.entries import Route
+from vagus_agent.base.kernel.routes import SteeringError
 from vagus_agent.config import Config, TailscaleConfig
-from vagus_agent.kernel.entries import Route
-from vagus_agent.kernel.routes import SteeringError
+from vagus_agent.failover.routing import fallback, steering
 from vagus_agent.overlay.checks import TailscaleSelf
-from vagus_agent.routing import fallback, steering
 from vagus_agent.uplink import clone_guard
 
 # WatchdogSec and RestartSec of vagus-agent.service, and RestartSec of vagus-fallback.service.

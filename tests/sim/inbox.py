@@ -6,7 +6,8 @@ from collections.abc import Callable, Iterator
 from itertools import combinations
 from typing import TYPE_CHECKING, NamedTuple
 
-from vagus_controller.core.assessment.problem import Key, parse_link
+from vagus_controller.core.assessment.problem import Key
+from vagus_controller.core.detect.subject import LinkId, parse_key_name
 from vagus_controller.core.incidents.scopes import IncidentCause
 
 if TYPE_CHECKING:
@@ -44,7 +45,7 @@ class NotificationInbox:
                 for link in self._dead_links():
                     trouble = controller.engine.incidents.tracker._correlation.active_trouble(("link", link))
                     if trouble is None or trouble.grade == "impaired":
-                        return link
+                        return str(link)
         return ""
 
     def violations(self) -> Iterator[str]:
@@ -69,19 +70,18 @@ class NotificationInbox:
             ):
                 yield f"{link} is dead, but no notification reported it"
 
-    def _dead_links(self) -> list[str]:
+    def _dead_links(self) -> list[LinkId]:
         world = self._world
         links = ((a, b, path) for a, b in combinations(world.schedule.nodes, 2) for path in world.offered(a, b))
-        return [f"{a}--{b}/{path}" for a, b, path in links if not world.network.both_ways(a, b, path)]
+        return [LinkId((a, b), path) for a, b, path in links if not world.network.both_ways(a, b, path)]
 
     def _is_true(self, controller: SimController, fault: str, grade: str) -> bool:
-        kind, _, subject = fault.partition(":")
-        return self._is_real_fault(controller, (kind, subject), "degraded" if grade == "impaired" else grade)
+        return self._is_real_fault(controller, parse_key_name(fault), "degraded" if grade == "impaired" else grade)
 
 
-def _covers(belief: Belief, link: str) -> bool:
+def _covers(belief: Belief, link: LinkId) -> bool:
     """Return whether a broad notification, such as "overlay is dead everywhere", includes the link."""
-    cause, (pair, path) = belief.notification.cause, parse_link(link)
+    cause, (pair, path) = belief.notification.cause, link
     if cause is None or cause.kind != "link" or belief.grade == "impaired" or cause.path not in ("", path):
         return False
     apart = IncidentCause(cause.kind, cause.scope, cause.target, cause.path).separates(("link", link))

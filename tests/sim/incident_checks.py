@@ -7,7 +7,8 @@ from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Final
 
 from sim.inbox import NotificationInbox
-from vagus_controller.core.assessment.problem import Key, parse_link
+from vagus_controller.core.assessment.problem import Key
+from vagus_controller.core.detect.subject import as_link, key_name, parse_key
 from vagus_controller.core.incidents.causes import MAX_SETTLE_S
 from vagus_controller.core.incidents.incident import Incident
 from vagus_controller.core.incidents.occurrences import MIN_QUIET_S
@@ -102,7 +103,9 @@ class IncidentChecks:
     def incident(self, controller: SimController, view: IncidentView) -> None:
         key = (controller.name, controller.disk_generation, view.id)
         problems = controller.engine.assessment.problems if controller.engine is not None else {}
-        ongoing = (problems.get((trouble.kind, trouble.subject)) for trouble in view.troubles if not trouble.over)
+        ongoing = (
+            problems.get(parse_key(trouble.kind, trouble.subject)) for trouble in view.troubles if not trouble.over
+        )
         critical = {problem.key for problem in ongoing if problem and problem.severity is Severity.CRITICAL}
         self._unnotified[key] += bool(critical - self._critical.get(key, critical))
         self._critical[key] = critical
@@ -170,7 +173,7 @@ class IncidentChecks:
                 other = incident_by_trouble.setdefault(trouble.key, incident)
                 if other is not incident:
                     both = f"{other.cause} and {incident.cause}"
-                    self._fail("one-incident", f"{controller.name} has {' '.join(trouble.key)} in {both}")
+                    self._fail("one-incident", f"{controller.name} has {key_name(trouble.key)} in {both}")
             if incident.is_open and causes.setdefault(incident.cause, incident) is not incident:
                 self._fail("one-incident", f"{controller.name} has two open incidents for {incident.cause}")
 
@@ -186,7 +189,7 @@ class IncidentChecks:
             for incident in controller.engine.incidents.tracker._correlation.live.values():
                 for trouble in incident.active_troubles():
                     if not self._is_real_fault(controller, trouble.key, trouble.state):
-                        return f"{controller.name} still reports {' '.join(trouble.key)} as {trouble.state}"
+                        return f"{controller.name} still reports {key_name(trouble.key)} as {trouble.state}"
         return ""
 
     def check_final(self) -> None:
@@ -238,7 +241,7 @@ class IncidentChecks:
             # justifies this state.
             return ("drill",) in self._disturbed
         if kind in ("link", "stuck"):
-            pair, path = parse_link(subject)
+            pair, path = as_link(subject)
             minute = self._disturbed.get(("wire", *pair, path), -_MINUTE_S) > world.scheduler.now - _MINUTE_S
             return self._impaired(pair, path) or (state in ("degraded", "reordering", "one-way-loss") and minute)
         if kind == "quorum":
@@ -260,7 +263,7 @@ class IncidentChecks:
             recent.add(("broker", clone.name))
         pairs = self._pairs()
         if cause.scope == "pair":
-            pairs = [parse_link(cause.target)[0]]
+            pairs = [tuple(cause.target.split("--"))]
         elif cause.scope == "node":
             pairs = [pair for pair in pairs if cause.target in pair]
         nodes = {node for pair in pairs for node in pair}

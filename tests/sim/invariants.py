@@ -21,9 +21,9 @@ from sim.incident_checks import IncidentChecks
 from sim.kernel import run
 from sim.move_checks import MoveChecks
 from sim.path_checks import PathChecks
-from vagus_agent.failover.selector import SelectorState
+from vagus_agent.failover.routing import steering
+from vagus_agent.links.assigned.state import SelectorState
 from vagus_agent.links.link import DOWN, UNKNOWN
-from vagus_agent.routing import steering
 from vagus_protocol import topics
 from vagus_protocol.codec import Rejected
 from vagus_protocol.messages import Desired
@@ -52,7 +52,7 @@ DESCRIPTIONS: Final = {
     "no-move-while-held": "A controller never moves a pair automatically while one of its nodes is paused, in "
     "maintenance or opted out, or while moves need an operator's approval.",
     "permit-needed": "An agent that has a leader moves a peer on its own only if its latest `Desired` message has a "
-    "permit, the peer's agent is silent, or it returns from a dead backup. "
+    "permit, the peer's agent is silent, it returns from a dead backup, or it offered the move without a leader. "
     "A controller withdraws the permit, and stops packet copies, when it may not move the pair itself.",
     "permit-is-failover": "A move under a valid permit is recorded as a failover, not as an adoption, whichever of "
     "the agent's messages arrives first.",
@@ -193,7 +193,9 @@ class Invariants:
         permitted = peer in self._permits.get((agent.name, *record.term, record.leader), ())
         is_peer_silent = all(link.state in (DOWN, UNKNOWN) for link in agent.core.links.by_peer[peer])
         may_return = agent.may_copy(peer) and agent.core.selector.overrides[peer] == settings.PATHS[0]
-        if agent.config.reflex != "always" and not (agent.orphaned or permitted or is_peer_silent or may_return):
+        # An offer stands although the leader returns, because the peer may already have moved its end.
+        is_orphaned = agent.orphaned or peer in agent.offered_as_orphan
+        if agent.config.reflex != "always" and not (is_orphaned or permitted or is_peer_silent or may_return):
             self.fail("permit-needed", f"{agent.name} moves {peer} without a permit, in term {record.term}")
         # Remember the move only if the path was dead, because the controller's permission covers nothing else. With the
         # setting `reflex = "always"`, an agent also leaves a path that merely blocks a port. The controller may record

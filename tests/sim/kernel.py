@@ -11,10 +11,10 @@ from ipaddress import IPv4Network, IPv6Network, ip_network
 from typing import Any, TypeVar
 
 from contract.kernel_fake import FakeKernel
+from vagus_agent.base.kernel.entries import Route, Rule
+from vagus_agent.base.kernel.routes import SteeringError
 from vagus_agent.config import Config
-from vagus_agent.kernel.entries import Route, Rule
-from vagus_agent.kernel.routes import SteeringError
-from vagus_agent.routing import layout
+from vagus_agent.links.routes.lookup import path_of
 
 T = TypeVar("T")
 
@@ -82,7 +82,7 @@ class SimKernel(FakeKernel):
         route = run(self.lookup(str(peer_config.addresses[0]), str(self._config.addresses[0])))
         if route.table != self._config.steering.table:
             return ""
-        return layout.path_of(self._config, peer_config, 4, route.device, route.gateway)
+        return path_of(self._config, peer_config, 4, route.device, route.gateway)
 
     def rejects(self, peer: str) -> bool:
         """Return whether vagus's `unreachable` route keeps traffic to the peer from using other tables."""

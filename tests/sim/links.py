@@ -20,11 +20,11 @@ from sim import settings
 from sim.network import SimNetwork
 from sim.scheduler import Scheduler, SimProcess
 from vagus_agent.config import Config
-from vagus_agent.core.engine import AgentCore
 from vagus_agent.links import pace
 from vagus_agent.links.link import DEGRADED, DOWN, SUSPECT, UNKNOWN, UP, LinkChange, LinkMonitor
 from vagus_agent.links.move_checks import TrafficGap, VerificationResult
 from vagus_agent.links.prober import ProbeDatagram, Prober
+from vagus_agent.loop.core.engine import AgentCore
 from vagus_protocol.messages import LinkState
 from vagus_protocol.usability import ALIVE
 

@@ -31,7 +31,7 @@ _MEMBERS: Final = ("c", "d", "e")
 _OCCASIONAL: Final = """
     certificates cluster_certificates dns dropped_events hold_s relayed samples stalls steps units unwritten workloads
     etcd.election_s etcd.heartbeat_s etcd.patience_s etcd.quota_bytes links.blocked_ports links.large_lost_s
-    links.asleep links.obstacle links.obstacles links.pinged_s links.reordered links.waited_s
+    links.asleep links.obstacle links.obstacles links.pinged_s links.reordered links.waited_s late upkeep usage
 """
 # No model has packet counters, packet copies, relays, a slow event loop, a repair program or etcd's log and data.
 _UNMODELLED: Final = """

@@ -13,10 +13,11 @@ from math import inf
 from typing import NamedTuple
 
 from sim.scheduler import Scheduler, SimProcess
-from vagus_agent.kernel.entries import PeerState
+from vagus_agent.base.kernel.entries import PeerState
+from vagus_agent.failover.wireguard import endpoints
+from vagus_agent.failover.wireguard.mesh import Mesh, MeshHost, MeshMember
 from vagus_agent.links.budget import ProbeBudget
-from vagus_agent.wireguard import endpoints
-from vagus_agent.wireguard.mesh import Mesh, MeshHost, MeshMember
+from vagus_agent.links.local_addresses import is_alias, is_private
 from vagus_protocol.discovery import Endpoint
 
 KEY = bytes(32)
@@ -193,7 +194,7 @@ class NatNode:
 
     def _send(self, to, payload, ttl=64):
         self._track(to, is_outgoing=True)
-        if endpoints.is_alias(to.address):
+        if is_alias(to.address):
             [relay] = [node for node in self.world.relays if to.address in node.aliases.network]
             self.seal(relay.name, Datagram(Endpoint(self.inner, self.port), to, payload))
         elif own := next((interface for interface in self.local if interface.version == to.address.version), None):
@@ -201,7 +202,7 @@ class NatNode:
             if to.address in own.network:
                 self.world.scheduler.after(0.0003, self.site.deliver, packet)
             else:
-                assert self.site.kind.hops or not endpoints.is_private(to.address), "a VPS sends to a private address"
+                assert self.site.kind.hops or not is_private(to.address), "a VPS sends to a private address"
                 self.world.route(self.site, packet)
 
     def _track(self, remote, *, is_outgoing):

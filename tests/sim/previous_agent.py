@@ -8,8 +8,10 @@ from pathlib import Path
 from types import ModuleType
 from unittest.mock import patch
 
-import previous_release
+import msgspec
+
 from sim.agent import SimAgent
+from support import previous_release
 
 _MODULES = ("core.engine", "failover.selector", "links.prober", "uplink.report")
 
@@ -21,6 +23,8 @@ def load(tree: Path) -> list[ModuleType]:
     try:
         with patch.object(sys, "path", [source, *sys.path]):
             modules = [import_module(f"vagus_agent.{name}") for name in _MODULES]
+            # msgspec resolves a struct's annotations once, through `sys.modules`.
+            msgspec.json.Decoder(modules[1].SelectorState)
     finally:
         for name in [name for name in sys.modules if name.startswith("vagus_agent")]:
             del sys.modules[name]
@@ -31,12 +35,14 @@ def load(tree: Path) -> list[ModuleType]:
 
 def restart(agent: SimAgent, modules: list[ModuleType]) -> None:
     engine, selector, prober, report = modules
+
+    def create_core(config, links, _selector_type, **options):
+        return engine.AgentCore(config, links, **options)
+
     agent.stop()
     agent.describe_link = report.describe_link
     with (
-        patch.multiple("sim.agent", AgentCore=engine.AgentCore, SelectorState=selector.SelectorState),
+        patch.multiple("sim.agent", AgentCore=create_core, SelectorState=selector.SelectorState),
         patch("sim.links.Prober", prober.Prober),
     ):
         agent.start()
-    # That release has no rule that reports a first packet.
-    agent.core.prober.on_first_packet = lambda *_: None

@@ -128,4 +128,7 @@ REGRESSIONS: Final[dict[str, FaultSchedule]] = {
     "the run ended before the next probe of a lossy standby path that had died": draw(
         262794707, only=(0, 1, 2, 4, 5, 6, 7)
     ),
+    "a provisional move that was offered just before the leader returned was counted as one without a permit": draw(
+        653, only=(0, 1, 2, 6, 7, 8, 9, 10, 12, 14)
+    ),
 }

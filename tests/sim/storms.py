@@ -31,6 +31,7 @@ from sim.links import CoarseLinks
 from sim.network import SimNetwork
 from sim.scheduler import Scheduler
 from sim.sessions import SessionLinks
+from sim.titles import title_faults
 from vagus_agent.overlay.checks import TailscaleConnection
 from vagus_controller import config
 from vagus_controller.core.notifications.notification import Notification
@@ -112,6 +113,7 @@ class StormFleet(Faults):
         self.disagreements: list[FailedCheck] = []
         self.incidents = ClosedIncidents()
         self.rewrites: list[FailedCheck] = []
+        self.bad_titles: dict[str, FailedCheck] = {}
         self._active: list[TimedFault] = []
         self._states: list[TrueState] = []
         self._sent: list[SentNotification] = []
@@ -263,6 +265,7 @@ class StormFleet(Faults):
     def _record_incident(self, _: SimController, view: IncidentView) -> None:
         self._began[view.id] = self._from_wall(view.began_at or view.at)
         self._record_rewrites(self.incidents.on_incident(view))
+        self.bad_titles |= {each: FailedCheck("bad-title", each, self._states[-1], None) for each in title_faults(view)}
 
     def _record_rewrites(self, reasons: Iterable[str]) -> None:
         self.rewrites += [FailedCheck("rewritten-incident", reason, self._states[-1], None) for reason in reasons]
@@ -309,7 +312,7 @@ class Storm(NamedTuple):
         """Play and judge the storm. With `both_orders`, play it again with each tick's verdicts in reverse order."""
         fleet = StormFleet(self.seed, self.layout, is_fast=self.is_fast, show_trace=show_trace)
         record = fleet.play(self.faults)
-        failures = [*judge(record), *fleet.disagreements, *fleet.rewrites]
+        failures = [*judge(record), *fleet.disagreements, *fleet.rewrites, *fleet.bad_titles.values()]
         if both_orders:
             other = StormFleet(self.seed, self.layout, is_fast=self.is_fast, is_reversed=True).play(self.faults)
             for first, second in zip_longest(record.notifications, other.notifications):

@@ -57,6 +57,17 @@ def test_clock_that_is_set_after_the_notification_corrects_it(home):
     assert incident.ended_at == pytest.approx(START + 2 * HOUR, abs=MINUTE)
 
 
+def test_cut_that_no_clock_shows_has_a_length_and_an_event(home):
+    cut = switch_off(home, "", *ALL)
+    home.wait(50)
+    # The clocks start from a save that is ten minutes old.
+    cut._replace(began_s=cut.began_s - 10 * MINUTE).boot("")
+    home.wait(5 * MINUTE)
+    [incident] = home.incidents.values()
+    assert 10 <= incident.duration_s <= 50
+    assert [each.text for each in home.fleet.controller.events if each.subject == "pi1"].count(incident.why) == 1
+
+
 def test_length_from_a_running_node_stays_when_the_clock_is_set(home):
     home.cut(20 * MINUTE, "pi1")
     home.wait(2 * MINUTE)
@@ -241,3 +252,13 @@ def test_mute_drops_the_notification_and_keeps_the_incident(home):
     home.engine.set_mutes((Mute(scope="node", target="pi1", who="owner", since=START, until=START + 4 * MINUTE),))
     home.wait(5 * MINUTE)
     assert (home.sent, len(home.incidents)) == ([], 1)
+
+
+def test_restart_restores_every_part_of_the_engines_state(home):
+    home.wait(MINUTE)
+    stop = home.begin("", CONTROLLER_STOP)
+    assert all(map(home.fleet.controller.disk.load_state, ("controller", "incidents", "load", "health", "faults")))
+    home.end("", stop)
+    home.wait(MINUTE)
+    # Without the machines' history, every node would count as new.
+    assert home.engine.machines.joined == 0

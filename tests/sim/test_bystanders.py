@@ -35,6 +35,7 @@ def sent(fleet: ModelledFleet) -> list[tuple[str, str, str]]:
     return [(each.what, each.severity.value, each.cause.target) for _, each in fleet.delivered]
 
 
+@pytest.mark.sampled
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", [0, 5])
 def test_cluster_gets_the_same_moves_and_alerts_beside_monitored_nodes(seed: int) -> None:

@@ -14,12 +14,12 @@ from typing import Final
 
 import pytest
 
-from seed_share import sixth
 from sim import links, settings
 from sim.agent import SimAgent
 from sim.controller import SimController
 from sim.schedule import FaultSchedule
 from sim.world import World
+from support.seed_share import sixth
 from vagus_agent.links.pace import PROTECTED_S
 
 _FLEETS: Final = 20
@@ -86,6 +86,7 @@ def _failover_s(seed: int, reflex: str, stalled: tuple[str, ...], lasts_s: float
     return world.scheduler.now - cut_at
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("reflex", ["off", "always"])
 @pytest.mark.parametrize("lasts_s", [0.05, 0.17, 0.3])
 @pytest.mark.parametrize("stalled", _STALLS, ids="+".join)
@@ -112,6 +113,7 @@ def test_failover_between_cities_takes_under_half_a_second(reflex: str) -> None:
     assert max(gaps) <= 0.5
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("senders", [(_A, _B), (_A,), (_B,)], ids="+".join)
 @pytest.mark.parametrize(("trip_s", "bound_s"), [(0.002, 0.5), (0.04, 0.6), (0.16, 1.0), (0.28, 1.5)])
 def test_rarely_probed_pair_fails_over_when_the_kernel_reports_unanswered_traffic(

@@ -6,18 +6,18 @@ import random
 
 import pytest
 
-import wording
-from seed_share import sixth
+from support import wording
+from support.seed_share import sixth
 from vagus_controller.core.detect.liveness import evidence as liveness
 from vagus_controller.core.incidents.occurrences import Occurrences, OccurrenceSeries
 from vagus_controller.core.notifications import reminders, repeats
 from vagus_controller.core.notifications.budget import Budget
+from vagus_faults.rules import NodeRules
 from vagus_lab.offline.days import scenarios
 from vagus_lab.offline.days.checks import CHECKS, judge
 from vagus_lab.offline.days.fleet import play
 from vagus_lab.offline.days.inbox import Message
 from vagus_lab.offline.days.schedule import HOUR, MINUTE, Scenario, parse
-from vagus_protocol.machine.rules import NodeRules
 
 SEEDS = range(1, 7)
 NODE = "s01-a"
@@ -73,6 +73,7 @@ def test_weak_wifi_in_a_large_fleet_sends_one_warning() -> None:
     assert len(messages) <= 2
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("away_s", [15, 45, 70])
 def test_owner_learns_that_a_watchdog_keeps_rebooting_a_node(away_s: int) -> None:
     last = judged(scenario_of(every(40 * MINUTE, 6, "watchdog", away_s), 8))[-1]
@@ -155,6 +156,7 @@ def test_case_passes_without_a_mutant(case: str) -> None:
     judged(scenario_of(CASES[case], 1))
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     ("check", "case", "target", "name", "value"), MUTANTS, ids=[f"{each[0]}: {each[3]}" for each in MUTANTS]
 )

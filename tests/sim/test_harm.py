@@ -10,9 +10,9 @@ from sim.host import SimHost
 from sim.regressions import fixed_schedule
 from sim.schedule import ScheduledFault
 from sim.world import World
-from vagus_agent.core import pings
-from vagus_agent.failover import reflex
-from vagus_agent.routing import fallback, steering
+from vagus_agent.failover.routing import fallback, steering
+from vagus_agent.failover.selection import reflex
+from vagus_agent.loop.core import pings
 from vagus_agent.uplink.clone_guard import CloneGuard
 from vagus_controller.core.failover import policy
 
@@ -81,6 +81,7 @@ def violations(case, calm):
             yield violation
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("calm", [False, True])
 @pytest.mark.parametrize("case", CASES)
 def test_pair_stays_connected(case, calm):

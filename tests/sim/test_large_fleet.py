@@ -168,6 +168,10 @@ def test_page_warns_before_the_history_is_full(tmp_path: Path) -> None:
         assert [(fault.severity, "history.max_mb" in fault.advice) for fault in fleet.view().faults] == [
             (severity, True)
         ]
+    fleet.engine.history_lacks_space = True
+    assert [(fault.severity, "Free some space" in fault.advice) for fault in fleet.view().faults] == [
+        (Severity.WARNING, True)
+    ]
 
 
 @pytest.mark.parametrize("in_roster", [5, 0])

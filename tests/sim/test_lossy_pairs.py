@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-import wording
 from sim import links
 from sim.sleeping_fleet import Fleet
+from support import wording
 from vagus_controller.core.detect.link.status import DEAD
 
 
@@ -120,7 +120,7 @@ def cut_for(fleet, pair, seconds):
 
 @pytest.mark.parametrize(
     ("before_s", "down_s", "after_s", "problem"),
-    [(150, 4, 0, "loses packets"), (50, 4, 150, "loses packets"), (150, 90, 0, "is down")],
+    [(150, 4, 0, "lost packets"), (50, 4, 150, "lost packets"), (150, 90, 0, "was down")],
 )
 def test_loss_is_stored_as_an_outage_only_if_the_outage_lasted(before_s, down_s, after_s, problem):
     fleet = Fleet(layout="large-two-homes:named:", is_fast=True)
@@ -137,7 +137,7 @@ def test_loss_is_stored_as_an_outage_only_if_the_outage_lasted(before_s, down_s,
     [stored] = (each for each in incidents if each.state == "over")
     assert fleet.downs()
     assert f"between {pair[0]} and {pair[1]} {problem}" in stored.title
-    assert (stored.cause.state in DEAD) == (problem == "is down")
+    assert (stored.cause.state in DEAD) == (problem == "was down")
 
 
 @pytest.mark.parametrize("loss_after_s", [0, 300])

@@ -11,11 +11,11 @@ from typing import Any
 
 import pytest
 
-from seed_share import sixth
 from sim.machines import schedule
 from sim.machines.checks import CHECKS, judge
 from sim.machines.fleet import MachineFleet
 from sim.machines.replay import explain
+from support.seed_share import sixth
 from unit.controller.core.detect.machine.samples import SAMPLES
 from vagus_agent.collectors.units import UnitProbe
 from vagus_controller.core.detect.machine import detector, fault
@@ -25,9 +25,9 @@ from vagus_controller.core.incidents.incident import Incident
 from vagus_controller.core.notifications.manager import IncidentManager
 from vagus_controller.core.notifications.policy import NotificationPolicy
 from vagus_controller.history.saved_state import StatePersistence
+from vagus_faults import specs
+from vagus_faults.spec import never
 from vagus_lab.soak.schedule import TimedFault
-from vagus_protocol.machine import specs
-from vagus_protocol.machine.spec import never
 
 Patch = Callable[[pytest.MonkeyPatch], None]
 
@@ -149,12 +149,17 @@ def test_no_fault_is_missed_or_ends_early_in_a_random_schedule(seed: int) -> Non
     assert_passes(schedule.draw(seed))
 
 
+def test_recovery_of_the_last_hot_node_waits_for_no_other() -> None:
+    assert_passes(schedule.parse("hot:tokyo:30:4740 hot:oslo:4330:1140"))
+
+
 @pytest.mark.parametrize("case", CASES)
 def test_no_fault_is_missed_or_ends_early(case: str) -> None:
     faults = schedule.parse(CASES[case])
     assert_passes(faults, end_for(case, faults))
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(("check", "case", "mutate"), MUTANTS, ids=[f"{check}: {case}" for check, case, _ in MUTANTS])
 def test_mutant_is_caught(check: str, case: str, mutate: Patch, monkeypatch: pytest.MonkeyPatch) -> None:
     mutate(monkeypatch)
@@ -170,21 +175,23 @@ def test_schedules_have_every_code_that_needs_more_than_one_reading() -> None:
     """For the other codes, the unit tests in test_specs.py derive a hidden fault and its recovery from the sample."""
     # The simulated nodes claim no addresses, their fleet is small, and a fan's speed has no default threshold.
     left_out = {"refused-address", "left-out", "high-fan-speed"}
-    # They have neither etcd nor certificates. test_engine_cluster_health.py tests how those faults last and end.
+    # They have neither etcd nor certificates. engine/test_cluster_health.py tests how those faults last and end.
     left_out |= {"slow-etcd-disk", "expired-certificate", "expiring-certificate"}
-    # test_engine_broken_tailscale.py and test_engine_kubernetes_services.py do the same for these.
+    # engine/test_broken_tailscale.py and engine/test_kubernetes_services.py do the same for these.
     left_out |= {"broken-tailscale", "magicdns-failure", "unready-service"}
-    # They have no containers. test_engine_containers.py tests how those faults last and end.
+    # They have no containers. engine/test_containers.py tests how those faults last and end.
     left_out |= {"failed-workload", "unresponsive-runtime"}
     # Nobody upgrades them, as upgrade/test_batches.py does.
     left_out |= {"lost-upgrade", "failed-upgrade"}
     # The stories about a dying card and about Tailscale's keys show how these last and end.
     left_out |= {"stalling-disk", "expiring-tailscale-key", "due-tailscale-key"}
-    # Their disks are never slow for hours, as those in test_engine_stalls.py are.
+    # Their disks are never slow for hours, as those in engine/test_stalls.py are.
     left_out |= {"io-stall"}
     # None is frugal, as those in test_frugal.py are.
     left_out |= {"stopped-tailscale"}
-    # Their checks use no HTTPS, as those in test_engine_checks.py do.
+    # Their checks use no HTTPS, as those in engine/test_checks.py do.
     left_out |= {"expiring-https-certificate"}
+    # They have neither SMART nor apt. unit/agent/upkeep and kernel/test_upkeep_and_usage.py have these faults.
+    left_out |= {spec.code for spec in specs.upkeep.SPECS}
     needed = {sample.code for sample in SAMPLES if not sample.readings} - left_out
     assert needed <= {kind.code for kind in schedule.KINDS.values()} <= specs.BY_CODE.keys()

@@ -18,9 +18,11 @@ from msgspec import structs
 
 from sim import controller, run, schedule, settings
 from sim.invariants import DESCRIPTIONS
-from vagus_agent.core import engine
-from vagus_agent.failover import fencing, reflex, selector
-from vagus_agent.routing import layout, steering
+from vagus_agent.failover.routing import layout, steering
+from vagus_agent.failover.selection import reflex, selector
+from vagus_agent.links.assigned import fencing
+from vagus_agent.links.routes.lookup import destinations
+from vagus_agent.loop.core import engine
 from vagus_controller.core.detect.link import ends, evaluation, status
 from vagus_controller.core.failover import agent_moves, damping, guards, pauses, permits, policy, windows
 from vagus_controller.core.fleet import fleet
@@ -249,7 +251,7 @@ def _undoes_reflex_unchecked(patch: pytest.MonkeyPatch) -> None:
 
 
 def _writes_a_default_route(patch: pytest.MonkeyPatch) -> None:
-    real = layout.destinations
+    real = destinations
     patch.setattr(layout, "destinations", lambda peer: (*real(peer), ip_network("0.0.0.0/0")))
 
 
@@ -398,7 +400,7 @@ def test_simulation_detects_each_deliberate_bug(
     mutant: Patch,
     seed: int,
     monkeypatch: pytest.MonkeyPatch,
-    request: pytest.FixtureRequest,
+    jobs: int,
     capsys: pytest.CaptureFixture[str],
 ) -> None:
     mutant(monkeypatch)
@@ -407,7 +409,7 @@ def test_simulation_detects_each_deliberate_bug(
         return
     seeds = _candidates(invariant)
     # The worker processes are forked from this process, so they inherit the patched code.
-    for batch in run.run_seeds(seeds, request.config.getoption("--jobs", 2), probed=False, chunk=5):
+    for batch in run.run_seeds(seeds, jobs, probed=False, chunk=5):
         for failure in batch.failures:
             if failure.invariant == invariant:
                 with capsys.disabled():

@@ -10,7 +10,7 @@ from itertools import combinations
 import pytest
 
 from sim.nat import CARRIER_GRADE, VPS, NatFleet, SiteSpec
-from vagus_agent.wireguard import mesh
+from vagus_agent.failover.wireguard import mesh
 
 FIVE = {"v": VPS, "a": SiteSpec(nodes=2), "b": SiteSpec(delay=0.06), "c": CARRIER_GRADE}
 
@@ -86,6 +86,7 @@ def run_random_schedule(seed):
     assert not fleet.dead_pairs()
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("seed", [*range(36), 41, 451, 465, 469])
 def test_backup_network_recovers_from_random_faults_behind_random_routers(seed):
     run_random_schedule(seed)
@@ -171,6 +172,7 @@ def test_pair_stops_using_a_route_that_carries_discovery_pings_but_no_wireguard_
     assert not fleet.lost(died + 15), "the endpoint should be retried when no other works"
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("seed", range(3))
 @pytest.mark.parametrize(("peer", "transport"), [("b1", "direct"), ("c1", "v1"), ("v1", "direct")])
 def test_pair_avoids_ipv6_that_drops_large_packets_unless_ipv4_fails(peer, transport, seed):

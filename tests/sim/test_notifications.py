@@ -11,10 +11,10 @@ from typing import Any
 
 import pytest
 
-import wording
-from seed_share import sixth
 from sim import storms
 from sim.layouts import ANY, FOUR_NODES
+from support import wording
+from support.seed_share import sixth
 from vagus_controller.views.faults import find_faults
 from vagus_lab.soak.judge import CHECKS, OUTAGE_S, FailedCheck, RunRecord, SentNotification, judge
 
@@ -390,16 +390,19 @@ def assert_truthful(*case: Any) -> None:
     assert repeated_updates(play(*case)) == []
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("seed", [*sixth(SEEDS), *REGRESSIONS])
 def test_notifications_are_true_under_random_faults(seed: int) -> None:
     assert_truthful(seed, "")
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("seed", [*sixth(range(24)), 41083])
 def test_notifications_are_true_in_random_layouts(seed: int) -> None:
     assert_truthful(seed, "", ANY)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("seed", [77003, 42045])
 def test_order_of_verdicts_changes_no_message(seed: int) -> None:
     storm = prepare(seed, "", ANY)
@@ -413,6 +416,7 @@ def test_end_of_a_partition_excepts_a_link_that_is_down_for_another_reason() -> 
     assert first_end.title.endswith(f"has {wording.RECOVERED}, except for links with another fault")
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("case", CASES)
 def test_notifications_are_true(case: str) -> None:
     assert_truthful(*CASES[case])
@@ -492,6 +496,24 @@ def test_return_of_a_node_is_notified_when_its_outage_continues_in_another_incid
     assert f"critical: {node} is unreachable" in alert.title
     returns = (f"{sent.title}\n{sent.lines('Recovered')}" for sent in later)
     assert sum(bool(re.search(rf"Recovered: {node}(,|$)|: {node} is back\n", text)) for text in returns) == 1
+
+
+@pytest.mark.parametrize(
+    ("faults", "messages"),
+    [
+        ("overlay-cut:pi1:0:10 overlay-cut:pi1:60:170 overlay-cut:pi1,pi2,pi3,pi4,vps:160:60", 2),
+        ("uplink-down:pi1:0:90 uplink-down:pi1:100:90 uplink-down:pi2:112:78", 3),
+    ],
+)
+def test_fault_that_returns_and_spreads_has_one_recovery(faults: str, messages: int) -> None:
+    case = 1, faults, "two-homes-vps:named:pi1,pi2,vps"
+    assert_truthful(*case)
+    assert [sent.resolves for sent in play(*case).notifications] == [False] * (messages - 1) + [True]
+
+
+def test_node_that_fails_again_is_not_reported_back_before_its_home() -> None:
+    recoveries = [sent.title.rpartition(": ")[2] for sent in play(9116, "", ANY).notifications if sent.resolves]
+    assert recoveries == ["the home of pi3 is back", "the home of pi1 is back"]
 
 
 def test_etcd_member_that_is_shut_down_gets_its_critical_alert_in_time() -> None:

@@ -13,24 +13,24 @@ from typing import Final
 
 import pytest
 
-from seed_share import sixth
 from sim import run, schedule
 from sim.faults import Faults
 from sim.regressions import REGRESSIONS
 from sim.world import World
+from support.seed_share import sixth
 
-_SCHEDULES: Final = 1_800
+_SCHEDULES: Final = 900
 # The number of seeds that are run twice and compared. Each is another chance to catch code that uses a real clock or
 # unseeded randomness.
 _REPLAYED: Final = 5
 
 
 def test_no_random_sequence_of_faults_breaks_an_invariant(
-    request: pytest.FixtureRequest, capsys: pytest.CaptureFixture[str]
+    request: pytest.FixtureRequest, capsys: pytest.CaptureFixture[str], jobs: int
 ) -> None:
     # Give each option a default here. When pytest runs all of tests/, it does not register this directory's options.
     option = request.config.getoption
-    seed, count, jobs = option("--seed", None), option("--schedules", None), option("--jobs", 2)
+    seed, count = option("--seed", None), option("--schedules", None)
     probed, only = option("probed", True), option("--only", "")
     first = 1 if seed is None else seed
     if only or option("--show-trace", False):

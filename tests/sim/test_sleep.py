@@ -7,12 +7,12 @@ from itertools import combinations
 
 import pytest
 
-from seed_share import sixth
 from sim import layouts, storms
 from sim.sleeping_fleet import Fleet
+from support.seed_share import sixth
+from vagus_agent.base.schedule import periods
 from vagus_agent.links import sleep
 from vagus_agent.overlay.checks import TailscaleConnection
-from vagus_agent.schedule import periods
 from vagus_controller.views.explain import explain_pair
 from vagus_lab.soak.judge import judge
 from vagus_lab.soak.schedule import TimedFault
@@ -54,6 +54,7 @@ def test_small_fleet_and_the_setting_keep_every_pair_awake(layout, monkeypatch):
     assert {link.schedule.idle_interval for pair in fleet.pairs for link in fleet.ends(pair)} == {18.0}
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("fault", ["node", "site", "everywhere"])
 def test_fault_of_a_node_a_site_or_the_network_moves_sleeping_pairs_right_after_the_witnesses(fault):
     for seed in sixth(range(6)):
@@ -91,7 +92,7 @@ def test_pairs_that_have_failed_back_cost_the_policy_no_more_than_before(monkeyp
 
 def test_witnesses_that_take_the_relay_for_a_while_wake_no_other_pair():
     fleet = Fleet()
-    plan, relays = fleet.controller.engine._wakefulness.plan, fleet.agents["pi5"].relays
+    plan, relays = fleet.controller.engine.leader._wakefulness.plan, fleet.agents["pi5"].relays
     links = [(peer, "overlay") for pair in plan.witnesses if "pi5" in pair for peer in pair if peer != "pi5"]
     direct = dict.fromkeys(links, TailscaleConnection(Relay.DIRECT, Transport.DIRECT))
     relayed = dict.fromkeys(links, TailscaleConnection(Relay.DERP, Transport.RELAYED))
@@ -104,6 +105,7 @@ def test_witnesses_that_take_the_relay_for_a_while_wake_no_other_pair():
     assert plan.sleeping == before
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     "fault", [TimedFault("power-cut", ("pi5",), 0, 999), TimedFault("agent-kill", ("pi4",), 0, 999)]
 )
@@ -140,6 +142,7 @@ def test_sleeping_pairs_fail_over_without_a_controller():
     assert fleet.run(_QUIET_S, lambda: len(fleet.moved()) == len(fleet.pairs)) < sleep.WITNESS_S + 4
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(("kind", "nodes"), [("power-cut", ("pi5",)), ("power-cut", _AUSTIN), ("agent-kill", ("pi5",))])
 def test_silent_node_is_reported_as_soon_as_in_an_awake_fleet(kind, nodes):
     sent = []
@@ -234,6 +237,7 @@ def test_check_survives_three_lost_handshakes():
     assert (fleet.changes, pair in fleet.asleep()) == ([], True)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("end", [0, 1])
 def test_session_that_breaks_right_after_a_check_is_no_cut(end):
     """A peer may answer two copies of one handshake. WireGuard then needs 15 s to notice that the keys differ."""
@@ -312,6 +316,7 @@ def test_why_gives_the_age_of_the_last_check():
     assert re.fullmatch(r"the pair is idle and sleeps, and .+ was last checked \d+ (s|min).* ago", text)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("layout", ["large", "large-two-homes", "large-home"])
 def test_notifications_are_true_in_a_storm(layout):
     for seed in sixth(range(100, 106)):

@@ -7,10 +7,10 @@ import random
 
 import pytest
 
-from seed_share import share
 from sim import links, settings
 from sim.schedule import FaultSchedule
 from sim.world import World
+from support.seed_share import share
 
 _OVERLAY, _BACKUP = settings.PATHS
 _SEEDS = share(range(12))
@@ -71,12 +71,14 @@ def _moves_within(world, seconds, ends):
     return _ends_on_backup(world) >= ends
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("kind", ["held", "dropped", "frozen"])
 @pytest.mark.parametrize("stall", _STALLS)
 def test_stall_before_the_overlay_is_up_causes_no_failover(stall, kind):
     assert [seed for seed in _SEEDS if _moves_within(_after_stall(seed, stall, kind, 5.3), 10.0, ends=1)] == []
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("kind", ["held", "dropped", "frozen"])
 @pytest.mark.parametrize("stall", _STALLS)
 def test_dead_overlay_is_left_after_the_stall(stall, kind):

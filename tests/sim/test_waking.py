@@ -6,9 +6,9 @@ import re
 
 import pytest
 
-from seed_share import sixth
 from sim import previous_agent
 from sim.sleeping_fleet import Fleet
+from support.seed_share import sixth
 from vagus_controller.api.metrics import render_metrics
 from vagus_controller.history.availability import AvailabilityMeter
 from vagus_controller.views.snapshot import EngineSnapshot
@@ -75,6 +75,7 @@ def test_traffic_takes_the_backup_while_handshakes_stall_and_returns_with_the_fi
         assert_nothing_was_counted(fleet)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("has_controller", [True, False])
 def test_provisional_move_becomes_a_failover_without_a_gap(has_controller):
     fleet = Fleet()
@@ -124,6 +125,7 @@ def test_controller_that_takes_over_does_not_adopt_a_provisional_move(stored):
     assert_nothing_was_counted(fleet)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("has_controller", [True, False])
 @pytest.mark.parametrize("end", [0, 1])
 def test_provisional_move_stays_provisional_when_an_agent_restarts(end, has_controller):
@@ -138,6 +140,7 @@ def test_provisional_move_stays_provisional_when_an_agent_restarts(end, has_cont
         assert_nothing_was_counted(fleet)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("has_controller", [True, False])
 def test_provisional_move_becomes_a_failover_although_an_agent_restarts(has_controller):
     fleet = Fleet()
@@ -152,6 +155,7 @@ def test_provisional_move_becomes_a_failover_although_an_agent_restarts(has_cont
     assert not any(fleet.agents[node].selector.state.provisional for node in pair)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("end", [0, 1])
 @pytest.mark.parametrize("obstacle", ["bound server", "masquerading", "pause"])
 def test_neither_end_moves_early_if_a_move_could_do_harm_at_one_of_them(obstacle, end):
@@ -244,11 +248,11 @@ def set_loss(fleet, share):
         fleet.network.change(wire, loss=share)
 
 
-def cold_pairs(fleet, old_nodes):
-    return [pair for pair in fleet.asleep() if not (fleet.links._is_open(*pair) or set(pair) <= old_nodes)]
+def cold_pairs(fleet):
+    return [pair for pair in fleet.asleep() if not fleet.links._is_open(*pair)]
 
 
-def wake_with_loss(fleet, wakings, old_nodes):
+def wake_with_loss(fleet, wakings):
     """Wake cold pairs in rounds, and return how long each connection waited."""
     waits_s, open_pairs = [], []
 
@@ -258,7 +262,7 @@ def wake_with_loss(fleet, wakings, old_nodes):
     for _ in range(wakings // 10):
         fleet.run(300)
         set_loss(fleet, 0.05)
-        cold = cold_pairs(fleet, old_nodes)
+        cold = cold_pairs(fleet)
         started = {pair[:: (-1) ** number]: fleet.scheduler.now + number / 4 for number, pair in enumerate(cold)}
         for pair, at in started.items():
             fleet.scheduler.at(at, fleet.links.start_traffic, *pair)
@@ -289,13 +293,14 @@ def mixed_fleet(old_nodes, tmp_path):
     return fleet
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("old_nodes", [set(), _OLD_NODES])
 def test_fleet_with_loss_wakes_its_pairs_a_hundred_times_without_an_incident(old_nodes, tmp_path):
     fleet = mixed_fleet(old_nodes, tmp_path)
-    waits_s = wake_with_loss(fleet, 100, old_nodes)
+    waits_s = wake_with_loss(fleet, 100)
     fleet.run(100)
     assert len(waits_s) >= 100
-    assert old_nodes or max(waits_s) < 2 * _SYN_S
+    assert max(waits_s) < 2 * _SYN_S
     assert_nothing_was_counted(fleet)
 
 
@@ -305,7 +310,7 @@ def test_hundred_short_connections_under_lasting_loss_cause_no_incident(tmp_path
     set_loss(fleet, 0.05)
     for _ in range(10):
         fleet.run(300)
-        cold = cold_pairs(fleet, _OLD_NODES)
+        cold = cold_pairs(fleet)
         for pair in cold:
             fleet.links.send_slight_traffic(*pair)
             assert fleet.run(30, lambda pair=pair: connects(fleet, pair)) < 30
@@ -316,13 +321,11 @@ def test_hundred_short_connections_under_lasting_loss_cause_no_incident(tmp_path
     assert_nothing_was_counted(fleet)
 
 
-@pytest.mark.parametrize("obstacle", ["", "bound server", "previous release"])
-def test_awake_pair_moves_before_the_verdict_only_if_both_ends_can(obstacle, tmp_path):
+@pytest.mark.parametrize("obstacle", ["", "bound server"])
+def test_awake_pair_moves_before_the_verdict_only_if_both_ends_can(obstacle):
     fleet = Fleet()
     pair = fleet.cold_pair()
-    if obstacle == "previous release":
-        previous_agent.restart(fleet.agents[pair[1]], previous_agent.load(tmp_path))
-    elif obstacle:
+    if obstacle:
         fleet.agents[pair[1]].bound = pair[1]
     fleet.links.start_traffic(*pair)
     fleet.run(60)

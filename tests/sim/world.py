@@ -5,6 +5,7 @@ from __future__ import annotations
 import random
 import traceback
 from collections.abc import Callable
+from copy import deepcopy
 
 from sim import defects, settings
 from sim.agent import NullObserver, SimAgent
@@ -150,7 +151,7 @@ class World(Faults):
         for agent in self.agents.values():
             agent.image = agent.disk
         for controller in self.controllers.values():
-            controller.image = controller.disk
+            controller.image = deepcopy(controller.disk)
         self.scheduler.after(_IMAGE_EVERY_S, self._save_images)
 
     # --- the end of a run --------------------------------------------------------------------------------------------

@@ -11,9 +11,9 @@ from collections.abc import Iterator
 import msgspec
 import pytest
 
-from access_samples import filter_rule
-from ongoing import ongoing_incidents
-from vagus_agent.ports.proof import SavedPort
+from support.access_samples import filter_rule
+from support.ongoing import ongoing_incidents
+from vagus_agent.failover.ports.proof import SavedPort
 from vagus_lab.fleet import HistorySince, both_ends_use, fleet, until, until_healthy, until_settled
 from vagus_lab.tailscale.cluster import ClusterLab, TcpFlow, TcpFlows
 from vagus_lab.tailscale.flows import PORT

@@ -10,8 +10,8 @@ import sys
 
 import pytest
 
-from faketime import faketime_environment
-from notified import alerts, mention, recoveries
+from support.faketime import faketime_environment
+from support.notified import alerts, mention, recoveries
 from vagus_lab.fleet import node
 from vagus_lab.harness.services import command
 from vagus_lab.polling import until

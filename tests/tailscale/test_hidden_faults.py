@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from notified import alerts
+from support.notified import alerts
 from vagus_lab.fleet import CONTROLLER, node, until
 from vagus_lab.harness.hosts import HERE
 from vagus_lab.tailscale.small import SmallLab

@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from ongoing import ongoing_incidents
+from support.ongoing import ongoing_incidents
 from vagus_controller.joining import registry_file
 from vagus_controller.joining.registry import Registry
 from vagus_lab.fleet import (
@@ -194,7 +194,7 @@ def test_node_whose_key_expires_on_its_date_fails_over_and_is_named(lab: JoinedL
     expiry = lab.dir / "pi1.expiry"
     try:
         lab.let_keys_expire(lab["pi1"])
-        assert_fails_over_and_is_named(lab, "the Tailscale key of pi1 has expired")
+        assert_fails_over_and_is_named(lab, "Tailscale key of pi1 has expired")
         peers = json.loads(lab.tailscale(lab["vps"], "status", "--json").stdout)["Peer"].values()
         assert [peer["HostName"] for peer in peers if peer.get("Expired")] == ["pi1"]
         # Tailscale removes the routes to an expired node, so their absence on the VPS must not raise an alarm.

@@ -3,11 +3,10 @@
 from __future__ import annotations
 
 import contextlib
-import os
 import time
 
 from playbook_fleet import extract_source
-from previous_release import COMMIT, VERSION
+from support.previous_release import COMMIT, VERSION, environment
 from vagus_lab.fleet import fleet, until, until_healthy, until_settled
 from vagus_lab.harness import TcpStream
 from vagus_lab.tailscale.reference import ReferenceLab
@@ -22,7 +21,7 @@ def test_nodes_of_old_and_new_release_discover_each_other_and_fail_over(tmp_path
     with ReferenceLab(etcd=False) as lab, contextlib.ExitStack() as stack:
         lab.start(*(lab.hosts.keys() - set(OLD_NODES)))
         with monkeypatch.context() as patch:
-            patch.setenv("PYTHONPATH", os.pathsep.join(str(old / part) for part in ("agent", "protocol", "runtime")))
+            patch.setenv("PYTHONPATH", environment(old)["PYTHONPATH"])
             lab.start_agents(*OLD_NODES)
         until_healthy(lab)
         assert {node["name"] for node in fleet(lab)["nodes"] if node["version"] == VERSION} == set(OLD_NODES)

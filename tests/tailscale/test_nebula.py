@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-import nebula_recipe
+from support import nebula_recipe
 from vagus_lab.fleet import describe_state, fleet, route, until, until_healthy, until_settled
 from vagus_lab.harness import Lab
 from vagus_lab.harness.hosts import LabHost

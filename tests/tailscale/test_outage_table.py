@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from access_samples import filter_rule
 from lab import outages
+from support.access_samples import filter_rule
 from vagus_lab.fleet import both_ends_use, until, until_settled
 from vagus_lab.tailscale import flows
 from vagus_lab.tailscale.fleet import DOMAIN

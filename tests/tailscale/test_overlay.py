@@ -8,7 +8,7 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 
-import wording
+from support import wording
 from vagus_lab.fleet import CONTROLLER, THREE_HOSTS, HistorySince, pairs, until, verdict
 from vagus_lab.harness.services import command, to_toml
 from vagus_lab.tailscale.fleet import TailscaleLab, proven

@@ -6,10 +6,10 @@ import sys
 from pathlib import Path
 from time import monotonic
 
-from access_samples import filter_rule
+from support.access_samples import filter_rule
+from vagus_agent.base.schedule.periods import ACCESS_RULES_S
 from vagus_agent.overlay import netmap_helper
 from vagus_agent.overlay.netmap import ROOT_SOCKET
-from vagus_agent.schedule.periods import ACCESS_RULES_S
 from vagus_lab.fleet import fleet, until
 from vagus_lab.tailscale.cluster import ClusterLab
 from vagus_lab.tailscale.policy import Attempt, answered, serve, set_rules

@@ -13,8 +13,8 @@ import tomllib
 from contextlib import ExitStack
 from pathlib import Path
 
-from notified import alerts, mention, recoveries
-from toml_text import to_toml
+from support.notified import alerts, mention, recoveries
+from support.toml_text import to_toml
 from vagus_demo import settings
 from vagus_lab.harness.hosts import HERE
 from vagus_lab.harness.services import command

@@ -5,7 +5,7 @@ Hypothesis writes no files into the repository. Examples have no time limit, bec
 
 from hypothesis import settings
 
-from seed_share import examples
+from support.seed_share import examples
 
 # In CI, Hypothesis chooses its own seed by default. With `derandomize=False`, it uses the one from tests/conftest.py.
 settings.register_profile(

@@ -10,8 +10,26 @@ from contextlib import suppress
 from ipaddress import IPv4Address, IPv6Address, ip_address
 from typing import Any
 
-from vagus_protocol.messages import Certificate
-from vagus_runtime.certificates import Expiry
+from msgspec.structs import replace
+
+from vagus_agent.base.component import Component
+from vagus_agent.config import MqttConfig
+from vagus_protocol.messages import Certificate, Report
+from vagus_runtime.certificates import CertificateMonitor, Expiry
+
+
+class BrokerCertificates(Component):
+    """Watches the certificates of the agent's MQTT connections."""
+
+    def __init__(self, settings: MqttConfig) -> None:
+        brokers = [(broker.host, broker.port) for broker in settings.brokers if broker.tls]
+        self.monitor = CertificateMonitor(brokers, settings, recheck_s=300.0)
+
+    async def run(self) -> None:
+        await self.monitor.run()
+
+    def add_to_report(self, report: Report, now: float) -> Report:
+        return replace(report, certificates=tuple(map(to_report, self.monitor.expiring())))
 
 
 def to_report(expiry: Expiry, host: str = "", wanted: Sequence[str] = ()) -> Certificate:

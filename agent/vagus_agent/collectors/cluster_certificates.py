@@ -12,10 +12,13 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
+from msgspec.structs import replace
+
+from vagus_agent.base.component import Component
+from vagus_agent.base.schedule import ticks
 from vagus_agent.collectors import kubeconfig
 from vagus_agent.collectors.certificates import to_report
-from vagus_agent.schedule import ticks
-from vagus_protocol.messages import Certificate
+from vagus_protocol.messages import Certificate, Report
 from vagus_runtime import certificates, threads
 from vagus_runtime.certificates import Expiry
 from vagus_runtime.text import UnusableFile
@@ -28,7 +31,7 @@ _RECHECK_S: Final = 300.0
 _TIMEOUT_S: Final = 5.0
 
 
-class ClusterCertificates:
+class ClusterCertificates(Component):
     def __init__(
         self,
         file: Path | None,
@@ -48,6 +51,9 @@ class ClusterCertificates:
         if first is not None and first.left_s < certificates.EXPIRES_SOON_S:
             return (to_report(first),)
         return () if self._is_complete else None
+
+    def add_to_report(self, report: Report, now: float) -> Report:
+        return replace(report, cluster_certificates=self.report())
 
     async def run(self) -> None:
         while True:

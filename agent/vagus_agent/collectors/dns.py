@@ -1,4 +1,7 @@
-"""Checks that programs on this node can look up public names."""
+"""Checks that programs on this node can look up public names.
+
+Every agent runs this, and dnspython would add 5 MB. So this module reads the header of one fixed query's reply itself.
+"""
 
 from __future__ import annotations
 
@@ -9,8 +12,12 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-from vagus_agent.schedule import periods
-from vagus_agent.schedule.timer import JobTimer
+from msgspec.structs import replace
+
+from vagus_agent.base.component import Component
+from vagus_agent.base.schedule import periods
+from vagus_agent.base.schedule.timer import JobTimer
+from vagus_protocol.messages import Report
 from vagus_runtime import threads
 from vagus_runtime.system_files import name_servers
 
@@ -18,13 +25,14 @@ from vagus_runtime.system_files import name_servers
 _NAME: Final = "example.com."
 # A query for the name's IPv4 address, without the two bytes of its ID; see RFC 1035, section 4.1.
 _QUERY: Final = struct.pack("!5H", 0x0100, 1, 0, 0, 0) + b"\x07example\x03com\x00" + struct.pack("!2H", 1, 1)
-_NO_ERROR, _NO_SUCH_NAME = 0, 3
+# The flags that mark a response and a truncated one, and hold the response code; and their values in a whole reply.
+_FLAGS, _NO_ERROR, _NO_SUCH_NAME = 0x820F, 0x8000, 0x8003
 # Like the C library, ask at most three servers, and wait this many seconds for each.
 _MAX_SERVERS: Final = 3
 _TIMEOUT_S: Final = 5.0
 
 
-class DnsProbe:
+class DnsProbe(Component):
     """`works` is None until a lookup has ended, and on a node whose DNS has never worked, such as an offline one."""
 
     def __init__(self, state_dir: str, resolv_conf: str = "/etc/resolv.conf", port: int = 53) -> None:
@@ -33,6 +41,12 @@ class DnsProbe:
         self._has_worked = Path(state_dir, "dns-has-worked")
         self.timer = JobTimer()
         self.works: bool | None = None
+
+    def add_to_report(self, report: Report, now: float) -> Report:
+        return replace(report, dns=self.works)
+
+    def set_frugal(self, *, frugal: bool) -> None:
+        self.timer.limit(periods.FRUGAL_DNS_LOOKUP if frugal else periods.UNLIMITED)
 
     async def run(self) -> None:
         while True:
@@ -81,7 +95,8 @@ def _filters_name(server: str, port: int) -> bool:
             connection.settimeout(_TIMEOUT_S)
             connection.connect(address)
             connection.send(query_id + _QUERY)
-            reply_id, flags, _, answers = struct.unpack_from("!2s3H", connection.recv(512))
+            reply_id, flags, _, answers = struct.unpack_from("!2s3H", reply := connection.recv(512))
     except (OSError, struct.error):
         return False
-    return reply_id == query_id and (flags & 0xF == _NO_SUCH_NAME or (flags & 0xF == _NO_ERROR and not answers))
+    is_reply = reply_id == query_id and reply[12:].lower().startswith(_QUERY[10:])
+    return is_reply and (flags & _FLAGS == _NO_SUCH_NAME or (flags & _FLAGS == _NO_ERROR and not answers))

@@ -21,13 +21,12 @@ from __future__ import annotations
 
 import logging
 import os
-import re
 import socket
 import sys
 import threading
 import time
 from collections.abc import Callable, Iterable, Sequence
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from enum import Enum, auto
 from ipaddress import ip_address
 from pathlib import Path
@@ -47,6 +46,9 @@ if TYPE_CHECKING:
 
 log = logging.getLogger(__name__)
 
+# Only protobuf's Python implementation accepts etcd3's generated code. protobuf reads this when it is first imported.
+os.environ["PROTOCOL_BUFFERS_PYTHON_IMPLEMENTATION"] = "python"
+
 # The key for test reads. It does not exist, so reading it costs etcd one ReadIndex request and no data.
 READ_KEY: Final = b"\0vagus"
 # The numbers of protobuf fields that etcd sends but etcd3 0.12 does not know. protobuf keeps such fields as "unknown
@@ -57,10 +59,6 @@ _STATUS_IS_LEARNER: Final = 10
 # Sent by etcd 3.6 and later.
 _STATUS_QUOTA: Final = 12
 _MEMBER_IS_LEARNER: Final = 5
-# Matches an alarm (the text of an AlarmMember) in the `errors` of a status response. The Alarm RPC is not used, because
-# each call would add an entry to every member's Raft log. Protobuf varies the spaces in its text form from build to
-# build.
-_ALARM: Final = re.compile(rb"memberID:\s*(\d+)\s+alarm:\s*(\w+)")
 _CHANNEL_OPTIONS: Final = (
     # Connect to the local member directly, even if the environment configures a proxy.
     ("grpc.enable_http_proxy", 0),
@@ -108,8 +106,9 @@ def import_error() -> str:
     """Return why etcd3 cannot be imported and how to fix that, or "" if the import works."""
     try:
         import etcd3  # noqa: F401
+        import google.protobuf.unknown_fields  # noqa: F401
     except Exception as error:
-        # Catch more than ImportError: with protobuf 4 or later, etcd3's generated modules raise a multi-line TypeError.
+        # Catch more than ImportError: etcd3's generated modules raise a multi-line TypeError if protobuf rejects them.
         return f"etcd3 cannot be imported ({str(error).partition(chr(10))[0][:80]}); {extras.remedy('etcd')}"
     return ""
 
@@ -161,6 +160,9 @@ class EtcdProbe:
         self._reads_failing_since: float | None = None
         # The latest member list, and this member's ID.
         self._membership: tuple[Sequence[EtcdMember], str] = (), ""
+        # The kind and the member ID of each alarm in etcd's last list, and the status's notices at that time.
+        self._alarm_list: list[tuple[str, str]] = []
+        self._alarm_notices: tuple[str, ...] = ()
         # The error message from the last request for the member list, or "".
         self._member_list_error = ""
         # Whether etcd has ever answered at the configured address. If not, the address may simply be wrong, so the lack
@@ -249,7 +251,7 @@ class EtcdProbe:
         self._publish(
             msgspec.structs.replace(
                 status,
-                alarms=_with_member_names(status.alarms, last.members),
+                alarms=last.alarms if status.alarms else (),
                 members=last.members,
                 read_s=last.read_s,
                 read_error="not tried yet" if untried else last.read_error,
@@ -276,6 +278,7 @@ class EtcdProbe:
         self._stable_probes = self._stable_probes + 1 if stable else 0
         skips = self._stable_probes > _DOUBT_PROBES and self._stable_probes % _READ_EVERY
         read_s, read_error = (last.read_s, "") if skips else self._read(client)
+        alarms = self._alarms(client, status.alarms, members, has_quorum=read_s is not None)
         if members:
             if self._membership != (members, status.member_id):
                 self._membership, self._certificates_due = (members, status.member_id), 0.0
@@ -286,7 +289,7 @@ class EtcdProbe:
             self._publish(
                 msgspec.structs.replace(
                     status,
-                    alarms=_with_member_names(status.alarms, members),
+                    alarms=alarms,
                     members=members,
                     read_s=read_s,
                     read_error=read_error,
@@ -301,7 +304,7 @@ class EtcdProbe:
             return
         previous, peers, complete = self._certificates, self._peers or (), self._peers is not None
         self._certificates = {"": (now, [to_report(expiry) for expiry in certificates.client_expiries(settings)])}
-        for endpoint in dict.fromkeys((*[settings.endpoint] * bool(settings.ca_file), *peers)):
+        for endpoint in dict.fromkeys((settings.endpoint, *peers) if settings.ca_file else peers):
             host, _, port = endpoint.partition("/")[0].rpartition(":")
             host = host.strip("[]")
             wanted = self._expected_addresses(host) if endpoint in peers else ()
@@ -435,11 +438,12 @@ class EtcdProbe:
     def _status(self, client: Etcd3Client) -> tuple[Etcd, str]:
         """Return the member's status, and an error message if etcd denied the request.
 
-        A member that denies the request still counts as answering. The returned alarms contain member IDs, not names.
+        A member that denies the request still counts as answering. The returned alarms are etcd's own notices.
         """
         # Use the gRPC stub, because client.status() drops the member's own ID, the applied index and the learner flag.
         import grpc
         from etcd3 import etcdrpc
+        from google.protobuf.unknown_fields import UnknownFieldSet
 
         try:
             status = client.maintenancestub.Status(
@@ -452,6 +456,7 @@ class EtcdProbe:
                 client.metadata = None
             remedy = "set etcd.username; etcd 3.4.42, 3.5.28 to 3.5.31 and 3.6.0 to 3.6.11 require root"
             return Etcd(answering=True), f"the status request was refused: {self._describe_error(error)}: {remedy}"
+        errors = [field.data for field in UnknownFieldSet(status) if field.field_number == _STATUS_ERRORS]
         etcd = Etcd(
             answering=True,
             version=status.version,
@@ -465,14 +470,36 @@ class EtcdProbe:
             # A negative quota turns the limit off. It arrives as a huge unsigned number, so cap the value.
             quota_bytes=min(_unknown_integer(status, _STATUS_QUOTA) or 0, sys.maxsize) or None,
             learner=bool(_unknown_integer(status, _STATUS_IS_LEARNER)),
-            alarms=tuple(
-                f"{kind.decode()} on {int(member):x}"
-                for field in status.UnknownFields()
-                if field.field_number == _STATUS_ERRORS
-                for member, kind in _ALARM.findall(field.data)
-            ),
+            # etcd lists one error for a missing leader, and then one for each alarm.
+            alarms=tuple(sorted(each.decode(errors="replace").strip() for each in errors[not status.leader :])),
         )
         return etcd, ""
+
+    def _alarms(
+        self, client: Etcd3Client, notices: tuple[str, ...], members: Sequence[EtcdMember], *, has_quorum: bool
+    ) -> tuple[str, ...]:
+        """Return the alarms behind the status's `notices`, such as "NOSPACE on pi-1", or "CORRUPT" for the cluster.
+
+        The Alarm RPC needs a quorum and adds an entry to the Raft log, so it is sent only when the notices change.
+        Until etcd answers it, each notice is quoted as it is.
+        """
+        import grpc
+        from etcd3 import etcdrpc
+
+        if notices and notices != self._alarm_notices and has_quorum:
+            with suppress(grpc.RpcError):
+                request = etcdrpc.AlarmRequest(action=etcdrpc.AlarmRequest.GET)
+                listed = client.maintenancestub.Alarm(request, self._config.timeout_s, metadata=client.metadata).alarms
+                # The counts differ if an alarm was raised or disarmed since the status.
+                if len(listed) == len(notices):
+                    kinds = {number: name for name, number in etcdrpc.AlarmType.items()}
+                    self._alarm_list = [(kinds.get(each.alarm, "unknown"), f"{each.memberID:x}") for each in listed]
+                    self._alarm_notices = notices
+        if notices != self._alarm_notices:
+            return tuple(f'"{notice[:_REASON_LENGTH]}"' for notice in notices)
+        names = {member.id: member.name for member in members}
+        alarms = (kind if key == "0" else f"{kind} on {names.get(key) or key}" for kind, key in self._alarm_list)
+        return tuple(sorted(alarms))
 
     def _members(self, client: Etcd3Client) -> tuple[EtcdMember, ...]:
         from etcd3 import etcdrpc
@@ -620,13 +647,6 @@ def _auth_error_codes() -> tuple[Any, ...]:
     return StatusCode.PERMISSION_DENIED, StatusCode.UNAUTHENTICATED, StatusCode.INVALID_ARGUMENT
 
 
-def _with_member_names(alarms: Sequence[str], members: Sequence[EtcdMember]) -> tuple[str, ...]:
-    """Replace the member IDs in alarms with member names, as in "NOSPACE on pi-1"."""
-    names = {member.id: member.name for member in members}
-    parsed = (alarm.rpartition(" ") for alarm in alarms)
-    return tuple(sorted(f"{kind} {names.get(member) or member}" for kind, _, member in parsed))
-
-
 def _needs_attention(certificate: Certificate) -> bool:
     return bool(certificate.missing) or (certificate.expires_s or 0.0) < certificates.EXPIRES_SOON_S
 
@@ -652,7 +672,9 @@ def _unknown_integer(message: Any, number: int) -> int | None:
 
     proto3 omits fields that are zero or false.
     """
-    for field in message.UnknownFields():
+    from google.protobuf.unknown_fields import UnknownFieldSet
+
+    for field in UnknownFieldSet(message):
         if field.field_number == number and isinstance(field.data, int):
             return field.data
     return None

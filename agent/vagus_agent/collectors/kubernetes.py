@@ -23,6 +23,8 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from vagus_agent import config
+from vagus_agent.base.component import Component
+from vagus_agent.base.schedule import periods, ticks
 from vagus_agent.collectors import http, kubeconfig
 from vagus_agent.collectors.cluster_certificates import ClusterCertificates
 from vagus_agent.collectors.endpoint_slices import (
@@ -34,7 +36,6 @@ from vagus_agent.collectors.endpoint_slices import (
     all_have_addresses,
     match_pending,
 )
-from vagus_agent.schedule import periods, ticks
 from vagus_protocol.messages import (
     KUBERNETES_REPEAT_S,
     MAX_KUBERNETES_NODES,
@@ -119,7 +120,7 @@ _PENDING_PODS: Final = _ApiResource(
 )
 
 
-class KubernetesProbe:
+class KubernetesProbe(Component):
     """Polls the Node list, if a kubeconfig is configured or systemd passes a credential named `kubeconfig`."""
 
     def __init__(self, settings: config.KubernetesConfig) -> None:
@@ -149,6 +150,9 @@ class KubernetesProbe:
 
     @property
     def latest(self) -> Kubernetes | None:
+        return self._latest
+
+    def urgent_state(self, now: float) -> object:
         return self._latest
 
     def pop_update(self, now: float) -> Kubernetes | None:
@@ -234,12 +238,13 @@ async def _fetch_page(access: kubeconfig.ApiAccess, resource: _ApiResource[T], c
         access.host, access.port, ssl=access.context, server_hostname=access.name
     )
     with http.aborting(writer):
-        status, headers = await http.get(reader, writer, _authority(access), target, access.token)
-        if status != 200:
+        login = {"Authorization": f"Bearer {access.token}"} if access.token else {}
+        response = await http.get(reader, writer, _authority(access), target, login)
+        if (status := response.status) != 200:
             forbidden = f"does not let this identity list {resource.name}{resource.forbidden_hint}"
             refusals = {401: _UNAUTHORIZED, 403: forbidden}
             raise http.HttpError(refusals.get(status, f"answers with HTTP status {status}"))
-        return msgspec.json.decode(await http.read_body(reader, headers, _PAGE_BYTES), type=prepared(_ApiPage))
+        return msgspec.json.decode(await http.read_body(response, _PAGE_BYTES), type=prepared(_ApiPage))
 
 
 def _to_message(node: _ApiNode) -> KubernetesNode:

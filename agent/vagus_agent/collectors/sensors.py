@@ -1,9 +1,10 @@
-"""Reads the CPU temperature, the throttling and undervoltage flags, and the sensors listed in `metrics.SENSORS`."""
+"""Reads the CPU temperature, the throttling and undervoltage flags, the Wi-Fi signal and `metrics.SENSORS`."""
 
 from __future__ import annotations
 
 import glob
 import math
+import re
 from collections.abc import Callable
 from typing import Final
 
@@ -45,6 +46,8 @@ class Sensors:
         self._files: list[tuple[Sensor, str]] = []
         self._readings: dict[str, float] = {}
         self._read_at = -math.inf
+        self._signal: float | None = None
+        self._signal_at = -math.inf
         self._undervoltage_file = ""
         # Remember whether undervoltage or throttling has ever been seen. The firmware's own "since boot" bits are not
         # reliable, because the voltage monitor's driver clears the bits at every poll.
@@ -93,6 +96,15 @@ class Sensors:
                     values[sensor.name] = max(value / sensor.source.per, values.get(sensor.name, -math.inf))
             self._readings, self._read_at = values, now
         return self._readings
+
+    def wifi_signal(self, proc: str, interface: str, now: float) -> float | None:
+        """Return the signal of a Wi-Fi interface in dBm. Each read asks the chip's firmware."""
+        if now - self._signal_at >= _READ_INTERVAL_S - 1 or not interface:
+            table = self._read_text(f"{proc}/net/wireless") if interface else None
+            match = re.search(rf"\b{re.escape(interface)}: +\S+ +\S+ +(-\d+)", table or "")
+            # Drivers show 0 or -256 while they have no measurement.
+            self._signal, self._signal_at = int(match[1]) if match and int(match[1]) > -128 else None, now
+        return self._signal
 
     def throttling(self) -> Throttling | None:
         """Return the throttling and undervoltage state, or None if this machine exposes neither."""

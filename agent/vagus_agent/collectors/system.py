@@ -322,6 +322,7 @@ class SystemProbe:
             processes=self._processes(elapsed),
             busiest=self.top_processes.top,
             wifi=self._wifi,
+            wifi_signal_dbm=self._sensors.wifi_signal(self._proc, self._wifi, now),
             unread=storage.unread + self._empty_sources(memory, temperature_c) + self._hanging_sources(),
             degraded_raids=storage.raids,
             conntrack_used=self._conntrack_used(),

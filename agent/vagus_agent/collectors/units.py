@@ -17,12 +17,13 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from vagus_agent.base.component import Component
+from vagus_agent.base.schedule import periods, ticks
 from vagus_agent.collectors import mounts, unit_lists
 from vagus_agent.collectors.restarts import WINDOW_S, RestartHistory
 from vagus_agent.collectors.systemd_bus import ListedUnit, SystemdBus
 from vagus_agent.collectors.unit_aliases import AliasFinder
-from vagus_agent.schedule import periods, ticks
-from vagus_protocol.messages import MAX_BROKEN_UNITS, ActiveServices, Units
+from vagus_protocol.messages import MAX_BROKEN_UNITS, ActiveServices, Report, Units
 from vagus_protocol.units import is_watched
 from vagus_runtime import threads
 
@@ -40,7 +41,7 @@ _SMARTD: Final = ("smartmontools.service", "smartd.service")
 _NEED_REAL_ROOT: Final = ("systemd-remount-fs.service", "systemd-growfs-root.service")
 
 
-class UnitProbe:
+class UnitProbe(Component):
     """Polls systemd. `latest` is None before the first poll, and on a machine without systemd."""
 
     def __init__(self, bus: SystemdBus, root: str = "/") -> None:
@@ -71,6 +72,12 @@ class UnitProbe:
             await threads.run("units", partial(self.poll, monotonic()))
             await self._wakeup.wait(periods.UNITS_S)
         await asyncio.Event().wait()
+
+    def add_to_report(self, report: Report, now: float) -> Report:
+        return replace(report, units=self.latest)
+
+    def without_repeats(self, report: Report, receivers: object, now: float) -> Report:
+        return replace(report, units=self.for_report(receivers, now))
 
     def for_report(self, receivers: object, now: float) -> Units | None:
         """Return `latest`. Leave out the active services if the same `receivers` have recently got the same list."""

@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Final
 
-from vagus_agent.access.plan import managed_paths
-from vagus_agent.access.table import TABLE
+from vagus_agent.base.settings.paths import managed_paths
 from vagus_agent.config import Config
 from vagus_agent.diagnostics.finding import Finding
+from vagus_agent.failover.access.table import TABLE
 from vagus_protocol.messages import Access, AccessState
 from vagus_protocol.phrases import count, join_names
 

@@ -8,15 +8,17 @@ from dataclasses import dataclass
 from ipaddress import ip_network
 from typing import Final, Literal
 
-from vagus_agent.access import table
-from vagus_agent.access.lockout_watch import saved_lockouts
-from vagus_agent.access.plan import AccessPlan, Grant, access_state, managed_paths, plan_access
-from vagus_agent.access.saved import PolicyFile
+from vagus_agent.base.kernel import interfaces
+from vagus_agent.base.settings.paths import managed_paths
 from vagus_agent.config import Config, Network
 from vagus_agent.diagnostics import status
-from vagus_agent.kernel import interfaces
+from vagus_agent.failover.access import table
+from vagus_agent.failover.access.lockout_watch import saved_lockouts
+from vagus_agent.failover.access.plan import AccessPlan, Grant, plan_access
+from vagus_agent.links.routes.lookup import format_destination
+from vagus_agent.overlay.access_state import access_state
 from vagus_agent.overlay.policy import ALL_PORTS, ICMP, ICMPV6, SCTP, TCP, UDP, TailnetPolicy
-from vagus_agent.routing.layout import format_destination
+from vagus_agent.overlay.saved_policy import PolicyFile
 from vagus_protocol.messages import AccessState
 from vagus_protocol.phrases import join_names
 from vagus_runtime.wrapping import wrap

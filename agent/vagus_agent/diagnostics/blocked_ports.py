@@ -12,9 +12,9 @@ from collections.abc import Iterator, Sequence
 from ipaddress import IPv4Address
 from typing import Any
 
-from vagus_agent.netfilter import ruleset
-from vagus_agent.netfilter.inbound import InboundBlock, InboundPacket, find_blocks, open_command
-from vagus_agent.netfilter.trace import FirewallInterface
+from vagus_agent.failover.netfilter import ruleset
+from vagus_agent.failover.netfilter.inbound import InboundBlock, InboundPacket, find_blocks, open_command
+from vagus_agent.failover.netfilter.trace import FirewallInterface
 
 
 def check(arguments: Sequence[str]) -> Iterator[str]:

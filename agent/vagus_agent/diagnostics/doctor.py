@@ -15,7 +15,9 @@ from typing import Final
 
 import msgspec
 
-from vagus_agent.cluster import findings as pod_findings
+from vagus_agent.base.kernel import host
+from vagus_agent.base.kernel.routes import Kernel, Netlink, SteeringError
+from vagus_agent.base.settings import loader
 from vagus_agent.collectors.etcd import EtcdProbe
 from vagus_agent.config import Config, EtcdConfig, Peer
 from vagus_agent.diagnostics import (
@@ -32,34 +34,26 @@ from vagus_agent.diagnostics import (
     volume,
 )
 from vagus_agent.diagnostics import facts as read_facts
-from vagus_agent.diagnostics.checks.host import (
-    check_address_placement,
-    conntrack_obstacle,
-)
+from vagus_agent.diagnostics.checks.host import check_address_placement, conntrack_obstacle
 from vagus_agent.diagnostics.checks.remedies import RESTART_AGENT, RESTART_TAILSCALED
 from vagus_agent.diagnostics.checks.table import check_link, check_path, check_peer
-from vagus_agent.diagnostics.checks.tailscale import (
-    any_in_cgnat,
-    key_expiry_note,
-)
+from vagus_agent.diagnostics.checks.tailscale import any_in_cgnat, key_expiry_note
 from vagus_agent.diagnostics.finding import STOPS_PROGRAMS, Finding
 from vagus_agent.diagnostics.machine import causes, faults, reading
 from vagus_agent.diagnostics.model import ANSWERING_STATES, AgentStatus, HostFacts
 from vagus_agent.diagnostics.routes_command import current_wanted_routes
-from vagus_agent.kernel import host
-from vagus_agent.kernel.routes import Kernel, Netlink, SteeringError
+from vagus_agent.failover.cluster import findings as pod_findings
+from vagus_agent.failover.routing import layout
+from vagus_agent.failover.routing.new_address import rules_for_new_address
+from vagus_agent.failover.unprotected import findings as unprotected_findings
 from vagus_agent.links import pace
 from vagus_agent.links.obstacle import Obstacle
+from vagus_agent.links.routes.rules import rules_ahead, wanted_rules
 from vagus_agent.overlay import localapi
 from vagus_agent.overlay.checks import TailscaleSelf
 from vagus_agent.overlay.gaps import read_gaps
 from vagus_agent.overlay.ranges import CGNAT, in_tailscale_range
 from vagus_agent.repair.request import RepairRequest, ask
-from vagus_agent.routing import layout
-from vagus_agent.routing.new_address import rules_for_new_address
-from vagus_agent.routing.steering import rules_ahead
-from vagus_agent.settings import loader
-from vagus_agent.unprotected import findings as unprotected_findings
 from vagus_agent.uplink.claim_guard import saved_refusals
 from vagus_protocol import claims_text
 from vagus_protocol.messages import CopyState, CopySupport, EtcdMember, Link, LinkState, Transport
@@ -195,7 +189,9 @@ async def check_brokers(config: Config) -> list[Finding]:
     results = await broker_check.check(config)
     has_spare = any(failure is None and broker.path != config.paths[0].name for broker, failure in results.items())
     return [
-        Finding("ok", "broker", f"broker {broker.host}:{broker.port} accepts this node{' over TLS' * broker.tls}")
+        Finding(
+            "ok", "broker", f"broker {broker.host}:{broker.port} accepts this node{' over TLS' if broker.tls else ''}"
+        )
         if login_failure is None
         else Finding(
             "note" if has_spare and not login_failure.permanent else "problem",
@@ -468,7 +464,7 @@ async def _check_routes(config: Config, kernel: Kernel, facts: HostFacts) -> Asy
     rules = await kernel.rules()
     table = await kernel.routes()
     wanted = await current_wanted_routes(config, kernel)
-    for rule in sorted(layout.wanted_rules(config, kernel.families), key=str):
+    for rule in sorted(wanted_rules(config, kernel.families), key=str):
         if rule in rules:
             yield Finding("ok", "rule", f"a rule is in place: {rule}")
         else:
@@ -479,7 +475,7 @@ async def _check_routes(config: Config, kernel: Kernel, facts: HostFacts) -> Asy
     clear_remedy = (
         "run `sudo systemctl restart vagus-agent`, or `sudo vagus-agent routes clear` if no agent should run here"
     )
-    expected = ahead | layout.wanted_rules(config, kernel.families) | await rules_for_new_address(kernel, config)
+    expected = ahead | wanted_rules(config, kernel.families) | await rules_for_new_address(kernel, config)
     for rule in sorted(rules - expected, key=str):
         if rule.protocol == config.steering.protocol:
             yield Finding("problem", "rule", f"a rule is left over: {rule}", clear_remedy)
@@ -499,7 +495,7 @@ async def _check_routes(config: Config, kernel: Kernel, facts: HostFacts) -> Asy
         yield Finding(
             "ok", "ladder", f"table {config.steering.table} has the expected {count(len(wanted.routes), 'route')}"
         )
-    if add or any(rule not in rules for rule in layout.wanted_rules(config, kernel.families)):
+    if add or any(rule not in rules for rule in wanted_rules(config, kernel.families)):
         return  # further findings would only be consequences of the missing routes or rules
     for conditional in (rule for rules in facts.shadowing.values() for rule in rules if rule.selector or rule.mask):
         text = f"traffic bypasses vagus if it matches this earlier rule: {conditional} ({conditional.owner})"

@@ -18,13 +18,9 @@ from typing import Final
 
 import psutil
 
-from vagus_agent.config import Config, Network, PathConfig, Peer
-from vagus_agent.diagnostics import podman
-from vagus_agent.diagnostics.checks.tailscale import any_in_cgnat
-from vagus_agent.diagnostics.model import DeviceState, HostFacts, RouteLookup, TunnelPeer, TunnelState
-from vagus_agent.kernel import conntrack, nftables, wireguard
-from vagus_agent.kernel.entries import Rule
-from vagus_agent.kernel.host import (
+from vagus_agent.base.kernel import conntrack, nftables, wireguard
+from vagus_agent.base.kernel.entries import Rule
+from vagus_agent.base.kernel.host import (
     address_devices,
     address_units,
     command_output,
@@ -33,12 +29,16 @@ from vagus_agent.kernel.host import (
     is_unit_in_use,
     read_mtu,
 )
-from vagus_agent.kernel.routes import Kernel
+from vagus_agent.base.kernel.routes import Kernel
+from vagus_agent.config import Config, Network, PathConfig, Peer
+from vagus_agent.diagnostics import podman
+from vagus_agent.diagnostics.checks.tailscale import any_in_cgnat
+from vagus_agent.diagnostics.model import DeviceState, HostFacts, RouteLookup, TunnelPeer, TunnelState
+from vagus_agent.links.routes.lookup import address_in, destinations, format_destination, gateway, own_address, path_of
+from vagus_agent.links.routes.rules import MAIN_TABLE, rules_ahead, shadowing_rules
 from vagus_agent.overlay import localapi
 from vagus_agent.overlay.firewall_text import active_drop_rules, is_cgnat_relevant
 from vagus_agent.overlay.ranges import in_tailscale_range
-from vagus_agent.routing import layout
-from vagus_agent.routing.steering import rules_ahead, shadowing_rules
 from vagus_runtime import threads
 
 # The maximum age of a working WireGuard session, in seconds. WireGuard renews an active session every 2 minutes, and
@@ -99,14 +99,14 @@ def _is_up(device: DeviceState | None) -> bool:
 async def _lookup_routes(config: Config, kernel: Kernel, peers: Iterable[Peer]) -> dict[str, RouteLookup]:
     lookups = {}
     for peer in peers:
-        for destination in layout.destinations(peer):
+        for destination in destinations(peer):
             family = destination.version
-            source = layout.own_address(config, family)
+            source = own_address(config, family)
             if source is None or family not in kernel.families:
                 continue
-            lookup = await kernel.lookup(str(layout.address_in(destination)), str(source))
-            path = layout.path_of(config, peer, family, lookup.device, lookup.gateway)
-            lookups[layout.format_destination(destination)] = RouteLookup(
+            lookup = await kernel.lookup(str(address_in(destination)), str(source))
+            path = path_of(config, peer, family, lookup.device, lookup.gateway)
+            lookups[format_destination(destination)] = RouteLookup(
                 path, lookup.device or "", lookup.table, lookup.error
             )
     return lookups
@@ -120,12 +120,11 @@ async def _routed_paths(config: Config, kernel: Kernel, peers: Iterable[Peer]) -
         str(address): frozenset(
             path.name
             for path in config.paths_to(peer)
-            if (path.interface, layout.gateway(peer, path, address.version))
-            in installed.get(str(ip_network(address)), ())
+            if (path.interface, gateway(peer, path, address.version)) in installed.get(str(ip_network(address)), ())
         )
         for peer in peers
         for address in peer.addresses
-        if address.version in kernel.families and layout.own_address(config, address.version) is not None
+        if address.version in kernel.families and own_address(config, address.version) is not None
     }
 
 
@@ -135,7 +134,7 @@ async def _marked_exits(
     marked = {}
     for address in (address for peer in peers for address in peer.addresses):
         for rule in earlier_rules.get(address.version, ()):
-            if rule.mark and not rule.inverted and rule.table != layout.MAIN_TABLE:
+            if rule.mark and not rule.inverted and rule.table != MAIN_TABLE:
                 lookup = await kernel.lookup(str(address), mark=rule.mark)
                 if lookup.device and lookup.table == rule.table:
                     marked[str(address), rule] = lookup.device
@@ -148,13 +147,13 @@ async def _vpn_exits(config: Config, kernel: Kernel, tunnels: Mapping[str, Tunne
         for host in (peer.endpoint for peer in tunnel.peers if peer.endpoint):
             if ip_address(host).version in kernel.families:
                 lookup = await kernel.lookup(host, mark=tunnel.mark)
-                if lookup.device and lookup.table not in (layout.MAIN_TABLE, config.steering.table):
+                if lookup.device and lookup.table not in (MAIN_TABLE, config.steering.table):
                     exits[host] = lookup.device
     return exits
 
 
 async def _reverse_path_drops(config: Config, kernel: Kernel, links: PeerPaths) -> dict[tuple[str, str], str]:
-    own = layout.own_address(config, 4)
+    own = own_address(config, 4)
     return {
         (str(address), path.interface): await kernel.drop_reason(str(address), str(own), path.interface)
         for peer, path in links
@@ -235,7 +234,7 @@ def only_path(config: Config, host: str) -> str:
     try:
         address = ip_address(host)
         steered = [ip_network(own) for own in config.addresses]
-        steered += [entries for peer in config.peers for entries in layout.destinations(peer)]
+        steered += [entries for peer in config.peers for entries in destinations(peer)]
         if any(address in network for network in steered):
             return ""
         if config.tailscale is not None and in_tailscale_range(ip_network(address)):

@@ -12,16 +12,16 @@ from pathlib import Path
 from time import monotonic
 from typing import Final
 
+from vagus_agent.base.kernel.entries import Route
+from vagus_agent.base.kernel.ping import Pinger
+from vagus_agent.base.kernel.routes import Netlink
+from vagus_agent.base.settings.loader import ConfigError, load
 from vagus_agent.config import Address, SteeringConfig, TailscaleConfig
 from vagus_agent.diagnostics import status
-from vagus_agent.kernel.entries import Route
-from vagus_agent.kernel.ping import Pinger
-from vagus_agent.kernel.routes import Netlink
+from vagus_agent.failover.routing.fallback import INTERVAL_S, Fallback, TailscaleTest, run_unit
+from vagus_agent.links.routes.lookup import address_in
 from vagus_agent.overlay import localapi
 from vagus_agent.overlay.ranges import is_covered
-from vagus_agent.routing import layout
-from vagus_agent.routing.fallback import INTERVAL_S, Fallback, TailscaleTest, run_unit
-from vagus_agent.settings.loader import ConfigError, load
 from vagus_runtime.sdnotify import Notifier
 
 _PING_TIMEOUT_S: Final = 1.0
@@ -84,7 +84,7 @@ async def _carried_by_tailscale(tailscale: TailscaleConfig, interface: str, rout
 
 
 def _target(route: Route) -> Address:
-    return layout.address_in(ip_network(route.destination))
+    return address_in(ip_network(route.destination))
 
 
 async def _answers_only_over(route: Route, tailscale_interface: str) -> bool:

@@ -7,8 +7,8 @@ from dataclasses import dataclass, field
 from ipaddress import ip_network
 from typing import Final
 
+from vagus_agent.base.kernel.entries import Rule
 from vagus_agent.config import Network, PathConfig, Peer
-from vagus_agent.kernel.entries import Rule
 from vagus_agent.links.obstacle import Obstacle
 from vagus_agent.overlay.checks import TailscaleSelf
 from vagus_protocol import messages

@@ -9,6 +9,10 @@ from math import inf
 from time import monotonic
 from typing import Final
 
+from vagus_agent.base.component import Component
+from vagus_agent.base.kernel.routes import Netlink, SteeringError
+from vagus_agent.base.schedule import periods
+from vagus_agent.base.schedule.timer import JobTimer
 from vagus_agent.config import Config, PathConfig, Peer
 from vagus_agent.diagnostics import facts
 from vagus_agent.diagnostics.checks.routes import first_misrouted_address
@@ -16,12 +20,9 @@ from vagus_agent.diagnostics.checks.table import find_for_link
 from vagus_agent.diagnostics.model import AgentStatus, HostFacts
 from vagus_agent.diagnostics.schedule import CheckSchedule, still_applicable
 from vagus_agent.diagnostics.silence import SilenceDetector
-from vagus_agent.kernel.routes import Netlink, SteeringError
 from vagus_agent.links.link import LinkMonitor
 from vagus_agent.links.obstacle import Obstacle, format_obstacles
 from vagus_agent.links.route_check import RouteChecks
-from vagus_agent.schedule import periods
-from vagus_agent.schedule.timer import JobTimer
 from vagus_protocol import messages
 from vagus_protocol.messages import LinkState
 from vagus_protocol.path_names import path_label
@@ -47,7 +48,7 @@ class _Diagnosis:
     was_dead: bool
 
 
-class ObstacleWatch:
+class ObstacleWatch(Component):
     def __init__(
         self,
         config: Config,
@@ -57,7 +58,10 @@ class ObstacleWatch:
         is_applying: Callable[[], bool],
         routes: RouteChecks,
         probe: Callable[[str, str], None],
+        on_examined: Callable[[], None] = lambda: None,
     ) -> None:
+        """`on_examined` is called after route checks were requested."""
+        self._on_examined = on_examined
         self._routes = routes
         self._probe = probe
         # The times of the first and the last network change since the previous check, or None if nothing has changed.
@@ -113,8 +117,7 @@ class ObstacleWatch:
         self.schedule_check()
         return self.status()
 
-    async def run(self, on_examined: Callable[[], None]) -> None:
-        """Examine the links until cancelled. `on_examined` is called after route checks were requested."""
+    async def run(self) -> None:
         last_failing: object = None
         while True:
             failing = {(path, part) for path, parts in self._faults().items() for part in parts}, self._routes.lost
@@ -124,7 +127,7 @@ class ObstacleWatch:
             if due := self._due_links(monotonic()):
                 try:
                     await self._examine(due)
-                    on_examined()
+                    self._on_examined()
                 except (SteeringError, OSError, ValueError) as error:
                     # These checks are only diagnostic, so a failure to read the host must not stop the agent.
                     log.warning("cannot check for obstacles to traffic: %s", error)

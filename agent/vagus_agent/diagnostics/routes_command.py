@@ -10,17 +10,20 @@ from typing import Literal
 
 import msgspec
 
-from vagus_agent.cluster import changes, lent_address
+from vagus_agent.base.kernel.entries import Route
+from vagus_agent.base.kernel.routes import Kernel, Netlink, SteeringError
 from vagus_agent.config import Config
 from vagus_agent.diagnostics import access_rules
-from vagus_agent.kernel.entries import Route
-from vagus_agent.kernel.routes import Kernel, Netlink, SteeringError
-from vagus_agent.routing import layout
-from vagus_agent.routing.layout import OVERRIDE_METRIC
-from vagus_agent.routing.new_address import rules_for_new_address
-from vagus_agent.routing.steering import clear as clear_kernel
-from vagus_agent.routing.steering import installed_overrides, rules_ahead
+from vagus_agent.failover.cluster import changes, lent_address
+from vagus_agent.failover.routing import layout
+from vagus_agent.failover.routing.layout import OVERRIDE_METRIC
+from vagus_agent.failover.routing.new_address import rules_for_new_address
+from vagus_agent.failover.routing.steering import clear as clear_kernel
+from vagus_agent.failover.routing.steering import installed_overrides
+from vagus_agent.links.routes.lookup import destinations, own_address, path_of
+from vagus_agent.links.routes.rules import rules_ahead, wanted_rules
 from vagus_protocol.phrases import count
+from vagus_runtime.output import echo
 from vagus_runtime.wrapping import terminal_width, wrap
 
 _NOTES = {"ok": "", "missing": "MISSING", "left-over": "left over"}
@@ -100,7 +103,7 @@ async def _show(config: Config, kernel: Kernel, json: bool) -> None:
         read_error = f"The other changes to this host cannot be read ({error.strerror}). Run this again with sudo."
     if json:
         output = {"node": config.node, "rules": rules, "routes": routes, "host": None if read_error else host_changes}
-        _echo(msgspec.json.encode({**output, "access": access}).decode())
+        echo(msgspec.json.encode({**output, "access": access}).decode())
         return
     states = [*(rule.state for rule in rules), *(route.state for route in routes), *(c.state for c in host_changes)]
     states += [access.table] if access is not None and access.table != "none" else []
@@ -115,7 +118,7 @@ async def _show(config: Config, kernel: Kernel, json: bool) -> None:
         sections.append(["Other changes to this host, by setting", *_format_groups(rows)])
     if access is not None:
         sections.append([*access_rules.format_listing(access, terminal_width())])
-    _echo("\n\n".join("\n".join(section) for section in sections if section))
+    echo("\n\n".join("\n".join(section) for section in sections if section))
 
 
 def _verdict(node: str, states: Sequence[str]) -> str:
@@ -154,8 +157,8 @@ async def _route_lines(config: Config, kernel: Kernel) -> list[RouteLine]:
     lines: list[RouteLine] = []
     unmatched = set(table.own)
     for peer in config.peers:
-        for destination in layout.destinations(peer):
-            source = layout.own_address(config, destination.version)
+        for destination in destinations(peer):
+            source = own_address(config, destination.version)
             lookup = None
             if source and destination.num_addresses == 1 and destination.version in kernel.families:
                 lookup = await kernel.lookup(str(destination.network_address), str(source))
@@ -163,9 +166,7 @@ async def _route_lines(config: Config, kernel: Kernel) -> list[RouteLine]:
             routes = [route for route in table.own | wanted if route.destination == str(destination)]
             for route in sorted(routes, key=lambda route: route.metric):
                 unmatched.discard(route)
-                line = _route_line(
-                    peer.name, route, layout.path_of(config, peer, route.family, route.device, route.gateway)
-                )
+                line = _route_line(peer.name, route, path_of(config, peer, route.family, route.device, route.gateway))
                 if route not in table.own:
                     line = replace(line, state="missing")
                 elif route not in wanted:
@@ -184,7 +185,7 @@ async def _route_lines(config: Config, kernel: Kernel) -> list[RouteLine]:
 
 async def _rule_lines(config: Config, kernel: Kernel) -> list[RuleLine]:
     rules = await kernel.rules()
-    wanted = layout.wanted_rules(config, kernel.families) | await rules_ahead(kernel, config, rules)
+    wanted = wanted_rules(config, kernel.families) | await rules_ahead(kernel, config, rules)
     wanted |= await rules_for_new_address(kernel, config)
     return [
         *(RuleLine(str(rule), "ok" if rule in rules else "missing") for rule in sorted(wanted, key=str)),
@@ -229,21 +230,21 @@ async def _clear(config: Config, kernel: Kernel, overrides_only: bool, json: boo
     removed += access_removed
     if json:
         output = {"node": config.node, "removed": [str(item) for item in removed]}
-        _echo(msgspec.json.encode({**output, "kept": kept} if kept else output).decode())
+        echo(msgspec.json.encode({**output, "kept": kept} if kept else output).decode())
         return
     for line in removed:
-        _echo(f"removed {line}")
+        echo(f"removed {line}")
     noun = "override" if overrides_only else "rule or route"
     if not removed:
-        _echo(f"nothing to remove: no vagus {noun} is installed")
+        echo(f"nothing to remove: no vagus {noun} is installed")
     elif not overrides_only:
-        _echo("A running agent restores them. To remove them for good, stop it first.")
+        echo("A running agent restores them. To remove them for good, stop it first.")
     for line in kept:
         text = (
             f"Kept the {line}, because the backup would otherwise be open to every peer. "
             "`sudo systemctl stop vagus-tunnel` removes it together with the backup."
         )
-        _echo("\n".join(wrap(text, terminal_width())))
+        echo("\n".join(wrap(text, terminal_width())))
 
 
 def _with_kernel(config: Config, work: Callable[[Kernel], Awaitable[None]]) -> int:
@@ -261,7 +262,3 @@ def _with_kernel(config: Config, work: Callable[[Kernel], Awaitable[None]]) -> i
         sys.stderr.write(f"vagus-agent: {error}\n")
         return 1
     return 0
-
-
-def _echo(line: str) -> None:
-    sys.stdout.write(line + "\n")

@@ -5,9 +5,9 @@ from __future__ import annotations
 import logging
 from collections.abc import Collection, Sequence
 
+from vagus_agent.base.schedule import ticks
 from vagus_agent.config import Address
 from vagus_agent.links.link import LinkMonitor
-from vagus_agent.schedule import ticks
 from vagus_protocol.messages import LinkState
 from vagus_protocol.phrases import join_names
 from vagus_runtime.sdnotify import Notifier

@@ -17,11 +17,15 @@ from pathlib import Path
 from typing import Final
 
 import msgspec
+from msgspec.structs import replace
 
+from vagus_agent.base.component import Component
+from vagus_agent.base.schedule import periods, ticks
 from vagus_agent.diagnostics import saved_firewall
-from vagus_agent.schedule import periods, ticks
+from vagus_agent.upkeep.drives import find_drives
 from vagus_protocol import workloads
 from vagus_protocol.json_text import from_json
+from vagus_protocol.messages import Report
 from vagus_protocol.upgrade_steps import REMEDIES, UpgradeStepCode
 from vagus_runtime import threads
 
@@ -30,6 +34,8 @@ _ETC: Final = Path("/etc")
 _MAX_FIREWALL_BYTES: Final = 2 << 20
 _NOTES: Final = {
     UpgradeStepCode.WATCH_CONTAINERS: "vagus does not watch the containers here. To watch them",
+    UpgradeStepCode.WATCH_DISKS: "vagus does not watch the health of the disks here. To watch it",
+    UpgradeStepCode.COUNT_UPDATES: "vagus does not count the pending updates here yet. To count them",
 }
 _NODES_COME_NEXT: Final = "the nodes come next. To see what is left to do, run `sudo vagusctl upgrade --steps`"
 
@@ -40,10 +46,26 @@ class _InstalledBy(msgspec.Struct):
     ansible: list[str] = []
 
 
+def _is_undecided(etc: Path, subject: str) -> bool:
+    has_answered = any((etc / "vagus" / name).exists() for name in (f"watch-{subject}", f"{subject}-answered"))
+    return not has_answered and (etc / "systemd/system/vagus-agent.service").exists()
+
+
 def _containers_are_undecided(etc: Path) -> bool:
     has_runtime = any((etc.parent / file.lstrip("/")).exists() for file in workloads.RUNTIME_PROGRAMS)
-    has_answered = any((etc / "vagus" / name).exists() for name in ("watch-containers", "containers-answered"))
-    return has_runtime and not has_answered and (etc / "systemd/system/vagus-agent.service").exists()
+    return has_runtime and _is_undecided(etc, "containers")
+
+
+def _disks_are_undecided(etc: Path) -> bool:
+    # A container sees its host's drives.
+    is_container = (etc.parent / "run/systemd/container").exists()
+    return not is_container and any(find_drives(str(etc.parent).rstrip("/"))) and _is_undecided(etc, "disks")
+
+
+def _lacks_unit_for_updates(etc: Path) -> bool:
+    """An upgrade adds no unit."""
+    is_set_up = (etc / "vagus/installed.json").exists() and (etc / "systemd/system/vagus-agent.service").exists()
+    return is_set_up and not (etc / "systemd/system/vagus-updates.socket").exists()
 
 
 def _firewall_has_saved_tables(etc: Path) -> bool:
@@ -53,6 +75,8 @@ def _firewall_has_saved_tables(etc: Path) -> bool:
 _CHECKS: Final[Mapping[UpgradeStepCode, Callable[[Path], bool]]] = {
     UpgradeStepCode.REPAIR_FIREWALL: _firewall_has_saved_tables,
     UpgradeStepCode.WATCH_CONTAINERS: _containers_are_undecided,
+    UpgradeStepCode.WATCH_DISKS: _disks_are_undecided,
+    UpgradeStepCode.COUNT_UPDATES: _lacks_unit_for_updates,
 }
 
 
@@ -73,15 +97,20 @@ def notes(etc: Path = _ETC) -> list[str]:
         how = remedy.ansible if by_ansible and remedy.ansible else f"run `{remedy.command}`"
         lines.append(f"{_NOTES[code]}, {how}")
     # Ansible upgrades the nodes in the same run.
-    return lines + [_NODES_COME_NEXT] * ((etc / "vagus/controller.toml").exists() and not by_ansible)
+    if (etc / "vagus/controller.toml").exists() and not by_ansible:
+        lines.append(_NODES_COME_NEXT)
+    return lines
 
 
-class PendingSteps:
+class PendingSteps(Component):
     """Holds the steps for the agent's reports. The other steps follow from what the reports already contain."""
 
     def __init__(self, etc: Path = _ETC) -> None:
         self._etc = etc
         self.codes: tuple[UpgradeStepCode, ...] = ()
+
+    def add_to_report(self, report: Report, now: float) -> Report:
+        return replace(report, steps=self.codes)
 
     async def run(self) -> None:
         """Look for steps once, because every upgrade restarts the agent. Then check only those that were found."""

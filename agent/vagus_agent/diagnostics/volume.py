@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
+from vagus_agent.base.schedule import periods
 from vagus_agent.config import Config, Peer, ReportConfig
 from vagus_agent.links import pace
 from vagus_agent.links.probe_schedule import LISTENER_FACTOR
-from vagus_agent.schedule import periods
 from vagus_agent.uplink import report
 
 _DAY_S = 86400.0

@@ -7,8 +7,8 @@ from collections.abc import Callable, Iterable
 from itertools import chain
 from typing import Final
 
+from vagus_agent.base.kernel.connections import SocketTraffic
 from vagus_agent.config import Config, Peer
-from vagus_agent.kernel.connections import SocketTraffic
 from vagus_protocol.upgrades import DEFAULT_PORT as DOWNLOAD_PORT
 
 # The most bytes that the headers of TCP, IPv6 and WireGuard add to a segment in a tunnel's counters.

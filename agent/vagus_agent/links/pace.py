@@ -21,7 +21,7 @@ watches the pair and the other end finds it only busy, both ends treat the pair 
 all probing one server at full rate.
 
 These are the *plain* intervals. A pair is *protected* if the kernel copies its packets to a standby path whenever the
-current path does not answer (see `vagus_agent.copies`). Little is lost while such a failure is being detected, and the
+current path does not answer (see `failover/copies`). Little is lost while such a failure is being detected, and the
 kernel tells the agent when to probe. The links of a protected pair are therefore probed only every `PROTECTED_S`. They
 return to the plain intervals while they are not steady, because measuring loss and delay takes many probes. Each end
 decides this by itself, and its echoes always carry the plain interval. An end that sends no copies thus keeps probing

@@ -29,6 +29,8 @@ class ProbedPeer(Struct):
     # The random ID of the peer's agent process. The ID is taken only from echoes. An echo must match a probe that this
     # node has just sent, so it cannot be a replay.
     boot: int | None = None
+    # For each path, the `boot` in its last echo, and when that probe was sent.
+    echoes: dict[str, tuple[int, float]] = {}
     last_seq: int | None = None
     views: Views = ()
     # True once a probe has arrived from the peer.

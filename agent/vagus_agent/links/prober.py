@@ -223,6 +223,17 @@ class Prober:
             if any(link.state in ALIVE for link in peer.links.values())
         }
 
+    def reached_over_tailscale(self, config: Config, since: float) -> dict[str, bool]:
+        """Map the peers that have answered a probe sent after `since` to whether that process answers their tunnels."""
+        reached, overlay = {}, config.tailscale.path if config.tailscale is not None else ""
+        for peer in config.peers:
+            echoes = self._peers[peer.name].echoes if peer.name in self._peers else {}
+            if overlay in echoes and echoes[overlay][1] > since:
+                reached[peer.name] = all(
+                    path in echoes and echoes[path][0] == echoes[overlay][0] for path in peer.tunnels
+                )
+        return reached
+
     def set_pace(
         self,
         watched: Collection[str],
@@ -679,6 +690,7 @@ class Prober:
             return
         if packet.boot != peer.boot:
             peer.set_boot(packet.boot)
+        peer.echoes[path] = packet.boot, probe.sent
         rtt = max(arrived - probe.sent - packet.hold_us / 1e6, 0.0)
         peer.delay.record(now - probe.sent - rtt, now)
         if probe.is_cold and not self._on_cold_echo(peer, probe.link, rtt, probe.sent, now):

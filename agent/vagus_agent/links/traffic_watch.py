@@ -23,9 +23,8 @@ from math import exp, inf
 from typing import Final, NamedTuple
 from urllib.parse import urlsplit
 
-from vagus_agent.config import Address, Config, Network, Peer
-from vagus_agent.kernel import wireguard
-from vagus_agent.kernel.connections import (
+from vagus_agent.base.kernel import wireguard
+from vagus_agent.base.kernel.connections import (
     SocketTraffic,
     TcpTotals,
     interface_totals,
@@ -35,7 +34,8 @@ from vagus_agent.kernel.connections import (
     sent_packets,
     tcp_totals,
 )
-from vagus_agent.kernel.entries import PeerState
+from vagus_agent.base.kernel.entries import PeerState
+from vagus_agent.config import Address, Config, Network, Peer
 from vagus_agent.links import own_traffic, pace
 from vagus_agent.links.link import LinkMonitor
 from vagus_protocol.messages import Etcd, LinkState

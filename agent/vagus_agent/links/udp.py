@@ -24,10 +24,11 @@ import time
 from collections.abc import Callable, Mapping, Sequence
 from typing import Final
 
+from vagus_agent.base.component import Component
+from vagus_agent.base.kernel import route_socket
+from vagus_agent.base.kernel.addresses import missing_addresses
+from vagus_agent.base.kernel.routes import has_ipv6
 from vagus_agent.config import Address, Config
-from vagus_agent.kernel import route_socket
-from vagus_agent.kernel.addresses import missing_addresses
-from vagus_agent.kernel.routes import has_ipv6
 from vagus_agent.links.prober import ProbeDatagram, Prober
 from vagus_agent.overlay.mtu import route_mtus
 from vagus_agent.overlay.peer_list import Listing
@@ -70,7 +71,7 @@ _REFUSALS: Final = {
 }
 
 
-class ProbeSockets:
+class ProbeSockets(Component):
     """Connects a `Prober` to real sockets and timers. `now` must return the event loop's time."""
 
     def __init__(
@@ -111,6 +112,12 @@ class ProbeSockets:
         self._due = 0.0
         # Maps the IP version of each socket that has unread datagrams to the time until which timeouts wait for them.
         self._backlog: dict[int, float] = {}
+
+    async def start(self) -> None:
+        self.open()
+
+    async def stop(self) -> None:
+        self.close()
 
     def open(self) -> None:
         """Bind the sockets and start probing. Raises OSError if a service address is not on this machine."""

@@ -16,8 +16,8 @@ from typing import Final, NamedTuple
 
 from msgspec import Struct
 
+from vagus_agent.base.kernel import proc_sockets
 from vagus_agent.collectors.mounts import parse_mountinfo
-from vagus_agent.kernel import proc_sockets
 from vagus_agent.names.hosts import DNS_PORT, HOSTS_FILE
 
 # The settings of servers that read the hosts file by default. The program dnsmasq alone proves nothing, because

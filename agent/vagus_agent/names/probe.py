@@ -7,13 +7,14 @@ from collections.abc import Sequence
 from functools import partial
 from pathlib import Path
 
+from vagus_agent.base.component import Component
+from vagus_agent.base.schedule import periods, ticks
 from vagus_agent.config import TailscaleConfig
 from vagus_agent.names import hosts
 from vagus_agent.names.hosts_file import CachedReader
 from vagus_agent.overlay import localapi
 from vagus_agent.overlay.devices import ListedDevice
 from vagus_agent.overlay.watch import TailscaleWatch
-from vagus_agent.schedule import periods, ticks
 from vagus_runtime import threads
 
 
@@ -21,11 +22,6 @@ class MagicDnsProbe:
     def __init__(self, settings: TailscaleConfig, hosts_file: Path = Path(hosts.HOSTS_FILE)) -> None:
         self._settings = settings
         self._hosts_file = CachedReader(hosts_file)
-
-    async def run(self, watch: TailscaleWatch) -> None:
-        while True:
-            watch.names_fail = await self.fails(watch.devices)
-            await ticks.sleep(periods.MAGIC_DNS_S)
 
     async def fails(self, devices: Sequence[ListedDevice]) -> bool | None:
         """Return None if Tailscale lists no device to look up, and False if vagus supplies no names."""
@@ -50,3 +46,13 @@ class MagicDnsProbe:
         except OSError:
             return True
         return not any(hosts.is_tailscale_address(str(entry[4][0])) for entry in found)
+
+
+class MagicDnsWatch(Component):
+    def __init__(self, settings: TailscaleConfig, tailscale: TailscaleWatch) -> None:
+        self._probe, self._tailscale = MagicDnsProbe(settings), tailscale
+
+    async def run(self) -> None:
+        while True:
+            self._tailscale.names_fail = await self._probe.fails(self._tailscale.devices)
+            await ticks.sleep(periods.MAGIC_DNS_S)

@@ -21,8 +21,8 @@ from typing import Final, TypeVar
 import msgspec
 from msgspec import Struct
 
+from vagus_agent.base.kernel import route_socket
 from vagus_agent.config import DEFAULT_STATE_DIR, SteeringConfig, TailscaleConfig
-from vagus_agent.kernel import route_socket
 from vagus_agent.names import dns_servers, hosts, hosts_file, magicdns, resolver
 from vagus_protocol.json_text import from_json
 from vagus_protocol.schemas import prepared

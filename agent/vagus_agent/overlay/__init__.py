@@ -1,1 +1,1 @@
-"""Reads Tailscale's status, and checks that Tailscale carries this node's service addresses."""
+"""Reads Tailscale's status and access rules, and checks that Tailscale carries this node's service addresses."""

@@ -15,8 +15,8 @@ from vagus_agent.config import TailscaleConfig
 # whole network map when a peer changes.
 _INITIAL_STATE, _NO_PRIVATE_KEYS, _PEER_CHANGES = 1 << 1, 1 << 4, 1 << 12
 _TARGET: Final = f"/localapi/v0/watch-ipn-bus?mask={_INITIAL_STATE | _NO_PRIVATE_KEYS | _PEER_CHANGES}"
-# Matches HTTP chunks with empty events. tailscaled sends one whenever a peer's session starts or expires.
-_EMPTY_EVENTS: Final = re.compile(rb'(?:[0-9a-f]+\r\n\{"Version":"[^"]*"(?:,"\w+":null)*\}\n\r\n)+')
+# Matches empty events. tailscaled sends one whenever a peer's session starts or expires.
+_EMPTY_EVENTS: Final = re.compile(rb'(?:\{"Version":"[^"]*"(?:,"\w+":null)*\}\n)+')
 
 
 async def listen(tailscale: TailscaleConfig, on_event: Callable[[], None]) -> None:
@@ -29,7 +29,7 @@ async def listen(tailscale: TailscaleConfig, on_event: Callable[[], None]) -> No
             reader, writer = await asyncio.open_unix_connection(tailscale.socket)
         with http.aborting(writer):
             async with asyncio.timeout(tailscale.timeout_s):
-                status, _ = await http.get(reader, writer, "local-tailscaled.sock", _TARGET)
-            while status == 200 and (data := await reader.read(1 << 16)):
+                response = await http.get(reader, writer, "local-tailscaled.sock", _TARGET)
+            while response.status == 200 and (data := await response.read(1 << 16)):
                 if not _EMPTY_EVENTS.fullmatch(data):
                     on_event()

@@ -8,8 +8,8 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final, NamedTuple
 
+from vagus_agent.base.kernel import interfaces, route_socket, rules
 from vagus_agent.config import Config
-from vagus_agent.kernel import interfaces, route_socket, rules
 from vagus_agent.overlay import localapi
 from vagus_agent.overlay.devices import ListedDevice
 from vagus_protocol.tailscale import TAILSCALE_NETWORKS

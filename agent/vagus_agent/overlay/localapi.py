@@ -266,10 +266,10 @@ async def get(path: str, resource: str, *, first_line: bool = False, method: str
     reader, writer = await asyncio.open_unix_connection(path)
     with http.aborting(writer):
         target = f"/localapi/v0/{resource}"
-        status, headers = await http.get(reader, writer, "local-tailscaled.sock", target, method=method)
-        if status != 200:
-            raise http.HttpError(f"returned {status}, expected 200")
-        return await http.read_body(reader, headers, MAX_RESPONSE_BYTES, first_line=first_line)
+        response = await http.get(reader, writer, "local-tailscaled.sock", target, method=method)
+        if response.status != 200:
+            raise http.HttpError(f"returned {response.status}, expected 200")
+        return await http.read_body(response, MAX_RESPONSE_BYTES, first_line=first_line)
 
 
 def parse_status(

@@ -187,7 +187,7 @@ async def _read_map(tailscale: TailscaleConfig, root_socket: str, watch: HelperW
         async with asyncio.timeout(_MAP_TIMEOUT_S):
             reader, writer = await asyncio.open_unix_connection(root_socket)
             with http.aborting(writer):
-                output = await http.read_body(reader, {}, localapi.MAX_RESPONSE_BYTES)
+                output = await http.read_body(reader, localapi.MAX_RESPONSE_BYTES)
                 if watch is not None:
                     watch.start(writer.get_extra_info("socket").dup())
         return from_json(output, _NetworkMap)

@@ -15,6 +15,9 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from vagus_agent.base.component import Component
+from vagus_agent.base.schedule import periods, ticks
+from vagus_agent.base.schedule.timer import JobTimer
 from vagus_agent.config import Address, Config, Network, TailscaleConfig
 from vagus_agent.overlay import events
 from vagus_agent.overlay.checks import TailscaleConnection
@@ -22,9 +25,7 @@ from vagus_agent.overlay.devices import ListedDevice
 from vagus_agent.overlay.gaps import GapFinder, uses_kernel
 from vagus_agent.overlay.localapi import DevicesCallback, TailscaleProbe
 from vagus_agent.overlay.peer_list import Listing, PeerList
-from vagus_agent.schedule import periods, ticks
-from vagus_agent.schedule.timer import JobTimer
-from vagus_protocol.messages import EventDetails, Relay, Tailscale
+from vagus_protocol.messages import EventDetails, Relay, Report, Tailscale
 
 # Receives the name of Tailscale's path, the total bytes exchanged with each peer, and each peer's advertised subnets.
 PeersCallback = Callable[[str, Mapping[str, int], Mapping[str, Sequence[Network]]], Awaitable[None]]
@@ -32,7 +33,7 @@ PeersCallback = Callable[[str, Mapping[str, int], Mapping[str, Sequence[Network]
 _FAILURE_POLL_S: Final = 2.0
 
 
-class TailscaleWatch:
+class TailscaleWatch(Component):
     """Tracks Tailscale's state. `status` is None before the first poll, and on a node without Tailscale.
 
     `blocked()` returns the networks into which vagus does not let Tailscale send. `on_peers` is awaited after each
@@ -55,8 +56,9 @@ class TailscaleWatch:
         on_change: Callable[[], None],
         sleeping: Callable[[], Collection[str]] = tuple,
         on_confirmed_devices: Callable[[tuple[ListedDevice, ...] | None], None] = lambda _devices: None,
+        fixed_period: bool = False,
     ) -> None:
-        self._config = config
+        self._config, self._fixed_period = config, fixed_period
         self._blocked, self._sleeping = blocked, sleeping
         self._on_peers = on_peers
         self._on_devices = on_devices
@@ -91,6 +93,12 @@ class TailscaleWatch:
         self._config = config
         self.check_soon()
 
+    def add_to_report(self, report: Report, now: float) -> Report:
+        return replace(report, tailscale=self.status)
+
+    def urgent_state(self, now: float) -> object:
+        return self.status and replace(self.status, key_expires_s=None)
+
     def public_address(self, peer: str) -> Address | None:
         """Return the address on the internet at which Tailscale reaches the peer directly, if there is one."""
         return next((item.public_address for (name, _), item in self.connections.items() if name == peer), None)
@@ -106,13 +114,13 @@ class TailscaleWatch:
             self._failure_polled_at = now
             self.check_soon()
 
-    async def run(self, *, fixed_period: bool) -> None:
+    async def run(self) -> None:
         """Poll until cancelled. The configuration must have a `[tailscale]` table."""
         settings = self._config.tailscale
         assert settings is not None
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(self._listen(settings))
-            calm_s = settings.interval_s if fixed_period else periods.CALM_TAILSCALE_S
+            calm_s = settings.interval_s if self._fixed_period else periods.CALM_TAILSCALE_S
             await self._poll_loop(settings, periods.Period(settings.interval_s, calm_s))
 
     async def _listen(self, settings: TailscaleConfig) -> None:

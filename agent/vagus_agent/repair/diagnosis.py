@@ -18,10 +18,10 @@ from math import inf
 from time import monotonic
 from typing import Final
 
+from vagus_agent.base.schedule import periods, ticks
 from vagus_agent.collectors.units import UnitProbe
 from vagus_agent.config import Address, TailscaleConfig
 from vagus_agent.overlay import localapi
-from vagus_agent.schedule import periods, ticks
 
 # Seconds for which the tunnels must fail the test. After an outage, WireGuard repeats its handshake within 5 s.
 _BROKEN_AFTER_S: Final = 8.0

@@ -16,6 +16,7 @@ from typing import Final
 
 import msgspec
 
+from vagus_agent.base.settings.loader import ConfigError, load
 from vagus_agent.config import Config, TailscaleConfig
 from vagus_agent.overlay import localapi
 from vagus_agent.overlay.gaps import read_gaps
@@ -33,7 +34,6 @@ from vagus_agent.repair.request import RepairAnswer, RepairRequest
 from vagus_agent.repair.root import line, state_file, traffic, unit
 from vagus_agent.repair.root.attempts_file import AttemptsFile
 from vagus_agent.repair.root.errors import CannotCheck
-from vagus_agent.settings.loader import ConfigError, load
 from vagus_protocol.messages import RestartOutcome
 from vagus_protocol.tailscale_gaps import justify_restart
 from vagus_runtime import threads

@@ -44,7 +44,7 @@ async def ask(request: RepairRequest, path: str = REPAIR_SOCKET) -> RepairAnswer
             reader, writer = await asyncio.open_unix_connection(path)
             with http.aborting(writer):
                 writer.write(f"{request}\n".encode())
-                return from_json(await http.read_body(reader, {}, _MAX_ANSWER_BYTES), RepairAnswer)
+                return from_json(await http.read_body(reader, _MAX_ANSWER_BYTES), RepairAnswer)
     except TimeoutError:
         cause = f"did not answer in {_TIMEOUTS_S[request]:g} s"
     except OSError as error:

@@ -9,6 +9,10 @@ from functools import partial
 from math import inf
 from time import monotonic
 
+from msgspec.structs import replace
+
+from vagus_agent.base.component import Component
+from vagus_agent.base.schedule import periods, ticks
 from vagus_agent.collectors.units import UnitProbe
 from vagus_agent.config import Address, Config
 from vagus_agent.links.link import LinkMonitor
@@ -20,15 +24,14 @@ from vagus_agent.repair.diagnosis import SilenceDiagnosis
 from vagus_agent.repair.orders import OrderLog
 from vagus_agent.repair.request import REPAIR_SOCKET, RepairAnswer, RepairRequest, ask
 from vagus_agent.repair.symptom import PeerEvidence, TailscaledSymptom, find_symptom
-from vagus_agent.schedule import periods, ticks
-from vagus_protocol.messages import LinkState, Repair, RestartOrder, RestartOutcome, RestartResult
+from vagus_protocol.messages import LinkState, Repair, Report, RestartOrder, RestartOutcome, RestartResult
 from vagus_protocol.tailscale_gaps import justify_restart
 from vagus_protocol.units import TAILSCALED, has_failed
 from vagus_protocol.usability import ALIVE
 from vagus_runtime import threads
 
 
-class RepairService:
+class RepairService(Component):
     """`links` maps each peer to its links. `warn` receives a message about each order."""
 
     def __init__(
@@ -69,6 +72,12 @@ class RepairService:
         self._order = order
         if order is not None:
             self._wakeup.set()
+
+    def add_to_report(self, report: Report, now: float) -> Report:
+        return replace(report, repair=self.update(now))
+
+    def urgent_state(self, now: float) -> object:
+        return self.update(now)
 
     def update(self, now: float) -> Repair | None:
         """Return the state to report, and ask the root program again if tailscaled's condition has changed."""

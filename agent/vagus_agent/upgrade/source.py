@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Final
 from urllib.parse import quote, urlsplit
 
-from vagus_agent.settings.loader import load, load_keys
+from vagus_agent.base.settings.loader import load, load_keys
 from vagus_agent.upgrade import UpgradeError
 from vagus_agent.uplink.membership import with_roster
 from vagus_protocol import upgrades

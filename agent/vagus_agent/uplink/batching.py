@@ -13,8 +13,8 @@ from collections.abc import Iterable, Sequence
 from math import inf
 from typing import Final, NamedTuple
 
+from vagus_agent.base.schedule import periods
 from vagus_agent.links.link import LinkMonitor
-from vagus_agent.schedule import periods
 from vagus_agent.uplink.report import ReportSchedule, quorum_fields
 from vagus_protocol.load import LOAD1_DECAY, MIN_CORES
 from vagus_protocol.messages import MAX_LOAD_SAMPLES, Etcd, LinkState, LoadSample, System

@@ -34,7 +34,6 @@ from ipaddress import ip_address
 from time import monotonic
 from typing import Any, Final
 
-import paho.mqtt.client as mqtt
 from msgspec.structs import replace
 from paho.mqtt.reasoncodes import ReasonCode
 
@@ -53,7 +52,7 @@ from vagus_protocol.brokers import (
 from vagus_protocol.codec import encode
 from vagus_protocol.messages import Event
 from vagus_protocol.path_names import path_name
-from vagus_runtime.mqtt import BrokerUnreachable, MqttConnection
+from vagus_runtime.mqtt import BrokerUnreachable, MqttConnection, mqtt
 from vagus_runtime.rate_limit import LogRateLimiter
 
 log = logging.getLogger(__name__)
@@ -237,10 +236,6 @@ class Uplink:
     def dropped_events(self) -> int:
         """Return the number of events that were dropped because the backlog overflowed."""
         return self._backlog.dropped
-
-    @property
-    def waiting_events(self) -> int:
-        return len(self._backlog)
 
     def start(self) -> None:
         self._thread.start()

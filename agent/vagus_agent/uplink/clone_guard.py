@@ -15,13 +15,13 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from vagus_agent.base.kernel.addresses import missing_addresses
+from vagus_agent.base.schedule import periods
+from vagus_agent.base.schedule.timer import JobTimer
 from vagus_agent.config import Config
-from vagus_agent.kernel.addresses import missing_addresses
 from vagus_agent.overlay import localapi
 from vagus_agent.overlay.checks import unassigned
 from vagus_agent.overlay.ranges import is_covered
-from vagus_agent.schedule import periods
-from vagus_agent.schedule.timer import JobTimer
 from vagus_runtime import threads
 from vagus_runtime.json_file import JsonFile
 

@@ -13,12 +13,14 @@ class ControllerTracker:
         self.session: BrokerSession | None = None
         # Counts new sessions and the controllers' announcements. After each, a controller may lack this node's report.
         self.changes = 0
+        self.sessions = 0
         # The leading controllers seen in this MQTT session, by name.
         self._leaders: dict[str, ControllerPresence] = {}
 
     def on_session(self, session: BrokerSession | None) -> None:
         self.session = session
         self.changes += 1
+        self.sessions += 1
         self._leaders.clear()
 
     def on_presence(self, name: str, presence: ControllerPresence | None, *, retained: bool) -> None:
@@ -42,6 +44,10 @@ class ControllerTracker:
 
     def has_leader(self) -> bool:
         return bool(self._leaders)
+
+    @property
+    def leader(self) -> ControllerPresence | None:
+        return max(self._leaders.values(), key=lambda leader: leader.epoch, default=None)
 
     def calm_load(self) -> float | None:
         """Return the load per core up to which reports may be held back, or None if there is no leader."""

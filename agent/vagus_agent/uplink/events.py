@@ -11,7 +11,7 @@ from time import monotonic
 from typing import Final
 
 from vagus_agent.config import Config
-from vagus_agent.failover.saver import describe_cause
+from vagus_agent.links.assigned.saver import describe_cause
 from vagus_agent.links.link import LinkMonitor
 from vagus_agent.uplink import report
 from vagus_protocol.messages import Etcd, Event, EventDetails, EventKind, Link, Service, System, Unwritten

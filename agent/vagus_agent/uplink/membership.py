@@ -16,15 +16,15 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from vagus_agent.base.kernel import wireguard
+from vagus_agent.base.kernel.host import interface_addresses
+from vagus_agent.base.schedule import periods, ticks
+from vagus_agent.base.settings import fleet as fleet_settings
+from vagus_agent.base.settings.loader import load_keys
+from vagus_agent.base.settings.paths import wireguard_paths
 from vagus_agent.config import Config
-from vagus_agent.failover.state_file import RosterFile
-from vagus_agent.kernel import wireguard
-from vagus_agent.kernel.host import interface_addresses
-from vagus_agent.schedule import periods, ticks
-from vagus_agent.settings import fleet as fleet_settings
-from vagus_agent.settings.loader import load_keys
+from vagus_agent.links.assigned.state_file import RosterFile
 from vagus_agent.uplink import roster
-from vagus_agent.wireguard import peers
 from vagus_protocol.codec import Rejected
 from vagus_protocol.messages import Card, Member, Roster, TailscaleLogin
 from vagus_protocol.signing import open_roster, seal_card
@@ -46,15 +46,6 @@ def with_roster(config: Config) -> Config:
     membership.restore(RosterFile(config.state_dir).load())
     brokers = fleet_settings.merge_brokers(config.mqtt, membership.roster)
     return replace(membership.add_peers(config), mqtt=replace(config.mqtt, brokers=brokers))
-
-
-def saved_logins(config: Config) -> dict[str, str]:
-    """Return `Membership.logins` from the saved roster, for commands that run outside the daemon."""
-    if config.roster is None:
-        return {}
-    membership = Membership(config, load_keys(config).node)
-    membership.restore(RosterFile(config.state_dir).load())
-    return membership.logins()
 
 
 class Membership:
@@ -187,7 +178,7 @@ class Membership:
     def _read_own_member(self) -> tuple[Member, tuple[str, ...]]:
         """Return this node's description and its LAN addresses."""
         devices, interfaces = {}, interface_addresses(())
-        for path in peers.wireguard_paths(self._config):
+        for path in wireguard_paths(self._config):
             try:
                 state = wireguard.read(path.interface)
             except OSError as error:

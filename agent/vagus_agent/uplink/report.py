@@ -9,12 +9,12 @@ from typing import Final, overload
 import msgspec
 from msgspec.structs import replace
 
+from vagus_agent.base.settings.paths import offers_relay
 from vagus_agent.config import Config
 from vagus_agent.links.link import LinkMonitor
 from vagus_agent.links.obstacle import Obstacle, format_obstacles
 from vagus_agent.links.sleep import CHECK_S
 from vagus_agent.overlay.checks import TailscaleConnection
-from vagus_agent.wireguard import peers
 from vagus_protocol import messages
 from vagus_protocol.codec import MAX_PAYLOAD, encode
 from vagus_protocol.messages import (
@@ -70,7 +70,7 @@ def online_presence(
                 name=path.name,
                 metered=path.metered,
                 idle_interval_s=path.idle_interval_s,
-                relay=peers.offers_relay(path),
+                relay=offers_relay(path),
             )
             for path in config.paths
         ),
@@ -177,9 +177,11 @@ def encode_report(report: Report) -> bytes:
     return encoded
 
 
-def with_nodes(payload: bytes, nodes: messages.Kubernetes) -> bytes:
-    """Return an encoded report with the list of Kubernetes Nodes added, unless the report would become too large."""
-    longer = b'%b,"kubernetes":%b}' % (payload[:-1], msgspec.json.encode(nodes))
+def with_part(payload: bytes, field: str, part: messages.Message | None) -> bytes:
+    """Return an encoded report with one more field, unless that is None or the report would become too large."""
+    if part is None:
+        return payload
+    longer = b'%b,"%b":%b}' % (payload[:-1], field.encode(), msgspec.json.encode(part))
     return longer if len(longer) <= MAX_PAYLOAD else payload
 
 

@@ -15,10 +15,10 @@ from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
+from vagus_agent.base.settings.paths import offers_relay
+from vagus_agent.base.settings.wireguard_key import is_key
 from vagus_agent.config import Address, Config, Network, Peer, PeerTunnel
-from vagus_agent.settings.wireguard_key import is_key
-from vagus_agent.wireguard import endpoints
-from vagus_agent.wireguard.peers import offers_relay
+from vagus_agent.links.local_addresses import LocalAddress, is_private, local_addresses
 from vagus_protocol.codec import MAX_LINKS
 from vagus_protocol.messages import Member, Roster, Tunnel
 from vagus_protocol.probe import name_hash
@@ -66,7 +66,7 @@ def merge(config: Config, roster: Roster | None) -> RosterMerge:
 
 
 def own_member(
-    config: Config, interfaces: Sequence[tuple[str, endpoints.LocalAddress]], devices: Mapping[str, tuple[str, int]]
+    config: Config, interfaces: Sequence[tuple[str, LocalAddress]], devices: Mapping[str, tuple[str, int]]
 ) -> Member:
     """Return the description of this node that other nodes need.
 
@@ -94,9 +94,7 @@ def own_member(
                 port=devices[path.name][1],
                 relay=offers_relay(path),
                 lan=tuple(
-                    str(local.ip)
-                    for local in endpoints.local_addresses(config, path, interfaces, 4)
-                    if endpoints.is_private(local.ip)
+                    str(local.ip) for local in local_addresses(config, path, interfaces, 4) if is_private(local.ip)
                 ),
             )
             for path in config.paths
@@ -105,13 +103,13 @@ def own_member(
     )
 
 
-def lan_addresses(config: Config, interfaces: Sequence[tuple[str, endpoints.LocalAddress]]) -> tuple[str, ...]:
+def lan_addresses(config: Config, interfaces: Sequence[tuple[str, LocalAddress]]) -> tuple[str, ...]:
     """Return the node's private IPv4 addresses, without those of its paths and of its containers' networks."""
     paths = {path.interface for path in config.paths}
     own = (
         local.ip for device, local in interfaces if device not in paths and not device.startswith(_CONTAINER_DEVICES)
     )
-    return tuple(str(address) for address in own if address.version == 4 and endpoints.is_private(address))[:8]
+    return tuple(str(address) for address in own if address.version == 4 and is_private(address))[:8]
 
 
 def with_known_tunnels(member: Member, previous: Member | None) -> Member:

@@ -9,8 +9,8 @@ from functools import partial
 from ipaddress import ip_network
 from typing import Final
 
+from vagus_agent.base.kernel.host import interface_addresses
 from vagus_agent.config import Config, Network
-from vagus_agent.kernel.host import interface_addresses
 from vagus_agent.overlay.checks import TailscaleServices
 from vagus_agent.overlay.devices import ListedDevice
 from vagus_agent.uplink import subnets
@@ -35,14 +35,20 @@ class SubnetService:
     def __init__(self, config: Config, membership: Membership, on_routes: Callable[[], None]) -> None:
         """`on_routes` is called when the subnets change, so that the caller can call `add_prefixes` again."""
         self._node, self._membership, self._on_routes = config.node, membership, on_routes
+        self._steers = config.steering.enabled
         self._file = _file(config) if config.roster is not None else None
         self._routers: dict[str, str] = {}
         self._wanted: dict[str, str] = {}
 
     async def start(self) -> None:
         if self._file is not None:
-            with suppress(TimeoutError):
-                self._set(await asyncio.wait_for(threads.run("roster", self._file.load), _DISK_TIMEOUT_S))
+            with suppress(OSError):
+                saved = await asyncio.wait_for(threads.run("roster", self._file.load), _DISK_TIMEOUT_S)
+                if self._steers:
+                    self._set(saved)
+                elif saved:
+                    # Failover was turned off, so `update` may never be called.
+                    await asyncio.wait_for(self._file.save_in_thread({}), _DISK_TIMEOUT_S)
 
     def add_prefixes(self, config: Config) -> Config:
         return subnets.add_prefixes(config, self._routers)

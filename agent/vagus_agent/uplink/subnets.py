@@ -14,11 +14,11 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from vagus_agent.access.plan import is_enforcing
+from vagus_agent.base.settings.paths import is_enforcing
 from vagus_agent.config import Config, Network, Peer
+from vagus_agent.links.routes.lookup import destinations, own_address
 from vagus_agent.overlay.checks import TailscaleServices
 from vagus_agent.overlay.devices import DeviceIndex, ListedDevice, subnets
-from vagus_agent.routing import layout
 from vagus_protocol.messages import MAX_SUBNETS
 
 # Maps each subnet to the node that routes it. The subnets that this node offers have its own name.
@@ -84,12 +84,12 @@ def add_prefixes(config: Config, routers: SubnetRouters) -> Config:
     if not (routers and is_enabled(config)):
         return config
     reserved = [*map(ip_network, config.addresses), *(network for path in config.paths for network in path.networks)]
-    reserved += [destination for peer in config.peers for destination in layout.destinations(peer)]
+    reserved += [destination for peer in config.peers for destination in destinations(peer)]
 
     def prefixes(peer: Peer) -> Iterator[Network]:
         yield from peer.prefixes
         for route in subnets(sorted(subnet for subnet, name in routers.items() if name == peer.name)):
-            if layout.own_address(config, route.version) and not any(map(route.overlaps, reserved)):
+            if own_address(config, route.version) and not any(map(route.overlaps, reserved)):
                 yield route
 
     return replace(config, peers=tuple(replace(peer, prefixes=tuple(prefixes(peer))) for peer in config.peers))

@@ -100,6 +100,8 @@ def read_container(details: dict[str, Any], runtime: str) -> dict[str, Any]:
     reading["is_permanent"] = is_permanent
     if _was_failing(state):
         reading["was_failing"] = True
+    if reading["state"] == "dead" and state.get("Error"):
+        reading["start_failed"] = True
     if reading["state"] in ("starting", "unhealthy"):
         reading["start_limit_s"] = _start_limit_s(details, runtime)
     elif reading["state"] in ("stopped", "dead") and is_permanent and state["Status"] != "paused":
@@ -135,6 +137,7 @@ def read_swarm_service(tasks: list[dict[str, Any]], *, runs_nowhere: bool, now: 
     if crashed and crashed[0] is ended[0]:
         is_recent = now - max(_timestamp(crashed[0]["State"]["FinishedAt"]), restarts) < _SWARM_RETRY_S
         reading["state"] = "waiting" if is_recent else "dead" if runs_nowhere else "stopped"
+        reading["start_failed"] = bool(crashed[0]["State"].get("Error"))
     return reading
 
 

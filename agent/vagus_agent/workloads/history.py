@@ -8,8 +8,8 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from vagus_agent.base.schedule import periods
 from vagus_agent.collectors.restarts import WINDOW_S, RestartHistory
-from vagus_agent.schedule import periods
 from vagus_agent.workloads.query import RuntimeAnswer, WorkloadReading
 from vagus_agent.workloads.watchdogs import ContainerHistory
 from vagus_protocol.workloads import RuntimeCause, WorkloadState

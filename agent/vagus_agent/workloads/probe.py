@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import logging
-import pwd
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
@@ -14,17 +13,18 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from vagus_agent.base.component import Component
+from vagus_agent.base.schedule import periods, ticks
 from vagus_agent.config import DEFAULT_STATE_DIR
-from vagus_agent.schedule import periods, ticks
 from vagus_agent.workloads import query, user_cgroups
 from vagus_agent.workloads.history import RuntimeHistory
-from vagus_agent.workloads.processes import ContainerProcesses, ContainerUsage
+from vagus_agent.workloads.processes import SHORT_ID, ContainerProcesses, RunningContainers, user_name
 from vagus_agent.workloads.query import RuntimeAnswer, RuntimeKey
 from vagus_agent.workloads.stops import KnownContainers, SavedContainers
 from vagus_agent.workloads.summary import summarize
 from vagus_agent.workloads.user_cgroups import UserCgroups
-from vagus_protocol.messages import Workloads
-from vagus_protocol.workloads import DOCKER, PODMAN, SYSTEMD, RuntimeCause, WorkloadState
+from vagus_protocol.messages import Report, Workloads
+from vagus_protocol.workloads import DOCKER, PODMAN, SYSTEMD, RuntimeCause, WorkloadState, workload_name
 from vagus_runtime import threads
 from vagus_runtime.json_file import JsonFile
 from vagus_runtime.system_files import boot_id
@@ -32,11 +32,11 @@ from vagus_runtime.system_files import boot_id
 log = logging.getLogger(__name__)
 
 _CALM_S: Final = {DOCKER: periods.DOCKER_S, PODMAN: periods.PODMAN_S, SYSTEMD: periods.USER_SERVICES_S}
-# The length of a container's ID in `docker ps`.
-_SHORT_ID: Final = 12
+# Seconds for which a measurement waits for the names of new containers.
+_NAMES_S: Final = 5.0
 
 
-class WorkloadProbe:
+class WorkloadProbe(Component):
     """`latest` is None on a machine without workloads. `queries` holds each runtime's latest query."""
 
     def __init__(self, root: str = "", state_dir: str = DEFAULT_STATE_DIR) -> None:
@@ -51,9 +51,9 @@ class WorkloadProbe:
         self._users: dict[int, str] = {}
         self._runtimes: dict[RuntimeKey, RuntimeHistory] = {}
         self._names: dict[str, str] = {}
-        self._usage: dict[str, ContainerUsage] = {}
-        self._measured_at = self._sent_at = -inf
-        self.usage_period_s = periods.CONTAINER_USAGE_S
+        self._subjects: dict[str, str] = {}
+        self._polled_at = self._sent_at = -inf
+        self._polling = asyncio.Lock()
         self._saving = asyncio.Lock()
         self._revision = 0
         self._sent: object = None
@@ -65,7 +65,7 @@ class WorkloadProbe:
         was_early = False
         try:
             while True:
-                await self.poll(monotonic())
+                await self._poll_unless_recent()
                 self._poll_early = None if was_early else wake
                 was_early = await timer.wait(periods.UNITS_S)
         finally:
@@ -85,7 +85,28 @@ class WorkloadProbe:
         if container and container not in self._names and (wake := self._poll_early) is not None:
             self._poll_early = None
             wake()
-        return self._names.get(container, container[:_SHORT_ID])
+        return self._names.get(container, container[:SHORT_ID])
+
+    def add_to_report(self, report: Report, now: float) -> Report:
+        return replace(report, workloads=self.latest)
+
+    def without_repeats(self, report: Report, receivers: object, now: float) -> Report:
+        return replace(report, workloads=self.for_report(receivers, now))
+
+    async def refresh(self) -> None:
+        """Wait until `running` is up to date, or a runtime is too slow."""
+        await self._poll_unless_recent()
+        if waiting := [task for task in self.queries.values() if not task.done()]:
+            await asyncio.wait(waiting, timeout=_NAMES_S)
+
+    def running(self) -> RunningContainers:
+        return self._processes.running(self._subjects)
+
+    async def _poll_unless_recent(self) -> None:
+        async with self._polling:
+            if (now := monotonic()) - self._polled_at > 1.0:
+                self._polled_at = now
+                await self.poll(now)
 
     def for_report(self, receivers: object, now: float) -> Workloads | None:
         """Return `latest`. Leave out the list if the same `receivers` have recently got it."""
@@ -100,7 +121,7 @@ class WorkloadProbe:
         """Look for changes, and start the queries that are due."""
         remembered = self._known.runtimes()
         try:
-            active = await threads.run("workloads", partial(self._scan, remembered, now))
+            active = await threads.run("workloads", partial(self._scan, remembered))
         except OSError as error:
             log.warning("cannot look for containers: %s", error)
             return
@@ -139,10 +160,8 @@ class WorkloadProbe:
             async with self._saving:
                 await self._file.save_in_thread(dict(self._known.saved))
 
-    def _scan(self, remembered: set[RuntimeKey], now: float) -> dict[RuntimeKey, set[str]]:
+    def _scan(self, remembered: set[RuntimeKey]) -> dict[RuntimeKey, set[str]]:
         active = self._processes.scan()
-        if now - self._measured_at >= self.usage_period_s - 1:
-            self._usage, self._measured_at = self._processes.measure(now), now
         managers = user_cgroups.find_managers(self._root)
         for uid in self._cgroups.keys() - managers.keys():
             self._cgroups.pop(uid).close()
@@ -152,7 +171,7 @@ class WorkloadProbe:
             if PODMAN in self._processes.installed:
                 active.setdefault(RuntimeKey(PODMAN, uid), set())
         for uid in {runtime.uid for runtime in (*active, *remembered)} - self._users.keys():
-            self._users[uid] = _user_name(uid)
+            self._users[uid] = user_name(uid)
         return active
 
     def _scan_user(self, uid: int, path: str) -> set[str]:
@@ -185,16 +204,15 @@ class WorkloadProbe:
             (name, self._users[uid] if uid or name == SYSTEMD else "", history)
             for (name, uid), history in sorted(self._runtimes.items())
         ]
-        readings = (each for *_, history in runtimes for each in history.workloads if each.id)
-        self._names = {key: each.name for each in readings for key in (each.id, *each.other_ids)}
-        summary = summarize(runtimes, self._usage, self._processes.docker_unit, now)
+        found = [
+            (key, each.name, workload_name(runtime, user, each.name))
+            for runtime, user, history in runtimes
+            for each in history.workloads
+            for key in (each.id, *each.other_ids)
+            if key
+        ]
+        self._names = {key: name for key, name, _ in found}
+        self._subjects = {key: subject for key, _, subject in found}
+        summary = summarize(runtimes, self._processes.docker_unit, now)
         self._revision += (summary and summary.listed) != (self.latest and self.latest.listed)
         self.latest = summary and replace(summary, revision=self._revision)
-
-
-def _user_name(uid: int) -> str:
-    try:
-        name = pwd.getpwuid(uid).pw_name
-    except KeyError:
-        return str(uid)
-    return name if name.isprintable() else str(uid)

@@ -1,15 +1,17 @@
 """Finds the container runtimes and the processes of their containers in /proc, without privileges.
 
 Each container has a *supervisor*, which is containerd's shim or Podman's conmon. All of the container's processes
-descend from it. Their usage is not read from cgroups, because Raspberry Pi OS turns off the memory controller.
+descend from it.
 """
 
 from __future__ import annotations
 
 import os
+import pwd
 import re
-from collections import defaultdict
+from collections.abc import Mapping
 from contextlib import suppress
+from functools import lru_cache
 from itertools import pairwise
 from typing import Final, NamedTuple
 
@@ -25,13 +27,20 @@ _RUNTIMES: Final = {
 # This directory changes whenever a Docker container starts or ends, however briefly it has run.
 _DOCKER_TASKS: Final = "run/containerd/io.containerd.runtime.v2.task/moby"
 _MAX_ANCESTORS: Final = 32
-_TICKS_PER_S: Final = os.sysconf("SC_CLK_TCK")
-_PAGE_BYTES: Final = os.sysconf("SC_PAGE_SIZE")
+# The length of a container's ID in `docker ps`.
+SHORT_ID: Final = 12
 
 
-class ContainerUsage(NamedTuple):
-    cpu: float | None
-    memory_bytes: int
+class RunningContainers(NamedTuple):
+    """`names` has each known container's name as a workload by its ID, and `processes` each process's container."""
+
+    names: Mapping[str, str] = {}
+    processes: Mapping[int, str] = {}
+    supervisors: frozenset[int] = frozenset()
+
+    def name(self, key: str) -> str:
+        """`key` is an ID, or the name of an LXC container."""
+        return self.names.get(key) or f"container:{key[:SHORT_ID] if len(key) == 64 else key}"
 
 
 class _Role(NamedTuple):
@@ -57,8 +66,6 @@ class ContainerProcesses:
         self._root = root
         self._roles: dict[str, _Role] = {}
         self._new: set[str] = set()
-        self._cpu_s: dict[str, float] = {}
-        self._measured_at = 0.0
 
     def scan(self) -> dict[RuntimeKey, set[str]]:
         """Return each active runtime with a fingerprint of its containers, which changes when one starts or ends."""
@@ -89,30 +96,13 @@ class ContainerProcesses:
         """Return the ID of the container in which a process runs, or "". Any thread may call this."""
         return (self._roles.get(pid) or self._role_of(pid, {})).container if self.installed else ""
 
-    def measure(self, now: float) -> dict[str, ContainerUsage]:
-        """Return each running container's memory, and the cores that it has used since the last call."""
-        cpu_s: dict[str, float] = defaultdict(float)
-        private: dict[str, int] = defaultdict(int)
-        shared: dict[str, int] = defaultdict(int)
-        for pid, (runtime, container) in self._roles.items():
-            if container and runtime is None:
-                with suppress(OSError, ValueError):
-                    # These are the user and system times of the process, and of its children that have ended.
-                    ticks = sum(map(int, process_stat(self._read(pid, "stat"))[1][11:15]))
-                    resident, mapped = map(int, self._read(pid, "statm").split()[1:3])
-                    cpu_s[container] += ticks / _TICKS_PER_S
-                    private[container] += resident - mapped
-                    # The processes of a container mostly map the same files, so count those once.
-                    shared[container] = max(shared[container], mapped)
-        before, elapsed_s = self._cpu_s, now - self._measured_at
-        self._cpu_s, self._measured_at = cpu_s, now
-        return {
-            key: ContainerUsage(
-                round((total - before[key]) / elapsed_s, 2) if key in before and total >= before[key] else None,
-                (private[key] + shared[key]) * _PAGE_BYTES,
-            )
-            for key, total in cpu_s.items()
+    def running(self, names: Mapping[str, str]) -> RunningContainers:
+        processes = {
+            int(pid): role.container for pid, role in self._roles.items() if role.container and not role.runtime
         }
+        return RunningContainers(
+            names, processes, frozenset(int(pid) for pids in self.supervisors.values() for pid in pids)
+        )
 
     def _role_of(self, pid: str, known: dict[str, _Role], depth: int = 0) -> _Role:
         if pid not in known and depth < _MAX_ANCESTORS:
@@ -151,3 +141,12 @@ class ContainerProcesses:
     def _read(self, pid: str, file: str) -> str:
         with open(f"{self._root}/proc/{pid}/{file}", "rb", buffering=0) as stream:
             return stream.read(16384).decode(errors="replace")
+
+
+@lru_cache(maxsize=64)
+def user_name(uid: int) -> str:
+    try:
+        name = pwd.getpwuid(uid).pw_name
+    except KeyError:
+        return str(uid)
+    return name if name.isprintable() else str(uid)

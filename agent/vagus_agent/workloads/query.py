@@ -38,6 +38,7 @@ class WorkloadReading(Struct, frozen=True):
     start_limit_s: float | None = 0.0
     # Whether the container was failing its health check when it was last restarted.
     was_failing: bool = False
+    start_failed: bool = False
     # A Swarm service has one reading for all of its containers on the node.
     is_swarm: bool = False
     other_ids: tuple[str, ...] = ()
@@ -52,13 +53,22 @@ class RuntimeAnswer(Struct, frozen=True):
     shows_stops: bool = False
 
 
+async def request(socket: str, line: str, max_bytes: int = _MAX_BYTES, timeout_s: float = _TIMEOUT_S) -> bytes:
+    """Send a line to a helper's socket, and return all that the helper prints. Raises OSError."""
+    async with asyncio.timeout(timeout_s):
+        reader, writer = await asyncio.open_unix_connection(socket)
+        with closing(writer):
+            writer.write(line.encode())
+            try:
+                return await reader.readexactly(max_bytes)
+            except asyncio.IncompleteReadError as end:
+                return end.partial
+
+
 async def ask(runtime: RuntimeKey, socket: str) -> RuntimeAnswer:
     try:
-        async with asyncio.timeout(_TIMEOUT_S):
-            reader, writer = await asyncio.open_unix_connection(socket, limit=_MAX_BYTES)
-            with closing(writer):
-                writer.write(f"{runtime.name} {runtime.uid}\n".encode())
-                return from_json(await reader.readline(), RuntimeAnswer)
+        answer = await request(socket, f"{runtime.name} {runtime.uid}\n", timeout_s=_TIMEOUT_S)
+        return from_json(answer, RuntimeAnswer)
     except TimeoutError:
         return RuntimeAnswer(cause=RuntimeCause.HANGS)
     except (FileNotFoundError, ConnectionRefusedError):

@@ -2,13 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable
 from typing import Final
 
 import msgspec
 
 from vagus_agent.workloads.history import RuntimeHistory
-from vagus_agent.workloads.processes import ContainerUsage
 from vagus_protocol.messages import RuntimeProblem, Workload, Workloads
 from vagus_protocol.workloads import DOCKER, SWARM, RuntimeCause, WorkloadState, workload_name
 
@@ -20,27 +19,19 @@ _BROKEN: Final = (
 _MAX_BROKEN_BYTES, _MAX_LIST_BYTES = 4000, 16_000
 
 
-def summarize(
-    runtimes: Iterable[tuple[str, str, RuntimeHistory]],
-    usage: Mapping[str, ContainerUsage],
-    docker_unit: str,
-    now: float,
-) -> Workloads | None:
+def summarize(runtimes: Iterable[tuple[str, str, RuntimeHistory]], docker_unit: str, now: float) -> Workloads | None:
     """Each of the `runtimes` has its name and its user's name. Return None if there is nothing to report."""
     causes, found, ages = {}, [], {}
     for runtime, user, history in runtimes:
         if history.cause and (history.is_used or history.cause in (RuntimeCause.HANGS, RuntimeCause.PENDING)):
             causes[runtime, user] = history.cause
         for reading in history.workloads:
-            used = [usage[key] for key in (reading.id, *reading.other_ids) if key in usage]
-            cores = [each.cpu for each in used if each.cpu is not None]
             workload = Workload(
                 name=workload_name(runtime, user, reading.name),
                 runtime=SWARM if reading.is_swarm else runtime,
                 state=reading.state.value,
-                cpu=round(sum(cores), 2) if cores else None,
-                memory_bytes=sum(each.memory_bytes for each in used) if used else None,
                 undecided=reading.name in history.undecided,
+                start_failed=reading.start_failed,
             )
             found.append((workload, (runtime, user)))
             if reading.name in history.began_at:
@@ -57,7 +48,7 @@ def summarize(
     if not (listed or causes):
         return None
     broken = (
-        Workload(name=each.name, runtime=each.runtime, state=each.state, lasted_s=ages.get(each.name, 0.0))
+        msgspec.structs.replace(each, undecided=False, lasted_s=ages.get(each.name, 0.0))
         for each in listed
         if each.state in _BROKEN
     )

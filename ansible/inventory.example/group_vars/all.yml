@@ -3,7 +3,7 @@ ansible_user: root
 
 vagus_fleet: home
 # Made by scripts/build-release; relative to the playbooks.
-vagus_release_dir: ../dist/vagus-0.10.0
+vagus_release_dir: ../dist/vagus-0.11.0
 vagus_backup_networks: [10.87.0.0/24, "fd87::/64"]
 # Lets the backup pass Tailscale's firewall, and protects flannel's pods. docs/k3s.md lists what this changes on a node.
 vagus_cluster_manage: true

@@ -14,6 +14,7 @@ _CHOICES: Final = {
     "vagus_discover": "discovers",
     "vagus_repair_tailscale": "repairs_tailscale",
     "vagus_watch_containers": "watches_containers",
+    "vagus_watch_disks": "watches_disks",
     "vagus_read_private_pages": "reads_private_pages",
     "vagus_frugal": "is_frugal",
 }

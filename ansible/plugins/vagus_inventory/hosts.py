@@ -148,7 +148,7 @@ def has_parts(slurped: Mapping[str, Any], parts: Sequence[str]) -> bool:
 def release_version(directory: str) -> str:
     """Return the version of the release in `directory`, or "" if it is not named like a release.
 
-    A release that was built in a clone adds its commit to the version in the directory's name, as in `0.10.0+g1a2b3c4`.
+    A release that was built in a clone adds its commit to the version in the directory's name, as in `0.11.0+g1a2b3c4`.
     """
     name = Path(directory).name
     named = name.removeprefix("vagus-") if name.startswith("vagus-") else ""

@@ -8,8 +8,8 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any, Literal
 
-from vagus_agent.settings.loader import load as load_agent
-from vagus_agent.settings.reload import plan as plan_agent
+from vagus_agent.base.settings.loader import load as load_agent
+from vagus_agent.base.settings.reload import plan as plan_agent
 from vagus_controller.settings.loader import load as load_controller
 from vagus_controller.settings.reload import plan as plan_controller
 from vagus_runtime.settings import ConfigError

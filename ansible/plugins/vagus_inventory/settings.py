@@ -13,7 +13,7 @@ from typing import Any
 
 import tomli_w
 
-import vagus_agent.settings.loader
+import vagus_agent.base.settings.loader
 import vagus_controller.settings.loader
 from vagus_controller.settings.targets import unmatched_warnings
 from vagus_install import monitoring
@@ -232,7 +232,9 @@ def validate(fleet: InventoryFleet) -> list[str]:
         for host in fleet.hosts.values():
             node = fleet.node_on(host.name)
             if node is not None:
-                errors = _load_errors(agent_settings(fleet, node), "agent", vagus_agent.settings.loader.load, directory)
+                errors = _load_errors(
+                    agent_settings(fleet, node), "agent", vagus_agent.base.settings.loader.load, directory
+                )
                 host_by_error |= {message: host_by_error.get(message, host.name) for message in errors}
             if host.name in fleet.controllers:
                 errors = _load_errors(

@@ -21,7 +21,7 @@ import msgspec
 from msgspec import Struct
 from msgspec.structs import replace
 
-from vagus_controller.accounts import model, oidc_tokens
+from vagus_controller.accounts import entries, model, oidc_tokens
 from vagus_controller.accounts.files import (
     VERSION,
     AccountsFile,
@@ -37,8 +37,10 @@ from vagus_controller.accounts.sessions import BrowserSession, SessionStore
 from vagus_controller.accounts.throttle import FailedSignIns, SignInThrottle
 from vagus_controller.config import HttpConfig
 from vagus_controller.models.records import Refused
+from vagus_controller.storage import stamps
 from vagus_controller.storage.formats import compatible_file
 from vagus_controller.storage.state_file import DamagedFile, SaveError
+from vagus_controller.storage.tables import UNSAVED
 from vagus_runtime.settings import ConfigError, read_line
 from vagus_runtime.text import normalize_typography
 
@@ -191,9 +193,13 @@ class AccessManager:
             try:
                 self._set_accounts(self._file.change(lambda accounts: accounts)[1])
             except OSError as error:
-                effect = "the latest changes to users will be lost on restart"
-                self._accounts_error = f"{self._file.path}: cannot be written ({error.strerror}): {effect}"
-                log.error("%s", self._accounts_error)
+                self._on_write_error(error.strerror)
+
+    def _on_write_error(self, reason: str | None) -> None:
+        problem = f"{self._file.path}: cannot be written ({reason}), so the latest changes to users are not saved"
+        if problem != self._accounts_error:
+            log.error("%s", problem)
+        self._accounts_error = problem
 
     def _on_read_error(self, error: ConfigError, effect: str) -> None:
         remedy = ""
@@ -226,16 +232,16 @@ class AccessManager:
         log.log(level, "first start: sign in on the page as %s; the password is in %s", model.FIRST_USER, file)
 
     def _ensure_operator(self, password: str) -> None:
-        """Ensure that the user `operator` exists, with the operator role and this password."""
+        """Ensure that the user `operator` exists, and has this password. An existing user keeps its role."""
         user = self._accounts.find_user(model.FIRST_USER)
-        if user is not None and user.role == "operator" and verify_password(password, user.password):
+        if user is not None and verify_password(password, user.password):
             return
         new = self._new_user(model.FIRST_USER, "operator", hash_password(password))
 
         def change(accounts: Accounts) -> Accounts:
             if accounts.find_user(new.name) is None:
                 return model.add_user(accounts, new)
-            return model.change_user(accounts, new.name, role="operator", password=new.password, serial=new.serial)
+            return model.change_user(accounts, new.name, password=new.password, serial=new.serial)
 
         self._apply_unsaved(model.FIRST_USER, change)
 
@@ -257,7 +263,7 @@ class AccessManager:
             save_task.cancel()
             await asyncio.gather(save_task, return_exceptions=True)
             await self._save_sessions()
-            await self._save_accounts()
+            await self.save_accounts()
 
     async def _save_periodically(self) -> None:
         while True:
@@ -267,12 +273,17 @@ class AccessManager:
             self._save_requested.clear()
             self._sessions.end_expired(self._clock())
             await self._save_sessions()
-            await self._save_accounts()
+            await self.save_accounts()
             if self._sessions_error or self._file.unsaved:
                 await asyncio.sleep(_RETRY_S)
                 self._save_requested.set()
 
-    async def _save_accounts(self) -> None:
+    @property
+    def save_error(self) -> str:
+        """Why a change that has taken effect is not on disk; "" if all are saved."""
+        return self._accounts_error if self._file.unsaved else ""
+
+    async def save_accounts(self) -> None:
         if self._file.unsaved:
             with contextlib.suppress(SaveError):
                 await self._update_accounts(lambda accounts: accounts)
@@ -384,7 +395,7 @@ class AccessManager:
 
     @property
     def own_users(self) -> tuple[str, ...]:
-        """The users that this controller's settings file defines, and that other controllers cannot change."""
+        """The users that this controller's settings file defines, and whose passwords stay on this controller."""
         return (model.FIRST_USER,) if self._password_file else ()
 
     async def notice_changes(self) -> None:
@@ -392,12 +403,11 @@ class AccessManager:
             self._reload_if_changed()
 
     async def adopt(self, controller: str, topic: str, change: Callable[[Accounts], Accounts]) -> None:
-        """Apply another controller's changes at once, and save them. They stay in effect after a `SaveError`."""
+        """Apply another controller's changes at once, and try to save them."""
         if change(before := self._accounts) != before:
             self._apply_unsaved(topic, change)
             self._audit_changes(controller, before, self._accounts)
-        if topic in self._file.unsaved:
-            await self._update_accounts(lambda accounts: accounts)
+            await self.save_accounts()
 
     # --- Identifying the caller --------------------------------------------------------------------------------------
 
@@ -607,17 +617,26 @@ class AccessManager:
     async def _update_accounts(self, change: Callable[[Accounts], Accounts], actor: str = "") -> None:
         """Apply `change` to the accounts file. Raises `KeyError`, `Refused` or `SaveError`.
 
-        The audit log records `actor` as the author of any changes to users.
+        A change that adds nothing takes effect even if it cannot be saved. The audit log records `actor` as the author
+        of any changes to users.
         """
         async with self._change_lock:
+            cached = self._accounts
             try:
                 old, new = await asyncio.to_thread(self._file.change, change)
             except (OSError, ConfigError) as error:
                 reason = getattr(error, "strerror", "") or str(error)
-                raise SaveError(f"{self._file.path}: nothing was changed: {reason}") from None
-            cached = self._accounts
-            self._set_accounts(self._file.with_unsaved(new))
-            self._accounts_error = self.read_error = ""
+                old, new = cached, change(cached)
+                if entries.has_additions(old, new):
+                    raise SaveError(f"{self._file.path}: nothing was changed: {reason}") from None
+                if new != old:
+                    copy = entries.as_copy(entries.with_stamps(new, int(self._clock() * 1000)))
+                    self._apply_unsaved(stamps.part(copy).mark, lambda accounts: entries.merge(accounts, copy)[0])
+                self._on_write_error(reason)
+                UNSAVED.set(self._accounts_error)
+            else:
+                self._set_accounts(self._file.with_unsaved(new))
+                self._accounts_error = self.read_error = ""
         # Another process may have changed the file since our last read. Record that process's changes before ours.
         self._audit_changes(_CONSOLE_ACTOR, cached, old)
         self._audit_changes(actor, old, new)

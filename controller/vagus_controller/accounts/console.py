@@ -52,11 +52,10 @@ def run(http: HttpConfig, options: argparse.Namespace, echo: Callable[[str], Non
         else:
             _print_accounts(accounts, echo)
         return
+    if options.what in ("add", "set-password", "remove") and http.password_file and options.name == model.FIRST_USER:
+        remedy = "remove that setting first" if options.what == "remove" else "change it there, and restart"
+        raise Refused(f"the password of {options.name} is set in {http.password_file}: {remedy}")
     if options.what in ("add", "set-password"):
-        if http.password_file and options.name == model.FIRST_USER:
-            raise Refused(
-                f"the password of {options.name} is set in {http.password_file}: change it there, and restart"
-            )
         problem = model.username_error(options.name) or ("" if file.exists() else _first_start_error(options))
         if problem:
             raise Refused(problem)

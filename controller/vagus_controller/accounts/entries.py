@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import Collection, Mapping
 from typing import Any
 
 import msgspec
@@ -22,11 +22,6 @@ def token_key(token: Token) -> str:
     return f"token {token.name} ({token.id})"
 
 
-def token_name_key(name: str) -> str:
-    """Return the key of a revocation that is known only by the token's name (`ledger_times.py`)."""
-    return f"token {name}"
-
-
 def creation_times(accounts: Accounts) -> set[float]:
     return {user.made_at for user in accounts.users} | {token.made_at for token in accounts.tokens}
 
@@ -41,6 +36,10 @@ def as_entries(accounts: Accounts) -> Entries:
         if token.owner_role is not None:
             entry["sign-in"] = part({name: getattr(token, name) for name in ("subject", "owner_role", "lapses_at")})
     return entries
+
+
+def has_additions(before: Accounts, after: Accounts) -> bool:
+    return not as_entries(after).keys() <= as_entries(before).keys()
 
 
 def with_stamps(accounts: Accounts, now_ms: int) -> Accounts:
@@ -71,23 +70,26 @@ def as_copy(accounts: Accounts) -> TableCopy:
 
 
 def shared_copy(accounts: Accounts, own_users: Collection[str]) -> TableCopy:
-    copy = as_copy(accounts)
-    by_name = {key for key in copy.stamps.keys if key.startswith("token ") and not key.endswith(")")}
-    return copy.without(by_name | {*map(user_key, own_users)})
+    return _with_only_roles(as_copy(accounts), {user_key(name): 0 for name in own_users})
+
+
+def _with_only_roles(copy: TableCopy, added_ms: Mapping[str, int]) -> TableCopy:
+    """Reduce the users in `added_ms` to their roles, so that a merge changes nothing else about them."""
+    rest = copy.without(set(added_ms))
+    for key in added_ms.keys() & copy.entries.keys():
+        if (role := copy.entries[key].get("role")) and (stamp := copy.stamps.keys.get(key)) and "role" in stamp.parts:
+            rest.entries[key] = {"role": role}
+            rest.stamps.keys[key] = Stamp(added_ms=added_ms[key], parts={"role": stamp.parts["role"]})
+    return rest
 
 
 def merge(accounts: Accounts, remote: TableCopy, own_users: Collection[str] = ()) -> tuple[Accounts, list[str]]:
-    """Return the merged accounts, and the keys that were held back. The users in `own_users` stay as they are."""
-    theirs = {key: _decode(entry) for key, entry in remote.entries.items()}
-    remote = remote.without({key for key, each in theirs.items() if each is None} | {*map(user_key, own_users)})
+    """Return the merged accounts, and the keys that were held back. Of `own_users`, only the role can change."""
     local = as_copy(accounts)
-    revoked = {
-        key: by_name
-        for key, token in theirs.items()
-        if isinstance(token, Token) and key not in local.stamps.keys
-        if (by_name := local.stamps.keys.get(token_name_key(token.name)))
-    }
-    local = replace(local, stamps=replace(local.stamps, keys=local.stamps.keys | revoked))
+    own = {*map(user_key, own_users), *(key for key, entry in remote.entries.items() if entry.keys() == {"role"})}
+    remote = _with_only_roles(remote, {key: local.stamps.keys.get(key, Stamp()).added_ms for key in own})
+    theirs = {key: _decode(local.entries.get(key, {}) | entry) for key, entry in remote.entries.items()}
+    remote = remote.without({key for key, each in theirs.items() if each is None})
     merged, held_back = stamps.merge(local, remote)
     decoded = {key: _decode(entry) for key, entry in merged.entries.items()}
     users = sorted((each for each in decoded.values() if isinstance(each, User)), key=lambda user: user.name)

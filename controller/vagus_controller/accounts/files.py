@@ -3,8 +3,8 @@
 Both the daemon and `vagus-controller users` change `accounts.json`. Only the daemon writes `sessions.json`. This data
 is not in the database, so users can still sign in when the database is corrupt, full or unreachable.
 
-To change an account, a process takes a lock, reads the current file, and writes the changed file. The change takes
-effect only after it is on disk.
+To change an account, a process takes a lock, reads the current file, and writes the changed file. A new user or
+token takes effect only after it is on disk.
 
 `first-password` holds the password that the controller generated for the first user, until that password is changed.
 """
@@ -26,7 +26,6 @@ from vagus_controller.accounts import entries
 from vagus_controller.accounts.model import FIRST_USER, Accounts, Token, User
 from vagus_controller.accounts.sessions import SessionState
 from vagus_controller.storage import formats
-from vagus_controller.storage.stamps import Stamps
 from vagus_controller.storage.state_file import StateFile
 
 ACCOUNTS_FILE: Final = "accounts.json"
@@ -109,12 +108,10 @@ class AccountsFile:
         if (stored := formats.read_document(self._file, Accounts, VERSION)) is not None:
             # An editor or release 0.9 may have written the file.
             written_ms = self._stamp[1] // 1_000_000 if self._stamp else 0
-            known = stored.stamps or self._infer(stored, written_ms)
+            is_first = os.path.exists(self.first_password_path)
+            known = stored.stamps or entries.infer(stored, written_ms, has_first_password=is_first)
             self._accounts = entries.with_stamps(replace(stored, stamps=known), written_ms)
         return self.with_unsaved(self._accounts)
-
-    def _infer(self, accounts: Accounts, written_ms: int) -> Stamps:
-        return entries.infer(accounts, written_ms, has_first_password=os.path.exists(self.first_password_path))
 
     def with_unsaved(self, accounts: Accounts) -> Accounts:
         for change in [*self.unsaved.values()]:
@@ -132,8 +129,8 @@ class AccountsFile:
             old = self.read()
             self._stamp = stamp
             stored, new = self._accounts, change(old)
-            new = entries.with_stamps(replace(new, stamps=new.stamps or self._infer(new, 0)), int(self._clock() * 1000))
-            self._file.write_locked(encode(new))
+            new = entries.with_stamps(new, int(self._clock() * 1000))
+            self._file.write_locked(encode(new), is_urgent=not entries.has_additions(old, new))
             self._stamp, self._accounts = self._read_stamp(), new
             for topic, _ in included.items() & self.unsaved.copy().items():
                 del self.unsaved[topic]

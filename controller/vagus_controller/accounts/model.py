@@ -63,7 +63,7 @@ class Token(Struct, frozen=True, kw_only=True):
     made_at: float
     expires_at: float | None = None
     # The next three apply to an OpenID user's token, and come from that user's latest sign-in (`oidc_tokens.py`).
-    # `subject` is the provider's ID for the user. Release 0.9 ignores all three, and drops them when it writes.
+    # `subject` is the provider's ID for the user.
     subject: str = ""
     owner_role: Role | None = None
     lapses_at: float | None = None
@@ -78,8 +78,9 @@ class Accounts(Struct, frozen=True, kw_only=True):
     v: int = 1
     users: tuple[User, ...] = ()
     tokens: tuple[Token, ...] = ()
-    # When each account last changed, and whether `ledger_times.py` has been applied. Release 0.9 drops both fields.
+    # When each account last changed.
     stamps: Stamps | None = None
+    # Whether release 0.10 has corrected the inferred stamps from the ledger, which it must do only once.
     has_ledger_times: bool = False
 
     def find_user(self, name: str) -> User | None:

@@ -8,35 +8,39 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from vagus_controller.accounts import entries, ledger_times
+from vagus_controller.accounts import entries
 from vagus_controller.accounts.access import AccessManager
 from vagus_controller.accounts.files import AccountsFile, accounts_file, encode
 from vagus_controller.accounts.model import FIRST_USER, Accounts
-from vagus_controller.models.records import LedgerEntry
-from vagus_controller.models.views import HistoryQuery, HistoryReader
 from vagus_controller.storage import formats, stamps
 from vagus_controller.storage.stamped_exchange import StampedExchange
 from vagus_controller.storage.stamps import TableCopy
-from vagus_controller.storage.tables import Mailbox, Restored, Restoring, TableStatus, TableStore, restored
+from vagus_controller.storage.tables import Mailbox, Restored, Restoring, TableStatus, TableStore, differing
 
 # Seconds between two looks for a change by `vagus-controller users`, while there is another controller.
 _WATCH_S: Final = 2.0
-_PAGE_ROWS: Final = 1000
 
 
 class AccountsTable(TableStore):
     """`open_access` loads the accounts, and blocks. `access` is None until it has returned."""
 
-    def __init__(self, open_access: Callable[[], AccessManager], history: HistoryReader) -> None:
+    def __init__(self, open_access: Callable[[], AccessManager]) -> None:
         self._open_access = open_access
-        self._history = history
         self._exchange = StampedExchange(self._adopt, self._export)
         self._watching: asyncio.Task[None] | None = None
         self.access: AccessManager | None = None
 
     def status(self) -> TableStatus:
-        unread = self.access.read_error if self.access is not None else ""
-        return TableStatus(not unread, unread or self._exchange.problem, self._exchange.notes)
+        unread, unsaved = (self.access.read_error, self.access.save_error) if self.access is not None else ("", "")
+        return TableStatus(not unread, unread or unsaved, self._exchange.notes)
+
+    @property
+    def is_saved(self) -> bool:
+        return self.access is None or not self.access.save_error
+
+    async def flush(self) -> None:
+        if self.access is not None:
+            await self.access.save_accounts()
 
     def read(self) -> None:
         self.access = self._open_access()
@@ -54,7 +58,8 @@ class AccountsTable(TableStore):
         await asyncio.sleep(_WATCH_S)
 
     async def _adopt(self, controller: str, remote: TableCopy) -> list[str]:
-        access = await self._dated()
+        access = self.access
+        assert access is not None
         _, held_back = entries.merge(access.accounts, remote, access.own_users)
         await access.adopt(
             controller, stamps.part(remote).mark, lambda accounts: entries.merge(accounts, remote, access.own_users)[0]
@@ -62,23 +67,8 @@ class AccountsTable(TableStore):
         return held_back
 
     async def _export(self) -> TableCopy:
-        access = await self._dated()
-        return entries.shared_copy(access.accounts, access.own_users)
-
-    async def _dated(self) -> AccessManager:
         assert self.access is not None
-        if not self.access.accounts.has_ledger_times:
-            rows = await asyncio.to_thread(self._ledger_rows)
-            await self.access.adopt("vagus", "ledger", lambda each: ledger_times.with_ledger_times(each, rows))
-        return self.access
-
-    def _ledger_rows(self) -> list[LedgerEntry]:
-        rows: list[LedgerEntry] = []
-        query = HistoryQuery(_PAGE_ROWS, action=ledger_times.ACTION)
-        while page := self._history.ledger(query):
-            rows += page
-            query = query._replace(before=page[-1].id)
-        return rows
+        return entries.shared_copy(self.access.accounts, self.access.own_users)
 
 
 def keep_newer(restoring: Restoring) -> Restored:
@@ -90,7 +80,7 @@ def keep_newer(restoring: Restoring) -> Restored:
     old = entries.as_copy(replace(backup, stamps=known))
     here = AccountsFile(restoring.folder).read()
     if (own := here.stamps) is None:
-        return Restored()
+        return Restored(recovered=[*old.entries])
     if _has_started_afresh(here, backup):
         here = replace(here, stamps=replace(own, unrecorded_ms=0))
     elif own.unrecorded_ms >= restoring.made_ms:
@@ -98,7 +88,21 @@ def keep_newer(restoring: Restoring) -> Restored:
         old = old.without(set(old.entries))
     merged, _ = entries.merge(here, old)
     before, after = (stamps.marks(entries.as_entries(each)) for each in (backup, merged))
-    return restored({file.path: encode(merged)}, before, after)
+    left_out: dict[str, tuple[str, ...]] = {}
+    for user in backup.users:
+        if (now := merged.find_user(user.name)) is None or now.role != user.role:
+            left_out[entries.user_key(user.name)] = (
+                "users",
+                "set-role" if now else "add",
+                user.name,
+                "--role",
+                user.role,
+            )
+    for token in backup.tokens:
+        if entries.token_key(token) not in after:
+            left_out[entries.token_key(token)] = ("tokens", "create", token.name, "--role", token.role)
+    recovered = sorted(after.keys() - entries.as_entries(here).keys())
+    return Restored({file.path: encode(merged)}, differing(after, before), left_out, recovered)
 
 
 def _has_started_afresh(here: Accounts, backup: Accounts) -> bool:

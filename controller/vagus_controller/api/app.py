@@ -24,11 +24,11 @@ from vagus_controller.api.guide_routes import guide_routes
 from vagus_controller.api.head import with_head_support
 from vagus_controller.api.heartbeat_routes import heartbeat_routes
 from vagus_controller.api.history_routes import history_routes
-from vagus_controller.api.joining_routes import DisabledEnrolment, joining_routes
+from vagus_controller.api.joining_routes import joining_routes
 from vagus_controller.api.login import login_routes
 from vagus_controller.api.openapi import OpenApiRenderer
 from vagus_controller.api.page import page_routes
-from vagus_controller.api.problems import EXCEPTION_HANDLERS, MAX_BODY_BYTES, with_error_responses
+from vagus_controller.api.problems import EXCEPTION_HANDLERS, MAX_BODY_BYTES, report_unsaved, with_error_responses
 from vagus_controller.api.profile_routes import profile_routes
 from vagus_controller.api.routes import ProblemSource, api_routes, monitoring_routes
 from vagus_controller.api.serving import listen, listen_on_lan, listen_on_tailnet, serve_until_cancelled
@@ -86,8 +86,8 @@ def create_app(
     clock: Callable[[], float] = time.time,
     *,
     settings: SettingsStore,
-    enrolment: Enrolment | None = None,
-    shared_lines: SharedEnrolment | None = None,
+    enrolment: Enrolment,
+    shared_lines: SharedEnrolment,
     heartbeat: HeartbeatSender | None = None,
     availability: Availability | None = None,
     upgrades: Upgrades | None = None,
@@ -120,12 +120,13 @@ def create_app(
                     channel_routes(operator, settings),
                     heartbeat_routes(heartbeat or HeartbeatSender(clock), settings),
                     guide_routes(guide or Guide()),
-                    joining_routes(enrolment or DisabledEnrolment(), operator, profiles),
+                    joining_routes(enrolment, operator, profiles),
                     profile_routes(profiles),
                     check_routes(checks, check_editor, history),
                     shared_line_routes(shared_lines, profiles),
                     upgrade_routes(upgrades or Upgrades(), rollout or RolloutProcess(http), checklist),
                 ),
+                after_request=report_unsaved,
             ),
             *monitoring_routes(operator, changes, problems, notes, checks.current if checks else tuple),
             *login_routes(access, site, http.session_s, urlsplit(http.oidc.issuer).hostname or "" if http.oidc else ""),

@@ -30,7 +30,7 @@ from vagus_controller.models.views import HistoryQuery, HistoryReader
 from vagus_protocol.checks import split_text, with_text
 
 _MAX_MUTE_S: Final = 30 * 86_400
-# The number of events from which the outages are read. Each has two.
+# The number of events that are searched for outages without spans. Each has two.
 _EVENTS: Final = 100
 
 Period = Annotated[UptimeRange, QueryParameter(name="range", description="The period of `uptime` and `slots`.")]

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from time import monotonic
 from typing import Final
@@ -10,8 +11,8 @@ from typing import Final
 from vagus_controller.accounts.access import AccessManager
 from vagus_controller.core.detect.store.detector import token_fault
 from vagus_controller.core.detect.store.facts import FileFault, FileFaultKind
-from vagus_controller.core.engine import Engine
 from vagus_controller.core.skipping import Results
+from vagus_controller.core.state import ControllerState
 from vagus_controller.history.archive import Archive
 from vagus_controller.history.event_log import EventLog
 from vagus_controller.history.store import HistoryStore
@@ -28,7 +29,8 @@ _NO_LINKS: Final = "notifications do not link to their incidents: set http.url i
 
 @dataclass(kw_only=True)
 class ControllerHealth:
-    engine: Engine
+    state: ControllerState
+    on_disk_problems: Callable[[Sequence[str], float, Sequence[FileFault]], None]
     event_log: EventLog
     broker: BrokerSession
     store: HistoryStore
@@ -55,7 +57,7 @@ class ControllerHealth:
 
     def notes(self) -> list[str]:
         """Return warnings for the operator about things that do not stop the controller from working."""
-        config = self.engine.config
+        config = self.state.config
         disks = (note for note in (self.store.note, self.archive.note) if note)
         accounts = self.access.notes if self.access is not None else []
         # A notification can link to the web page only if `http.url` is set. Operators often add a notification channel
@@ -80,18 +82,18 @@ class ControllerHealth:
             self.files.on_lost_data(database)
         files, problems = self._file_faults(), self._disk_problems()
         files += [token_fault(*token) for token in self.access.ending_tokens()] if self.access is not None else []
-        self.engine.on_disk_problems(problems, monotonic(), files)
+        self.on_disk_problems(problems, monotonic(), files)
         # The verdict's own event names only the first file.
         for fault in files if len(files) > 1 or self._reported_files or problems else ():
             if fault not in self._reported_files:
-                self.event_log.event("controller", "store", self.engine.config.name, fault.detail, Severity.WARNING)
+                self.event_log.event("controller", "store", self.state.config.name, fault.detail, Severity.WARNING)
         self._reported_files = files
         before, self._reported_notes = self._reported_notes, set(self.notes())
         for note in sorted(self._reported_notes - before):
             if note is _NO_LINKS:
-                self.event_log.event("controller", "store", self.engine.config.name, note, Severity.INFO)
+                self.event_log.event("controller", "store", self.state.config.name, note, Severity.INFO)
             else:
-                self.event_log.warn(self.engine.config.name, note, "store")
+                self.event_log.warn(self.state.config.name, note, "store")
 
     def _disk_problems(self) -> list[str]:
         lists = (status.problem for status in self.tables.statuses().values() if status.is_loaded)
@@ -109,11 +111,11 @@ class ControllerHealth:
         Each node announces its site in a retained MQTT message. The list is therefore empty until the broker has
         delivered those messages.
         """
-        nodes = self.engine.fleet.nodes
+        nodes = self.state.fleet.nodes
         if not self.broker.settled or all(state.presence is None for state in nodes.values()):
             return []
-        inputs = self.engine.fleet.state_inputs
+        inputs = self.state.fleet.state_inputs
         if (warnings := self._unmatched.get(None, inputs, 0.0)) is None:
-            warnings = unmatched_warnings(self.engine.config, {name: state.site for name, state in nodes.items()})
+            warnings = unmatched_warnings(self.state.config, {name: state.site for name, state in nodes.items()})
             self._unmatched.keep(None, inputs, math.inf, warnings)
         return warnings

@@ -1,4 +1,4 @@
-"""Routes for chart data: /nodes/NAME/history and /links/PAIR/history (both also as .csv), and /sparklines."""
+"""Routes for chart data: /nodes/NAME/history and /links/PAIR/history (both also as .csv), /usage and /sparklines."""
 
 from __future__ import annotations
 
@@ -21,6 +21,7 @@ from vagus_controller.api.routes import find_pair, not_found
 from vagus_controller.checks.listing import CheckListing
 from vagus_controller.history.availability import Availability
 from vagus_controller.models.chart_views import ChartSource, NodeHistory, PairHistory, Sparklines
+from vagus_controller.models.usage import NodeUsage, UsageHistory
 from vagus_controller.models.views import AvailabilityView, Operator
 from vagus_controller.views.severity import rate_availability
 
@@ -51,6 +52,11 @@ Peers = Annotated[
     list[Annotated[str, Meta(max_length=63)]] | None,
     QueryParameter(max_items=100, description="Only links to these peers; repeat `peer=NAME` for several."),
 ]
+At = Annotated[
+    float | None,
+    QueryParameter(ge=0, le=_MAX_TIMESTAMP, description="Unix timestamp in seconds (default: the latest)."),
+]
+Span = Annotated[int, QueryParameter(ge=1, le=31 * 86400, description="Seconds from `at` to take the mean over.")]
 
 
 _History = TypeVar("_History", NodeHistory, PairHistory)
@@ -92,15 +98,15 @@ def history_routes(
             )
         return first, last, step_s
 
+    def require_node(name: str) -> None:
+        # Look in the stored chart data first. In a large fleet, the snapshot takes longer than the chart itself.
+        if not charts.has_node(name) and name not in (node_names := operator.snapshot().names):
+            raise not_found("node", name, node_names)
+
     async def load_node_history(
         name: str, period: tuple[int, int, int], links: bool, peer: list[str] | None
     ) -> NodeHistory:
-        # Check that the node exists. Look in the stored chart data first, because `operator.snapshot()` is slow. In a
-        # large fleet, the snapshot takes longer than the chart itself.
-        if not charts.has_node(name):
-            node_names = operator.snapshot().names
-            if name not in node_names:
-                raise not_found("node", name, node_names)
+        require_node(name)
         start, end, step_s = period
         peers = frozenset(peer or ())
         read = charts.node_history
@@ -176,6 +182,29 @@ def history_routes(
         history = await load_check_history(name, resolve_period(range, since, until, step))
         return await asyncio.to_thread(chart_csv.node_csv, history)
 
+    async def load_usage(name: str, at: float | None, span_s: int) -> NodeUsage:
+        if at is None:
+            return await asyncio.to_thread(charts.usage_now, name, operator.usage(name), clock())
+        return await asyncio.to_thread(charts.usage_at, name, int(at), int(at) + span_s)
+
+    @get("/nodes/{name:str}/usage", summary="What a node's containers, services and pods use")
+    async def node_usage(name: FromPath[str], at: At = None, span_s: Span = 1) -> NodeUsage:
+        require_node(name)
+        return await load_usage(name, at, span_s)
+
+    @get("/usage", summary="The same for every node")
+    async def fleet_usage(at: At = None, span_s: Span = 1) -> Response[list[NodeUsage]]:
+        async with large_reads:
+            tables = [msgspec.json.encode(await load_usage(name, at, span_s)) for name in operator.snapshot().names]
+        return Response(cast("list[NodeUsage]", b"[%b]" % b",".join(tables)), media_type=MediaType.JSON)
+
+    @get("/nodes/{name:str}/usage/history", summary="A node's largest workloads over time")
+    async def usage_history(
+        name: FromPath[str], range: Range = None, since: Since = None, until: Until = None, step: Step = None
+    ) -> UsageHistory:
+        require_node(name)
+        return await asyncio.to_thread(charts.usage_history, name, *resolve_period(range, since, until, step))
+
     @get("/sparklines", summary="Load per core of every node in the last hour")
     async def sparklines() -> Sparklines:
         return await asyncio.to_thread(charts.sparklines)
@@ -186,4 +215,7 @@ def history_routes(
     ) -> AvailabilityView:
         return rate_availability(availability.view(range, clock()))
 
-    return (node_history, node_table, pair_history, pair_table, check_history, check_table, sparklines, outages)
+    return (
+        *(node_history, node_table, pair_history, pair_table, check_history, check_table, sparklines, outages),
+        *(node_usage, fleet_usage, usage_history),
+    )

@@ -51,24 +51,6 @@ class PeersAsk(RequestModel, frozen=True, kw_only=True):
     every_pair: bool
 
 
-class DisabledEnrolment:
-    """Refuses all requests to add or remove nodes. Used when the settings file alone defines the fleet's nodes."""
-
-    def joining(self) -> JoiningView:
-        return JoiningView(possible=False)
-
-    def add(
-        self, name: str, site: str, endpoint: str, *, again: bool, who: str, monitored: bool | None = None
-    ) -> LineView:
-        raise Refused("adding nodes is not enabled on this controller")
-
-    def set_failover(self, name: str, *, enabled: bool, who: str) -> LineView:
-        raise KeyError(name)
-
-    def remove(self, name: str, *, who: str) -> None:
-        raise KeyError(name)
-
-
 def joining_routes(
     enrolment: Enrolment, operator: Operator, profiles: ProfileEditor | None = None
 ) -> tuple[HTTPRouteHandler, ...]:

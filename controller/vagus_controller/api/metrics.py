@@ -9,7 +9,7 @@ A node that has stopped reporting exports no measurements, because Prometheus wo
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Mapping
 from typing import Final
 
 from prometheus_client import CollectorRegistry, generate_latest
@@ -17,11 +17,12 @@ from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily
 from prometheus_client.metrics_core import Metric
 from prometheus_client.registry import Collector
 
+from vagus_controller.api.upkeep_metrics import UpkeepCollector
 from vagus_controller.history.figures import scaled_values, unscale
 from vagus_controller.models.records import Severity
 from vagus_controller.models.service_checks import ServiceCheckView
 from vagus_controller.models.views import ChannelView, FleetView, NodeView, PairView
-from vagus_protocol.messages import Link, LinkState
+from vagus_protocol.messages import Link, LinkState, Usage
 from vagus_protocol.metrics import METRICS
 
 MAX_PAIRS: Final = 2000
@@ -34,10 +35,12 @@ def render_metrics(
     problems: int,
     channels: Iterable[ChannelView] = (),
     checks: Iterable[ServiceCheckView] = (),
+    usage: Mapping[str, Usage] | None = None,
 ) -> bytes:
     registry = CollectorRegistry(auto_describe=False)
     registry.register(_FleetCollector(fleet, subscribers, problems, channels))
     registry.register(_CheckCollector(checks))
+    registry.register(UpkeepCollector(fleet.nodes, usage or {}))
     return generate_latest(registry)
 
 

@@ -8,13 +8,14 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 from functools import partial
+from math import inf
 from time import monotonic
 from typing import TypeVar
 
 from vagus_controller.api.slices import in_slices
 from vagus_controller.core.commands import Commands
-from vagus_controller.core.engine import TICK_S, Engine
 from vagus_controller.core.failover.policy import Pair, Paths
+from vagus_controller.core.state import TICK_S, ControllerState
 from vagus_controller.core.survival.forecast import Forecast
 from vagus_controller.core.survival.reboot_gate import RebootGate
 from vagus_controller.models.records import (
@@ -37,6 +38,8 @@ from vagus_controller.views.explain import explain_pair
 from vagus_controller.views.guide import Guide
 from vagus_controller.views.kubernetes import kubernetes_view
 from vagus_controller.views.snapshot import EngineSnapshot, agent_view
+from vagus_controller.views.usage import current_usage, with_figures
+from vagus_protocol.messages import Usage
 from vagus_runtime import memory
 
 _T = TypeVar("_T")
@@ -47,7 +50,8 @@ class LiveOperator:
 
     def __init__(
         self,
-        engine: Engine,
+        state: ControllerState,
+        commands: Commands,
         notifications: NotificationService,
         broker: BrokerSession,
         clock: Callable[[], float],
@@ -55,8 +59,8 @@ class LiveOperator:
         heartbeat: HeartbeatSender | None = None,
         has_lost_channels: Callable[[], bool] = bool,
     ) -> None:
-        self._engine = engine
-        self._commands = Commands(engine)
+        self._state = state
+        self._commands = commands
         self._notifications = notifications
         self._broker = broker
         self._clock = clock
@@ -72,9 +76,9 @@ class LiveOperator:
 
     def snapshot(self) -> EngineSnapshot:
         now = monotonic()
-        incidents = self._engine.incidents.tracker.briefs(now)
+        incidents = self._state.incidents.tracker.briefs(now)
         return EngineSnapshot(
-            self._engine,
+            self._state,
             now,
             at=self._clock(),
             broker=self._broker.broker,
@@ -88,24 +92,28 @@ class LiveOperator:
         )
 
     def agent(self, node: str) -> AgentView:
-        machines = self._engine.machines
-        return agent_view(self._engine.fleet, node, machines.active_services(node), machines.workloads(node))
+        machines = self._state.machines
+        workloads = with_figures(machines.workloads(node), self.usage(node))
+        return agent_view(self._state.fleet, node, machines.active_services(node), workloads)
+
+    def usage(self, node: str) -> Usage | None:
+        return current_usage(self._state, node, monotonic())
 
     def explain(self, pair: str) -> tuple[CheckView, ...]:
-        return explain_pair(self._engine, pair, monotonic())
+        return explain_pair(self._state, pair, monotonic())
 
     async def survival(self) -> SurvivalView:
         self._guide.on_survival_read()
         with memory.short_lived_objects():
-            forecast = await self._with_paths(partial(Forecast, self._engine, broker=self._broker.broker))
+            forecast = await self._with_paths(partial(Forecast, self._state, broker=self._broker.broker))
             # Use a thread: the forecast simulates every possible failure for every pair, which would block the event
             # loop in a large fleet.
             return await asyncio.to_thread(forecast.view)
 
-    async def may_reboot(self, node: str) -> RebootView:
-        asked_at = monotonic()
-        gate = RebootGate(self._engine, node, asked_at, self._broker.broker)
-        is_confirmed = False
+    async def may_reboot(self, node: str, *, confirm: bool = True) -> RebootView:
+        asked_at = monotonic() if confirm else -inf
+        gate = RebootGate(self._state, node, asked_at, self._broker.broker)
+        is_confirmed = not confirm
         while True:
             with memory.short_lived_objects():
                 answer = await self._with_paths(gate.answer)
@@ -119,7 +127,7 @@ class LiveOperator:
 
     async def _with_paths(self, read: Callable[..., _T]) -> _T:
         """Evaluate the paths of all pairs in slices, and pass them to `read` with the current time."""
-        fleet, failover = self._engine.fleet, self._engine.failover
+        fleet, failover = self._state.fleet, self._state.failover
         evaluated: dict[Pair, Paths] = {}
         async for pairs in in_slices(fleet.pairs()):
             now = monotonic()
@@ -127,7 +135,7 @@ class LiveOperator:
         return read(monotonic(), evaluated=evaluated)
 
     def kubernetes(self) -> KubernetesView:
-        return kubernetes_view(self._engine)
+        return kubernetes_view(self._state)
 
     # --- Moves, drills and pauses ------------------------------------------------------------------------------------
 
@@ -144,13 +152,13 @@ class LiveOperator:
         return self._commands.plan(ask, monotonic(), who=who)
 
     def plans(self) -> tuple[PlanView, ...]:
-        return self._engine.plans.views(monotonic())
+        return self._state.plans.views(monotonic())
 
     def drill(self, ask: DrillRequest, *, who: str) -> DrillView:
         return self._commands.drill(ask, monotonic(), who=who)
 
     def drills(self) -> tuple[DrillView, ...]:
-        return self._engine.drills.views(monotonic())
+        return self._state.drills.views(monotonic())
 
     def pause(self, scope: str, target: str, *, who: str, reason: str, for_s: float) -> PauseView:
         return self._commands.pause(scope, target, monotonic(), who=who, reason=reason, for_s=for_s)
@@ -167,27 +175,27 @@ class LiveOperator:
         return self._commands.restart_tailscaled(node, monotonic(), who=who, reason=reason)
 
     def restarts(self) -> tuple[RestartView, ...]:
-        return self._engine.restarts.views(monotonic())
+        return self._state.restarts.views(monotonic())
 
     # --- Incidents and notifications ---------------------------------------------------------------------------------
 
     def incidents(self) -> tuple[IncidentView, ...]:
-        return self._engine.incidents.tracker.open(monotonic())
+        return self._state.incidents.tracker.open(monotonic())
 
     def incident(self, incident_id: int) -> IncidentView:
-        return self._engine.incidents.tracker.find(incident_id, monotonic())
+        return self._state.incidents.tracker.find(incident_id, monotonic())
 
     def acknowledge(self, incident_id: int, *, who: str) -> IncidentView:
-        return self._engine.incidents.acknowledge(incident_id, monotonic(), self._clock(), who=who)
+        return self._state.incidents.acknowledge(incident_id, monotonic(), self._clock(), who=who)
 
     def note(self, incident_id: int, text: str, *, who: str) -> IncidentView:
-        return self._engine.incidents.note(incident_id, text, monotonic(), self._clock(), who=who)
+        return self._state.incidents.note(incident_id, text, monotonic(), self._clock(), who=who)
 
     def note_archived(self, incident: IncidentView, text: str, *, who: str) -> IncidentView:
-        return self._engine.incidents.note_archived(incident, text, monotonic(), self._clock(), who=who)
+        return self._state.incidents.note_archived(incident, text, monotonic(), self._clock(), who=who)
 
     def resolve(self, incident_id: int, note: str, *, who: str) -> IncidentView:
-        return self._engine.incidents.resolve(incident_id, note, monotonic(), self._clock(), who=who)
+        return self._state.incidents.resolve(incident_id, note, monotonic(), self._clock(), who=who)
 
     def channels(self) -> tuple[ChannelView, ...]:
         return self._notifications.channels()

@@ -30,14 +30,20 @@ After = Annotated[str | None, QueryParameter(max_length=200, description="For pa
 Subject = Annotated[
     str | None, QueryParameter(max_length=200, description="A node with its pairs, or a pair with its paths.")
 ]
+Text = Annotated[str | None, QueryParameter(max_length=200, description="Only entries that mention this, in any case.")]
 Since = Annotated[float | None, QueryParameter(ge=0, description="Earliest time, as a Unix timestamp in seconds.")]
 Until = Annotated[float | None, QueryParameter(ge=0, description="Only entries before this Unix timestamp in seconds.")]
 
 
 def _history_filter(
-    limit: Limit = 100, before: Before = None, subject: Subject = None, since: Since = None, until: Until = None
+    limit: Limit = 100,
+    before: Before = None,
+    subject: Subject = None,
+    since: Since = None,
+    until: Until = None,
+    text: Text = None,
 ) -> HistoryQuery:
-    return HistoryQuery(limit, before, subject, since, until)
+    return HistoryQuery(limit, before, subject, since, until, text=text)
 
 
 # A history route gets its filters by declaring `wanted: HistoryFilterParam` and `dependencies=FILTER_DEPENDENCIES`.

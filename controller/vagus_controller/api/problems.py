@@ -20,6 +20,7 @@ from vagus_controller.api.validation import describe_errors, wants_page
 from vagus_controller.checks.editor import InvalidCheckError
 from vagus_controller.models.records import Refused, View
 from vagus_controller.storage.state_file import SaveError
+from vagus_controller.storage.tables import UNSAVED
 
 log = logging.getLogger("vagus.api")
 
@@ -94,6 +95,14 @@ def _on_busy(_request: Request[Any, Any, Any], _error: HasherBusy) -> Response[P
 
 def _on_unsaved(_request: Request[Any, Any, Any], error: SaveError) -> Response[Problem]:
     return problem_response(503, str(error))
+
+
+async def report_unsaved(response: Response[Any]) -> Response[Any]:
+    """Answer with an error if the request's change has taken effect, but is not on disk."""
+    if problem := UNSAVED.get():
+        UNSAVED.set("")
+        raise SaveError(f"the change applies, but a restart of the controller would undo it: {problem}")
+    return response
 
 
 def _on_deep_nesting(_request: Request[Any, Any, Any], _error: RecursionError) -> Response[Problem]:

@@ -28,6 +28,7 @@ from vagus_controller.api.paging import (
     OptionalLimit,
     Since,
     Subject,
+    Text,
     Until,
     page_of_names,
     paginate_history,
@@ -82,7 +83,7 @@ from vagus_controller.models.views import (
     is_about,
 )
 from vagus_controller.views.timeline_rows import decision_view, event_view, with_summaries
-from vagus_protocol.machine.check_names import CHECK_PREFIX
+from vagus_faults.check_names import CHECK_PREFIX
 from vagus_protocol.messages import Name
 from vagus_runtime import memory
 
@@ -236,9 +237,12 @@ def api_routes(
         return await operator.survival()
 
     @get("/nodes/{name:str}/may-reboot", summary="Whether a node may go down now. Waits for new reports, up to 25 s")
-    async def may_reboot(name: FromPath[str]) -> RebootView:
+    async def may_reboot(
+        name: FromPath[str],
+        confirm: Annotated[bool, QueryParameter(description="If false, answer at once from the last reports.")] = True,
+    ) -> RebootView:
         try:
-            return await operator.may_reboot(name_key(name))
+            return await operator.may_reboot(name_key(name), confirm=confirm)
         except KeyError:
             raise not_found("node", name, operator.snapshot().names) from None
 
@@ -268,9 +272,16 @@ def api_routes(
 
     @get("/timeline", response_headers=[LINK_HEADER], summary="Events and decisions, grouped by occurrence")
     async def timeline(
-        request: ApiRequest, limit: Limit = 50, subject: Subject = None, since: Since = None, until: Until = None
+        request: ApiRequest,
+        limit: Limit = 50,
+        subject: Subject = None,
+        since: Since = None,
+        until: Until = None,
+        text: Text = None,
     ) -> Response[list[TimelineEntry]]:
-        wanted = _resolved(operator, HistoryQuery(limit, None, subject, since, until, can_see_accounts(request)))
+        wanted = _resolved(
+            operator, HistoryQuery(limit, None, subject, since, until, can_see_accounts(request), text=text)
+        )
         page = await asyncio.to_thread(read_timeline, history, wanted, set(operator.snapshot().names))
         return paginate_timeline(request, page._replace(entries=[with_summaries(entry) for entry in page.entries]))
 
@@ -488,8 +499,9 @@ def monitoring_routes(
         current_problems = problems()
         with memory.short_lived_objects():
             fleet, channels = await read_fleet(operator.snapshot), operator.channels()
+            usage = {node.name: each for node in fleet.nodes if not node.stale and (each := operator.usage(node.name))}
             return await asyncio.to_thread(
-                metrics.render_metrics, fleet, changes.subscribers, len(current_problems), channels, checks()
+                metrics.render_metrics, fleet, changes.subscribers, len(current_problems), channels, checks(), usage
             )
 
     return (healthz, prometheus)

@@ -15,7 +15,6 @@ from vagus_controller.api.auth import ApiRequest
 from vagus_controller.api.routes import RequestModel
 from vagus_controller.joining.profile_editor import ProfileEditor
 from vagus_controller.models.line_options import with_options
-from vagus_controller.models.records import Refused
 from vagus_controller.models.shared_lines import (
     DAY_S,
     DEFAULT_COUNT,
@@ -43,29 +42,25 @@ class SharedLineAsk(RequestModel, frozen=True, kw_only=True):
 
 
 def shared_line_routes(
-    enrolment: SharedEnrolment | None, profiles: ProfileEditor | None = None
+    enrolment: SharedEnrolment, profiles: ProfileEditor | None = None
 ) -> tuple[HTTPRouteHandler, ...]:
-    def enabled() -> SharedEnrolment:
-        if enrolment is None:
-            raise Refused("adding nodes is not enabled on this controller")
-        return enrolment
 
     @get("/join-lines", sync_to_thread=False, summary="Shared join lines, and the nodes that each has added")
     def join_lines() -> tuple[SharedLineView, ...]:
-        return () if enrolment is None else enrolment.lines()
+        return enrolment.lines()
 
     @post("/join-lines", sync_to_thread=False, summary="Create a join line that adds many monitored nodes")
     def create_join_line(request: ApiRequest, data: RequestBody[SharedLineAsk]) -> CreatedLineView:
         site = profiles.checked_site(data.site) if profiles else data.site
-        created = enabled().create(data.count, data.expires_in_s, site, who=request.state.who)
+        created = enrolment.create(data.count, data.expires_in_s, site, who=request.state.who)
         return replace(created, line=with_options(created.line, allow_upgrades=data.allow_upgrades, frugal=data.frugal))
 
     @delete("/join-lines/{line_id:str}", sync_to_thread=False, summary="Revoke a shared join line; its nodes stay")
     def revoke_join_line(request: ApiRequest, line_id: FromPath[str]) -> None:
         try:
-            enabled().revoke(line_id, who=request.state.who)
+            enrolment.revoke(line_id, who=request.state.who)
         except KeyError:
-            known = ", ".join(line.id for line in enabled().lines()) or "none"
+            known = ", ".join(line.id for line in enrolment.lines()) or "none"
             raise NotFoundException(detail=f"no shared join line has this ID; the IDs are: {known}") from None
 
     return join_lines, create_join_line, revoke_join_line

@@ -1,7 +1,7 @@
 """Keeps the stored checks in step with `[[checks]]` in the settings file.
 
 The file's checks are copied into `checks.json`, which also holds what the file cannot: the ID, the chosen node, the
-pinned certificate and the mute. Standby controllers, backups and release 0.9 get them from there like any other check.
+pinned certificate and the mute. Standby controllers and backups get them from there like any other check.
 """
 
 from __future__ import annotations
@@ -28,7 +28,6 @@ from vagus_controller.models.records import Refused
 from vagus_controller.models.service_checks import DECLARED_FIELDS, StoredCheck
 from vagus_controller.settings.check_definition import as_stored, clean_name, host_of, with_changes
 from vagus_controller.settings.store import SettingsStore
-from vagus_controller.storage.state_file import SaveError
 from vagus_protocol.checks import split_text
 
 log = logging.getLogger("vagus")
@@ -115,7 +114,7 @@ class DeclaredChecks:
                 # A rollback puts back a file without checks, and the next upgrade starts with that file.
                 changes[name] = replace(stored[name], declared_by="")
                 self._audit(stored[name].node, f'check "{name}" kept, although the file has no checks any more')
-        self._store.declare(changes)
+        self._store.update(changes)
         return is_complete, moved
 
     def _merged(self, before: StoredCheck, entry: StoredCheck) -> StoredCheck:
@@ -150,7 +149,7 @@ class DeclaredChecks:
             if new:
                 await copy_rules(self._settings, old, new, who=_WHO)
             await remove_rules(self._settings, old, who=_WHO)
-        except (Refused, SaveError) as error:
+        except Refused as error:
             log.error('cannot update the rules about the check "%s": %s', old, error)
 
     def _audit(self, node: str, text: str) -> None:

@@ -29,7 +29,6 @@ from vagus_protocol.checks import (
     MAX_CHECKS,
     MAX_CHECKS_PER_NODE,
     TIMEOUT_S,
-    level_of,
     split_text,
     validate,
 )
@@ -104,7 +103,7 @@ class CheckEditor:
             if len(self.checks) >= MAX_CHECKS:
                 raise Refused(f"the fleet has {MAX_CHECKS} checks, which is the limit: remove one first")
             self._require_free_name(name, check.node)
-            self._require_usable(check.node, check.order(name))
+            self._require_usable(check.node)
             await self._store.commit(lambda: {name: replace(check, id=self._store.new_id(name))})
         public = ", on the public status page" if check.public else ""
         text = f'check "{name}" added: {safe_address(check.target)} from {node_label(check.node)}{public}'
@@ -123,12 +122,8 @@ class CheckEditor:
             name, check = self._validated(name, check)
             if (name, check.node) != (old_name, before.node):
                 self._require_free_name(name, check.node, old_name)
-            order = check.order(name)
-            is_too_new = self._engine.checks.obstacle(check.node, self._now(), order) is CheckState.TOO_OLD
             if check.node != before.node:
-                self._require_usable(check.node, order)
-            elif is_too_new and level_of(order) > level_of(before.order(old_name)):
-                raise Refused(describe_state(CheckState.TOO_OLD, check.node))
+                self._require_usable(check.node)
             if name != old_name:
                 check = replace(check, id=self._store.ids[old_name])
                 await copy_rules(self._settings, old_name, name, who=who)
@@ -182,14 +177,14 @@ class CheckEditor:
         if self._engine.checks.obstacle(node, self._now()) is CheckState.UNSEEN:
             raise Refused(f"{node_label(node)} is not reporting: wait until it is back, or choose another node")
 
-    def _require_usable(self, node: str, order: CheckOrder) -> None:
+    def _require_usable(self, node: str) -> None:
         self._require_reporting(node)
-        if obstacle := self._find_obstacle(node, order, self._counts()):
+        if obstacle := self._find_obstacle(node, self._counts()):
             raise Refused(obstacle)
 
-    def _find_obstacle(self, node: str, order: CheckOrder, counts: Counter[str]) -> str:
+    def _find_obstacle(self, node: str, counts: Counter[str]) -> str:
         """Return why the node cannot run another check, or ""."""
-        if (state := self._engine.checks.obstacle(node, self._now(), order)) is not None:
+        if (state := self._engine.checks.obstacle(node, self._now())) is not None:
             return describe_state(state, node)
         if counts[node] >= MAX_CHECKS_PER_NODE:
             return f"{node_label(node)} runs {MAX_CHECKS_PER_NODE} checks, which is the limit: choose another node"
@@ -201,7 +196,7 @@ class CheckEditor:
     def suggest(self, order: CheckOrder, nodes: Collection[str], counts: Counter[str]) -> str:
         """Return the best of `nodes` for a new check. `counts` has the number of checks on each."""
         engine, target = self._engine, order.target
-        obstacles = {node: self._find_obstacle(node, order, counts) for node in sorted(nodes)}
+        obstacles = {node: self._find_obstacle(node, counts) for node in sorted(nodes)}
         if not obstacles:
             raise Refused("a check runs on a node, and the fleet has none: add a node first")
         if all(obstacles.values()):

@@ -9,12 +9,12 @@ from urllib.parse import urlsplit
 
 from msgspec.structs import asdict, replace
 
-from vagus_controller.checks.outages import CheckEvents, outages
+from vagus_controller.checks.outages import CheckEvents, outages, uptime_key
 from vagus_controller.checks.store import REMOVED, CheckStore
 from vagus_controller.core.checks.hosts import find_host
 from vagus_controller.core.checks.status import CheckState, CheckStatus
 from vagus_controller.core.checks.text import describe_failure, describe_state
-from vagus_controller.core.detect.machine.fault import parse_fault
+from vagus_controller.core.detect.subject import as_fault
 from vagus_controller.core.engine import Engine
 from vagus_controller.history.uptime import DAY_S, HALF_HOUR_S, Uptime, UptimeSummary
 from vagus_controller.models.check_subjects import subject_of
@@ -23,8 +23,8 @@ from vagus_controller.models.records import Severity
 from vagus_controller.models.service_checks import CheckDetailView, ServiceCheckView, UptimeRange
 from vagus_controller.models.views import EventEntry
 from vagus_controller.settings.check_definition import stays_on_node
+from vagus_faults.check_names import CHECK_PREFIX, file_check_id
 from vagus_protocol.checks import CheckTarget, is_fingerprint, parse_target, split_text
-from vagus_protocol.machine.check_names import CHECK_PREFIX, file_check_id
 
 # For each period that a client can request: the seconds per slot, and the number of slots.
 _RANGES: Final = {"24h": (HALF_HOUR_S, 48), "30d": (DAY_S, 30)}
@@ -34,8 +34,6 @@ _SAMPLE_INTERVAL_S: Final = 5.0
 _IDLE_INTERVAL_S: Final = 60.0
 # If two samples are more than this many seconds apart, the time between them is unseen.
 _MAX_GAP_S: Final = 30.0
-# Checks fail for up to this many seconds before vagus knows that its own line or DNS is the cause.
-_DIAGNOSIS_S: Final = 480.0
 _OWN_FAILURES: Final = (CheckState.NO_LINE, CheckState.NO_DNS)
 
 
@@ -82,34 +80,39 @@ class CheckListing:
         self._uptime = uptime
         self._now = now
         self._clock = clock
-        self._sampled_at = -math.inf
+        self._started, self._sampled_at = now(), -math.inf
         self._has_checks = False
-        # The Unix time since which each check has been counted as down.
-        self._down: dict[str, float] = {}
 
     def tick(self) -> None:
-        """Add the checks' present states to their uptime, and pin the self-signed certificates that are new."""
         now = self._now()
-        if now - self._sampled_at < _SAMPLE_INTERVAL_S:
-            return
-        if self._has_checks or self._store.checks or now - self._sampled_at >= _IDLE_INTERVAL_S:
-            statuses, elapsed_s, at = self._engine.checks.statuses(now), now - self._sampled_at, self._clock()
-            self._sampled_at, self._has_checks = now, bool(statuses)
-            ids, before, self._down = self._store.ids, self._down, {}
-            views = [self._view(status, ids) for status in statuses]
-            self._events.record(views, self._engine.outbox)
-            self._chart({view.id: view.response_s for view in views if view.response_s is not None}, at)
-            for status, view in zip(statuses, views, strict=True):
-                key, start = _uptime_key(view), at - elapsed_s
-                if status.state in (CheckState.UP, CheckState.DOWN) and elapsed_s <= _MAX_GAP_S:
-                    self._uptime.record(key, start, at, is_up=status.state is CheckState.UP)
-                    if status.state is CheckState.DOWN:
-                        self._down[key] = before.get(key, start)
-                elif status.state in _OWN_FAILURES and start - before.get(key, -math.inf) <= _DIAGNOSIS_S:
-                    self._uptime.retract(key, before[key], start)
-            passing = {each.name: each.result for each in statuses if each.order and each.result and each.result.ok}
-            seen = {name: each.certificate for name, each in passing.items() if is_fingerprint(each.certificate)}
-            self._store.pin_certificates(seen)
+        # Just after the start, the nodes may not have reported their own checks yet.
+        is_idle = not self._has_checks and now - self._started >= _IDLE_INTERVAL_S
+        elapsed_s = now - self._sampled_at
+        if elapsed_s >= _SAMPLE_INTERVAL_S and (not is_idle or elapsed_s >= _IDLE_INTERVAL_S or self._store.checks):
+            self._sample(now, self._store.ids)
+
+    def _sample(self, now: float, ids: Mapping[str, str]) -> None:
+        """Extend the checks' spans, and pin the self-signed certificates that are new."""
+        offset_s, statuses = self._uptime.offset_s(now, self._clock()), self._engine.checks.statuses(now)
+        previous = self._sampled_at if now - self._sampled_at <= _MAX_GAP_S else now
+        self._sampled_at, self._has_checks = now, bool(statuses)
+        views = [self._view(status, ids) for status in statuses]
+        self._events.record(views, self._uptime.down, self._engine.outbox)
+        self._chart({view.id: view.response_s for view in views if view.response_s is not None}, now + offset_s)
+        for status, view in zip(statuses, views, strict=True):
+            key, start, is_up = uptime_key(view), previous + offset_s, view.state == "up"
+            if view.state != "unseen":
+                if status.since is not None and status.since > previous:
+                    # Date the change by the node's report, as its incident does.
+                    self._uptime.extend(key, start, status.since + offset_s)
+                    start = status.since + offset_s
+                reason = "" if is_up else f"{view.name} is down: {view.reason}"
+                self._uptime.record(key, start, now + offset_s, is_up=is_up, reason=reason)
+            elif status.state in _OWN_FAILURES:
+                self._uptime.withdraw(key, start)
+        passing = {each.name: each.result for each in statuses if each.order and each.result and each.result.ok}
+        seen = {name: each.certificate for name, each in passing.items() if is_fingerprint(each.certificate)}
+        self._store.pin_certificates(seen)
 
     def current(self) -> list[ServiceCheckView]:
         """Return the checks by name, without their uptime and their whole target."""
@@ -120,10 +123,10 @@ class CheckListing:
     def with_history(self, period: UptimeRange, *, shows_targets: bool, only: str = "") -> list[ServiceCheckView]:
         (step_s, count), at, views = _RANGES[period], self._clock(), []
         for view in (each for each in self.current() if only in ("", each.id)):
-            slots = self._uptime.slots(_uptime_key(view), step_s, count, at)
+            slots = self._uptime.slots(uptime_key(view), step_s, count, at)
             target = self._store.get(view.name).target if shows_targets and not view.in_file else ""
             target, text = split_text(target)
-            total = self._uptime.summary([_uptime_key(view)], step_s, count, at)
+            total = self._uptime.summary([uptime_key(view)], step_s, count, at)
             share, seen_s = (total.share, round(total.seen_s, 1)) if total else (None, 0.0)
             views.append(
                 replace(view, target=target, text=text, step_s=step_s, slots=slots, uptime=share, observed_s=seen_s)
@@ -137,12 +140,12 @@ class CheckListing:
         return next(named, None) or next((view for view in views if view.id == typed), None)
 
     def detail(self, view: ServiceCheckView, events: Sequence[EventEntry]) -> CheckDetailView:
-        """Add the check's incident, and the outages in its `events`."""
+        """Add the check's incident and its outages. `events` are the check's, newest first."""
         subject = fault_subject(view)
         faults = (each.key for each in self._engine.assessment.of_kind("machine"))
-        own = (key for key in faults if parse_fault(key[1])[2] == subject)
+        own = (key for key in faults if as_fault(key[1]).name == subject)
         incident = next(filter(None, map(self._engine.incidents.tracker.incident_of, own)), None)
-        past = outages(events, self._clock(), is_down=view.state == "down")
+        past = outages(self._uptime.spans(uptime_key(view)), events, self._clock() if view.state == "down" else None)
         return CheckDetailView(**asdict(view), incident=incident, outages=past)
 
     def time_in(self, seconds: float) -> float:
@@ -195,8 +198,3 @@ class CheckListing:
         return replace(
             view, state="down", severity=Severity.CRITICAL if stored.critical else Severity.WARNING, reason=reason
         )
-
-
-def _uptime_key(view: ServiceCheckView) -> str:
-    """A stored check keeps its history when it moves to another node. Its ID cannot contain a slash."""
-    return f"{view.node}/{view.name}" if view.in_file else view.id

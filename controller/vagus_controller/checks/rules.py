@@ -7,7 +7,7 @@ from msgspec.structs import replace
 from vagus_controller.config import HealthRule
 from vagus_controller.core.detect.machine.variants import parse_rule
 from vagus_controller.settings.store import SettingsStore
-from vagus_protocol.machine.check_names import CHECK_PREFIX
+from vagus_faults.check_names import CHECK_PREFIX
 
 
 async def copy_rules(settings: SettingsStore, old: str, new: str, *, who: str) -> None:

@@ -8,13 +8,13 @@ from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import Final
 
-import msgspec
 from msgspec.structs import replace
 
+from vagus_controller.checks.layout import CheckDocument, CheckLayout, ids_of
 from vagus_controller.core.checks.status import CheckOptions
-from vagus_controller.joining.replicated_table import ReplicatedTable
 from vagus_controller.models.service_checks import StoredCheck
 from vagus_controller.storage.documents import DocumentFile
+from vagus_controller.storage.entry_store import EntryStore
 from vagus_protocol.messages import CheckOrder
 
 FILE_NAME: Final = "checks.json"
@@ -24,18 +24,13 @@ REMOVED: Final = StoredCheck()
 OrderChecks = Callable[[Mapping[str, list[CheckOrder]], Mapping[str, CheckOptions]], None]
 
 
-class CheckDocument(msgspec.Struct, frozen=True, kw_only=True):
-    v: int = VERSION
-    checks: dict[str, StoredCheck] = {}
-
-
-class CheckStore(ReplicatedTable[StoredCheck]):
+class CheckStore(EntryStore[StoredCheck]):
     """Calls `order` with each node's checks after every change."""
 
     # The file is secret, because a URL may contain a token.
     FILE = DocumentFile(FILE_NAME, CheckDocument, "checks", VERSION, is_secret=True)
+    LAYOUT = CheckLayout()
     EMPTY = REMOVED
-    ENTRY = "check"
     WHILE_UNREADABLE = "the checks cannot be changed, and the nodes keep those that they have"
 
     def __init__(self, directory: Path, order: OrderChecks, clock: Callable[[], float]) -> None:
@@ -50,10 +45,7 @@ class CheckStore(ReplicatedTable[StoredCheck]):
     @property
     def ids(self) -> dict[str, str]:
         """The ID of each check by its name."""
-        checks = self.checks
-        # A controller that knows no IDs can give a new check the first name of a renamed one.
-        taken = {check.id for check in checks.values()}
-        return {name: check.id or name + "~00000000" * (name in taken) for name, check in checks.items()}
+        return ids_of(self.document)
 
     def new_id(self, name: str) -> str:
         """Return the `id` of a new check. Every name that a check has ever had stays in `entries`."""
@@ -61,17 +53,13 @@ class CheckStore(ReplicatedTable[StoredCheck]):
 
     def hand_over(self, nodes: Mapping[str, str]) -> None:
         """Give the named checks to other nodes. The change is saved in the background, or at the shutdown."""
-        self._adopt(self._stamped({name: replace(self.get(name), node=node) for name, node in nodes.items()}))
-
-    def declare(self, changes: Mapping[str, StoredCheck]) -> None:
-        """Apply changes from the settings file. They are saved in the background."""
-        self._adopt(self._stamped(changes))
+        self.update({name: replace(self.get(name), node=node) for name, node in nodes.items()})
 
     def pin_certificates(self, seen: Mapping[str, str]) -> None:
         """Give the named checks these fingerprints, unless they have one. The change is saved in the background."""
         new = {name: self.get(name) for name in seen if self.get(name).accept_self_signed}
         pinned = {name: replace(check, certificate=check.certificate or seen[name]) for name, check in new.items()}
-        self._adopt(self._stamped(pinned))
+        self.update(pinned)
 
     def send_orders(self) -> None:
         """Order the checks, unless the file is unreadable: an empty list would stop them on every node."""

@@ -34,6 +34,8 @@ MAX_AHEAD_S: Final = 10 * 365.25 * 86_400
 _MAX_BEHIND_S: Final = 3_600.0
 # Smallest clock change in seconds that counts as a jump. Smaller changes are drift, which NTP corrects.
 JUMP_S: Final = 60.0
+# After a reboot, a smaller step forward is a jump too: the clock stood still for that long, even during a quick reboot.
+SET_S: Final = 5.0
 # Seconds between two saves of the clock's state. After a power cut, the last save shows until when the controller ran.
 # A shorter interval dates the cut more exactly, and costs more writes to an SD card.
 SAVE_INTERVAL_S: Final = 120.0
@@ -95,7 +97,7 @@ class Clock:
         self.aged = wall
         self.doubted = wall < MIN_VALID_TIME
         self.gap_s = 0.0
-        self._reported = False
+        self._reported = self._may_lag = False
         if saved is None:
             return
         self.aged = saved.aged
@@ -112,7 +114,7 @@ class Clock:
         self.doubted = behind or self._is_implausible(wall)
         if self.doubted:
             self.offset = saved.at - now
-        self.gap_s = now + self.offset - saved.at
+        self.gap_s, self._may_lag = now + self.offset - saved.at, True
 
     def _is_implausible(self, wall: float) -> bool:
         return wall < MIN_VALID_TIME or wall > self.aged + MAX_AHEAD_S >= MIN_VALID_TIME + MAX_AHEAD_S
@@ -136,9 +138,9 @@ class Clock:
         if was_doubted:
             self._steady_since = now
             return ClockChange("right", previous_offset - wall_offset, by_s, rows=True)
-        if abs(by_s) <= JUMP_S:
+        if abs(by_s) <= JUMP_S and not (by_s > SET_S and self._may_lag and not was_trusted):
             return None
-        self._steady_since = now
+        self._steady_since, self._may_lag = now, False
         return ClockChange("jumped", by_s, by_s, rows=not was_trusted)
 
     @property

@@ -15,6 +15,7 @@ from vagus_controller.core.failover import pauses_text, policy_text
 from vagus_controller.core.failover.decision import Candidate
 from vagus_controller.core.failover.policy import Decision, Pair
 from vagus_controller.core.fleet.pair import parse_pair
+from vagus_controller.core.moves.checks import is_silent
 from vagus_controller.core.moves.plans import plan_view, split_into_stages
 from vagus_controller.core.moves.plans_text import DEFAULT_REASON
 from vagus_controller.core.moves.transaction import MovePlan, PlanRun
@@ -216,7 +217,7 @@ class Commands:
             reason = policy_text.limitation(unfit) if unfit else ""
             run.states[step.pair] = ("refused" if unfit and not plan.force else "waits", reason)
         nodes = sorted({node for step in plan.steps for node in step.pair})
-        silent = [node for node in nodes if engine.silent(node, now)]
+        silent = [node for node in nodes if is_silent(engine.fleet, node, now)]
         checks = text.checks(len(plan.steps), len(selection.unfit), len(nodes), silent)
         stops = text.stops(refusal)
         view = plan_view(run, now)
@@ -277,7 +278,7 @@ class Commands:
         engine.drills.interrupt(pauses_text.stops_drill(pause), now)
         stopped = pauses_text.stops_plan(pause)
         engine.plans.halt(lambda pair: any(pause.covers(engine.fleet, node) for node in pair), stopped, now)
-        engine.renew_permits(now)
+        engine.leader.renew_permits(now)
         engine.outbox.save()
         self._record_decision(who, "pause", pauses_text.scope_name(pause), pauses_text.started(pause, for_s))
         return pause.view(now)

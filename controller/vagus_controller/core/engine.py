@@ -4,7 +4,7 @@ The inputs are messages from the MQTT broker, the time, and operators' commands 
 goes to an outbox, an object that the caller provides.
 
 Each message updates the `Fleet`, the controller's model of the nodes and links. The detectors read that model and
-produce verdicts. The failover policy then chooses each pair's path, and the engine publishes the choices in `Desired`
+produce verdicts. The failover policy then chooses each pair's path, and `leader` publishes the choices in `Desired`
 messages. The assessment rates the verdicts by their effect. Its problems are grouped into incidents, and incidents
 cause notifications.
 
@@ -18,7 +18,7 @@ then calls these methods:
   An empty payload means that a retained message was cleared.
 - `on_settled`, after each connect, once the broker has delivered all retained messages. The controller cannot become
   the leader before this call.
-- `on_internet_check`, every few seconds while `liveness.contact.wants_internet_check` is true, if it can check that.
+- `fleet.line.on_test`, every few seconds while `liveness.contact.wants_internet_check` is true, if it can check that.
 - `tick`, every `TICK_S` seconds, even while the broker is not connected. It may first try `skip_tick` instead.
 - `incidents.on_delivered` and `incidents.save`, after the caller has delivered a notification.
 
@@ -29,7 +29,8 @@ no clock and no randomness, so the same calls always produce the same output.
 from __future__ import annotations
 
 import math
-from collections.abc import Collection, Iterable, Mapping, Sequence
+from collections import deque
+from collections.abc import Collection, Mapping, Sequence
 from typing import Final
 
 import msgspec
@@ -37,19 +38,18 @@ from msgspec.structs import replace
 
 from vagus_controller.config import Config
 from vagus_controller.core import engine_text
+from vagus_controller.core.absence import text as absence_text
 from vagus_controller.core.absence.facts import SavedRun
 from vagus_controller.core.absence.watch import AbsenceWatch
 from vagus_controller.core.assessment.conditions import Conditions
-from vagus_controller.core.assessment.problem import NODE_CONDITIONS, Assessment
+from vagus_controller.core.assessment.kinds import NODE_CONDITIONS
+from vagus_controller.core.assessment.problem import Assessment
 from vagus_controller.core.assessment.rating import Assessor
 from vagus_controller.core.assessment.reboots import CleanReboots
-from vagus_controller.core.checks.orders import CheckSurroundings, FleetChecks
-from vagus_controller.core.checks.targets import hide_targets
 from vagus_controller.core.detect.certificates.detector import CertificateDetector
 from vagus_controller.core.detect.kubernetes import text as kubernetes
 from vagus_controller.core.detect.kubernetes.detector import KubernetesDetector
 from vagus_controller.core.detect.link.detector import LinkDetector
-from vagus_controller.core.detect.link.status import DEAD
 from vagus_controller.core.detect.liveness.detector import LivenessDetector
 from vagus_controller.core.detect.liveness.facts import LivenessState
 from vagus_controller.core.detect.load.detector import LoadDetector
@@ -60,50 +60,38 @@ from vagus_controller.core.detect.store.facts import FileFault
 from vagus_controller.core.detect.thresholds import Thresholds
 from vagus_controller.core.detect.verdict import Verdict
 from vagus_controller.core.downtime import Downtime
-from vagus_controller.core.failover import guards_text, pauses_text, policy_text
-from vagus_controller.core.failover.guards import sessions_at_risk
+from vagus_controller.core.failover import pauses_text
 from vagus_controller.core.failover.pauses import Pauses
-from vagus_controller.core.failover.policy import Decision, FailoverPolicy, Intent, Pair, PolicyState, Situation
-from vagus_controller.core.failover.wakefulness import Wakefulness
-from vagus_controller.core.fleet import monitoring, restricted
-from vagus_controller.core.fleet.cards import public_ports
+from vagus_controller.core.failover.policy import FailoverPolicy, Intent, Pair, PolicyState, Situation
+from vagus_controller.core.fleet import monitoring, rare_parts, restricted
 from vagus_controller.core.fleet.event_limits import CLUSTER_RATE, MONITORED_RATE, EventLimits
 from vagus_controller.core.fleet.fleet import Fleet
-from vagus_controller.core.fleet.line import LineTest
 from vagus_controller.core.fleet.local_health import LocalHealth
 from vagus_controller.core.fleet.memory import NodeMemory
 from vagus_controller.core.fleet.node import KnownNode
 from vagus_controller.core.fleet.pair import ordered, parse_pair, subject
 from vagus_controller.core.fleet.peering import PeerEvidence
-from vagus_controller.core.fleet.rosters import Rosters
-from vagus_controller.core.fleet.sight import Sight
+from vagus_controller.core.incidents.account import Accountant
 from vagus_controller.core.incidents.elections import count_elections
 from vagus_controller.core.incidents.grace import GracePeriods
 from vagus_controller.core.incidents.lifecycle import Incidents
 from vagus_controller.core.incidents.tap import IncidentTap
-from vagus_controller.core.leader import leadership
-from vagus_controller.core.leader.handover import Handover
-from vagus_controller.core.leader.orders import OrderLog
-from vagus_controller.core.leader.predecessor import Predecessor
-from vagus_controller.core.moves.assignments import Assignments, Term
-from vagus_controller.core.moves.drills import Drills
+from vagus_controller.core.leader.leader import Leader
 from vagus_controller.core.moves.interrupted import InterruptedEntries
-from vagus_controller.core.moves.plans import PlanRecord, Plans
-from vagus_controller.core.moves.transaction import MovePlan
-from vagus_controller.core.moves.unfinished import open_trials
+from vagus_controller.core.moves.plans import PlanRecord
 from vagus_controller.core.notifications.manager import IncidentManager, IncidentOutbox
 from vagus_controller.core.notifications.policy import NotificationPolicy
 from vagus_controller.core.notifications.silences import active_mutes, is_muted
 from vagus_controller.core.outbox import Outbox
-from vagus_controller.core.repair.restarts import Restarts
 from vagus_controller.core.skipping import Results
+from vagus_controller.core.state import TICK_S
 from vagus_controller.models.labels import use_labels
 from vagus_controller.models.profiles import NodeProfile
 from vagus_controller.models.records import DrillView, LastDrill, LedgerEntry, PlanView, RestartView, Severity
 from vagus_controller.models.row_facts import EventFacts
+from vagus_faults.observation import Surroundings
 from vagus_protocol import topics
-from vagus_protocol.codec import Rejected, decode, encode
-from vagus_protocol.machine.observation import Surroundings
+from vagus_protocol.codec import Rejected, decode
 from vagus_protocol.messages import (
     ControllerPresence,
     Event,
@@ -111,29 +99,17 @@ from vagus_protocol.messages import (
     LinkState,
     Mute,
     Observed,
-    ObservedState,
     Orders,
     Presence,
     Report,
 )
-from vagus_protocol.signing import open_sealed
 from vagus_protocol.tolerance import from_later_json
-from vagus_protocol.usability import ALIVE
 
 __all__ = ["TICK_S", "Engine", "Outbox", "next_tick"]
 
-TICK_S: Final = 0.5
 # If the engine is not called for this many seconds (six ticks), it assumes that the process was suspended. The next
 # messages have then waited in a queue, so their content is out of date.
 _SUSPEND_GAP_S: Final = 3.0
-# After a node or another controller connects, the leader publishes its own status once per tick, for this many ticks.
-# This shows the new client that the leader is alive. One message is not enough, because the client may not have
-# subscribed yet.
-_ANNOUNCE_TICKS: Final = 3
-# When another client overwrites this controller's presence (its retained status message), this controller publishes the
-# presence again, at most once in this many seconds. Without the limit, two controllers with the same name would
-# overwrite each other's presence in a tight loop.
-_PRESENCE_FIX_INTERVAL_S: Final = 10.0
 _READ_TIME_FACTOR, _MAX_READ_TIME_S = 3.0, 1.5
 
 
@@ -197,7 +173,6 @@ class Engine:
         self.removed = set(removed)
         self.fleet = Fleet(config, removed)
         self._memory = NodeMemory(self.fleet)
-        self.leadership = leadership.Leadership(config.name, session)
         self.pauses = Pauses()
         self.outbox: Outbox = IncidentTap(outbox, self._on_action)
         self.version = version
@@ -211,60 +186,23 @@ class Engine:
         self._downtime = Downtime()
         self._restored_at = now
         self._local_health = LocalHealth(now, TICK_S)
-        self._assignments = Assignments(config.fleet, config.name, fleet_key, session)
-        self.keys = self._assignments.keys
-        self._assignments.set_report(config.report)
         self._thresholds = Thresholds(config.thresholds, self.fleet.site_of)
         self.liveness = LivenessDetector(config, self._is_in_window)
         self.links = LinkDetector(config, self._thresholds)
         self.failover = FailoverPolicy(config.failover, self.links)
-        self._wakefulness = Wakefulness(self.fleet, self.liveness, self.links)
         self.quorum = QuorumDetector(config)
         self.load = LoadDetector(config, self._thresholds)
         self.machines = MachineDetector(self._thresholds, config.health, self.fleet.site_of)
         self.cluster = KubernetesDetector()
         self.certificates = CertificateDetector(config.fleet, now)
-        self.plans = Plans(self.failover, self, self._publish_desired, self._publish_orders, self.outbox)
+        leader = self.leader = Leader(self, fleet_key, self._on_restart, self._on_checks_set)
+        self.leadership, self.handover, self.keys = leader.leadership, leader.handover, leader.keys
+        self.plans, self.drills, self.restarts = leader.plans, leader.drills, leader.restarts
+        self.rosters, self.checks = leader.rosters, leader.checks
         # Bypass the incident tracker, which would take an old entry for a move that has just happened.
         self.interrupted = InterruptedEntries(self.fleet, self.failover, self.plans, outbox.outcome)
-        liveness_verdicts = self.liveness.verdicts
-        self.drills = Drills(
-            self.fleet, self.failover, self.plans, self.pauses, self.outbox, self.situation, liveness_verdicts
-        )
-        self.rosters = Rosters(config.fleet, config.nodes, self.keys.key, config.join)
         self.fleet.was_monitored = self.rosters.peers.is_only_monitored
         self.fleet.is_frugal = self.rosters.peers.is_frugal
-        self.restarts = Restarts(
-            self.fleet,
-            self.failover,
-            self.machines,
-            self.outbox,
-            self.situation,
-            self._publish_restart,
-            self._on_restart,
-        )
-        around = CheckSurroundings(
-            can_publish=lambda: self._settled and self.leadership.leads,
-            publish=self._publish_desired,
-            on_set=self._on_checks_set,
-            is_trusted=lambda node: not self.rosters.restriction(node),
-            is_in_cluster=self._is_in_cluster,
-        )
-        self.checks = FleetChecks(self.fleet, self.removed, session, around)
-        order_log = OrderLog(config.fleet, config.name, session, fleet_key)
-        self.handover = Handover(
-            order_log,
-            self.leadership,
-            self.pauses,
-            self.plans,
-            self.drills,
-            self.rosters,
-            self.restarts,
-            self.outbox,
-            self._invalidate_old_orders,
-            self.keys,
-            self._on_new_key,
-        )
         self._conditions = Conditions(self.fleet, self.failover, self.cluster)
         self._assessor = Assessor(self.fleet, self.failover, CleanReboots(self.fleet, self.quorum, self.cluster))
         self._absence = AbsenceWatch(self.fleet, boot, outbox.save, now)
@@ -289,29 +227,24 @@ class Engine:
             occurrences=tracker.occurrences,
         )
         self.incidents = IncidentManager(tracker, notification_policy, outbox)
+        self.account: Accountant = Accountant(self, tracker, notification_policy.fixes_for)
         self._disk_verdict: Verdict | None = None
+        self._restored_verdicts: tuple[Verdict, ...] = ()
         # Whether the last tick found everything as well as the tick before, and so skipped the assessment.
         self.is_resting = False
         # The fleet's `state_inputs` at the last tick, or None if the next tick must not be skipped.
         self._unchanged_since: object = None
         self._all_well: Results[None, bool] = Results()
-        # The share of `history.max_mb` that the chart data uses. The caller keeps it up to date.
+        # The share of `history.max_mb` that the chart data uses, and whether its disk is short of space. The caller
+        # keeps both up to date.
         self.history_used = 0.0
-        self._predecessor = Predecessor()
-        # The nodes whose path assignments must be published again. On the broker, an older or invalid message has
-        # overwritten the retained `Desired` message of each of these nodes.
-        self._overwritten: set[str] = set()
-        self._settled = False
+        self.history_lacks_space = False
         # The last link state that was written to the history, by (node, peer, path). Each state is stored with the
         # session ID of the agent that reported the state.
         self._recorded_link_states: dict[tuple[str, str, str], tuple[str, LinkState]] = {}
         self._event_limits = EventLimits()
-        # For this many more ticks, the leader publishes its status to show newly connected clients that it is alive.
-        self._announcements_left = 0
-        # True if another client has overwritten this controller's presence (its retained status message) on the broker.
-        # The next field is the earliest time at which this controller may publish its presence again.
-        self._presence_overwritten = False
-        self._next_presence_fix_at = now
+        # The measurements that the caller should take for the history.
+        self.arrivals: deque[rare_parts.Measurement] = deque(maxlen=rare_parts.MAX_ARRIVALS)
         self.observer = self.liveness.controller(self.fleet, now)
         self.quorum_verdict = self.quorum.evaluate(self.fleet, now)
 
@@ -320,6 +253,8 @@ class Engine:
 
         The controller keeps its identity, decisions and verdicts.
         """
+        if config.thresholds != self.config.thresholds:
+            self.incidents.tracker.thresholds_changed_at = self._last_call_at
         self.config = self.fleet.config = config
         self._thresholds.reconfigure(config.thresholds)
         self.machines.reconfigure(config.health)
@@ -328,12 +263,7 @@ class Engine:
         self.links.reconfigure(config.failover)
         self.load.reconfigure(config)
         self.incidents.policy.reconfigure(config.notify)
-        if self.fleet.connected:
-            self.announce()
-        self.renew_permits(self._last_call_at)
-        if self._assignments.set_report(config.report) and self._settled and self.leadership.leads:
-            for node in self.fleet.nodes:
-                self._publish_desired(node)
+        self.leader.reconfigure(self._last_call_at)
 
     def set_profiles(self, profiles: Mapping[str, NodeProfile]) -> None:
         use_labels({node: profile.label for node, profile in profiles.items() if profile.label})
@@ -377,6 +307,7 @@ class Engine:
                 self.failover.intents[pair] = replace(intent, since=rebased(intent.since))
         self.watching_since, self._restored_at = rebased(state.watching_since), now
         self._downtime.restore(state.saved_at, now)
+        self.incidents.tracker.ran_at = ran_at
         self.plans.restore(state.manual_plans, now)
         if state.orders is not None:
             self.handover.adopt(state.orders, now)
@@ -389,13 +320,26 @@ class Engine:
         self._absence.restore(state.run, nodes, None if ran_at is None else max(ran_at, state.saved_at or ran_at))
         return ""
 
-    def _add_downtime(self, downtime_s: float) -> None:
+    def _add_downtime(self, downtime_s: float, before: float = math.inf) -> None:
         """Make the restored moves and plans older by the time for which the controller was stopped."""
         self.watching_since -= downtime_s
-        self.plans.add_downtime(downtime_s, self._restored_at)
+        before = min(before, self._restored_at)
+        self.plans.add_downtime(downtime_s, before)
         for pair, intent in self.failover.intents.items():
-            if intent.since <= self._restored_at:
+            if intent.since <= before:
                 self.failover.intents[pair] = replace(intent, since=intent.since - downtime_s)
+
+    def on_evidence_restored(self) -> None:
+        """Pass on the restored verdicts in the next tick. A detector itself passes on only those that change."""
+        faults = (verdict for node in self.fleet.nodes for verdict in self.machines.verdicts(node))
+        self._restored_verdicts = (
+            *(*self.liveness.verdicts.values(), *self.links.verdicts.values(), *self.load.verdicts.values()),
+            *faults,
+        )
+        self.fleet.set_profiles(self.fleet.profiles)
+        # The quorum's detector still has the elections that wait for an explanation.
+        self.incidents.restored_elections.clear()
+        self.incidents.tracker.clearing = {verdict.key for verdict in self.machines.clearing()}
 
     def on_restored_from_backup(self) -> None:
         """Give the nodes time to reconnect, and notify nobody of the restore unless a problem remains."""
@@ -412,7 +356,7 @@ class Engine:
             drills=self.drills.snapshot(),
             finished_drills=self.drills.finished(now),
             plans=self.plans.records,
-            nodes=self._memory.snapshot(now, knows_all_nodes=self._settled),
+            nodes=self._memory.snapshot(now, knows_all_nodes=self.leader.is_settled),
             manual_plans=self.plans.finished_manual(now),
             watching_since=self.watching_since,
             saved_monotonic=now,
@@ -428,49 +372,18 @@ class Engine:
         text = engine_text.broker(reason, connected=connected)
         severity = Severity.INFO if connected else Severity.WARNING
         self.outbox.event("controller", "session", self.config.name, text, severity)
-        if connected:
-            self.leadership.new_session()
-            self.announce()
-        else:
-            self._settled = False
-            # Otherwise `on_settled` would publish the order again, however long the connection was lost.
-            self.restarts.withdraw(now)
-
-    def on_internet_check(self, is_online: bool, now: float, servers: int = 1, resolves: bool | None = None) -> None:
-        self.fleet.line.on_test(LineTest(is_online, now, servers, resolves))
+        self.leader.on_session(now, connected=connected)
 
     def on_settled(self, now: float) -> None:
         """Record that the broker has delivered all retained messages.
 
         From now until the connection is lost, this controller knows enough to become the leader and make decisions.
         """
-        if self._settled:
+        if self.leader.is_settled:
             return
-        self._settled = True
         self.machines.retain(self.fleet.nodes)
         self.certificates.retain(self.fleet.nodes)
-        if not self.leadership.leads:
-            # Publish this controller's status. If another controller is the leader, that controller answers by
-            # publishing its own status, which proves that it is alive.
-            self.announce()
-        was_leader = self.leadership.leads
-        self._lead_or_wait(now)
-        self.plans.executor.restart_timeouts(now)
-        # If this controller is the leader, it must also show the clients that connected earlier that it is alive.
-        self._announcements_left = _ANNOUNCE_TICKS
-        if was_leader and self.leadership.leads:
-            # Publish everything again. The broker may have lost its retained messages. Also, a node that appeared while
-            # this controller was disconnected has received nothing yet.
-            self.handover.send_orders()
-            for node, sent in self._assignments.sent.items():
-                self._send_desired(node, sent.payload)
-            for node, roster in self.rosters.sent.items():
-                self._send_roster(node, roster)
-            for node in self.fleet.nodes:
-                self._publish_desired(node)
-            for state in list(self.fleet.nodes.values()):
-                if state.observed is not None:
-                    self._resolve_epoch_conflict(state.observed, now)
+        self.leader.on_settled(now)
 
     def on_message(self, topic: str, payload: bytes, now: float) -> None:
         self._detect_suspend(now)
@@ -494,7 +407,7 @@ class Engine:
             elif parsed.leaf == "presence":
                 self._on_presence(parsed.node, payload, now)
             else:
-                self._on_desired(parsed.node, payload)
+                self.leader.on_desired(parsed.node, payload)
 
     def _detect_suspend(self, now: float) -> None:
         """Check whether this process was suspended since the previous call.
@@ -519,10 +432,13 @@ class Engine:
             self._unchanged_since = None
         if self.rosters.restriction(node):
             report = restricted.limit_report(report)
-        report = hide_targets(report)
-        if notices := self.fleet.on_report(report, now):
+        arrived, seen = (report.usage, report.late), self.machines.last_seen(node)
+        report = rare_parts.completed(report, seen.report if seen else None, now - seen.now if seen else 0.0)
+        # Every open page gets each stored report, and has no use for the usage in it.
+        if notices := self.fleet.on_report(replace(report, usage=None) if report.usage else report, now):
             self.outbox.notices(notices)
         if node in self.fleet.nodes:
+            self.arrivals.extend(rare_parts.Measurement(node, now, each) for each in arrived if each is not None)
             self.load.on_report(node, report, now)
             self.machines.on_report(node, report, now, self._surroundings(report, now))
             self.certificates.observe(node, report.certificates, now)
@@ -557,11 +473,8 @@ class Engine:
             checks=self.checks.context(report, now),
         )
 
-    def _is_in_cluster(self, node: str) -> bool:
-        return node in self.cluster.nodes or node in self.members()
-
     def _on_event(self, node: str, payload: bytes, now: float) -> None:
-        is_allowed = self._is_within_event_limit(node, now)
+        is_allowed = self.is_within_event_limit(node, now)
         if not is_allowed and monitoring.is_peripheral(self.fleet, node):
             # No move depends on the event, and the node's next report has the state of its links.
             return
@@ -577,7 +490,7 @@ class Engine:
                 # already arrived.
                 if link.state is LinkState.DOWN and link.path in self.fleet.paths_of(pair):
                     self.failover.agent_moves.on_link_down(pair, link.path, now)
-            self._decide(now, [pair])
+            self.leader.decide(now, [pair])
         self.outbox.notices(notices)
         if is_allowed and node in self.fleet.nodes and self._should_record(event):
             about = subject(node, event.peer, event.path)
@@ -587,7 +500,7 @@ class Engine:
             else:
                 self.outbox.event_with_facts(*row, EventFacts(details=event.details, age_s=event.age_s))
 
-    def _is_within_event_limit(self, node: str, now: float) -> bool:
+    def is_within_event_limit(self, node: str, now: float) -> bool:
         rate = MONITORED_RATE if monitoring.is_peripheral(self.fleet, node) else CLUSTER_RATE
         if node not in self.fleet.nodes or self._event_limits.take(node, rate, now):
             return True
@@ -624,13 +537,7 @@ class Engine:
             was_led = self.leadership.leads and observed.epoch == self.leadership.epoch
             self.failover.agent_moves.on_observed(observed, now, was_led=was_led)
             self.plans.on_observed(observed, now)
-        if observed.state is ObservedState.REFUSED:
-            self.outbox.warn(node, engine_text.refused(observed))
-            self._apply_leadership(self.leadership.on_refused(observed.refused_epoch, observed.epoch), now)
-        if self._settled:
-            self._resolve_epoch_conflict(observed, now)
-        if observed.reflex:
-            self._decide(now, [ordered(node, peer) for peer in observed.reflex])
+        self.leader.on_observed(observed, now)
 
     def _warn_if_state_regressed(self, previous: Observed | None, observed: Observed) -> None:
         """Warn if a restarted node has forgotten the sequence numbers (epoch and generation) of its last decision.
@@ -645,14 +552,6 @@ class Engine:
             text = engine_text.state_regressed(old_term, new_term)
             self.outbox.event("controller", "fencing", observed.node, text, Severity.WARNING)
 
-    def _resolve_epoch_conflict(self, observed: Observed, now: float) -> None:
-        """Give up this controller's epoch if a node follows another controller that has the same epoch.
-
-        An epoch is the number of a leader's term, so two leaders must never have the same epoch.
-        """
-        if self._assignments.is_contested(observed, self.leadership.epoch):
-            self._apply_leadership(self.leadership.on_shared_epoch(observed.node), now)
-
     def _on_presence(self, node: str, payload: bytes, now: float) -> None:
         presence = decode(payload, Presence)
         if isinstance(presence, Rejected) or presence.node != node:
@@ -665,49 +564,7 @@ class Engine:
         self.outbox.notices(self.fleet.on_presence(presence, now))
         self.load.on_presence(self.fleet.nodes.get(node), now)
         self.machines.on_presence(self.fleet.nodes.get(node), now)
-        if presence.card and node in self.fleet.nodes:
-            self._on_card(node, presence, now)
-        if presence.online and self._settled and self.leadership.leads:
-            if not presence.automatic:
-                self.renew_permits(now)
-            self._publish_desired(node)
-            self._announcements_left = _ANNOUNCE_TICKS
-
-    def _on_card(self, node: str, presence: Presence, now: float) -> None:
-        card = self.rosters.on_card(node, presence.card)
-        if isinstance(card, Rejected):
-            # When the broker disconnects a replaced machine, it publishes that machine's last will.
-            if presence.online or not self.keys.salt(node):
-                self.outbox.warn(node, engine_text.unsigned_card(node, card))
-            return
-        self.fleet.nodes[node].public_ports = {} if self.rosters.restriction(node) else public_ports(card.member)
-        if card.epoch > self.leadership.epoch:
-            # The node has seen a higher epoch (leader's term number) than this controller has. The node would therefore
-            # reject every peer list that this controller signs in its current epoch.
-            self._apply_leadership(self.leadership.on_refused(self.leadership.epoch, card.epoch), now)
-
-    def _on_desired(self, node: str, payload: bytes) -> None:
-        """Handle a `Desired` message (a node's path assignments) that arrived from the broker.
-
-        The sender can be this controller or another one. Record the message's epoch. If the message is invalid, or is
-        not newer than this controller's own message, the next `tick` publishes this controller's message again.
-        """
-        sent = self._assignments.sent.get(node)
-        if sent is not None and payload == sent.payload:
-            self._overwritten.discard(node)
-            return
-        desired = open_sealed(payload, self.keys.key(node), self.config.fleet, node)
-        if isinstance(desired, Rejected):
-            if payload:
-                self.outbox.warn(node, engine_text.unsigned_desired(node, desired))
-            self._overwritten.add(node)
-            return
-        self.leadership.record_epoch(desired.epoch)
-        self._predecessor.record(desired)
-        if desired.report is not None:
-            self._assignments.reporting.add(node)
-        if sent is not None and (desired.epoch, desired.generation) <= sent.term:
-            self._overwritten.add(node)
+        self.leader.on_presence(node, presence, now)
 
     def _on_controller(self, topic: topics.ControllerTopic, payload: bytes, now: float) -> None:
         presence = decode(payload, ControllerPresence) if payload else None
@@ -716,48 +573,12 @@ class Engine:
         if isinstance(presence, Rejected) or presence.controller != topic.controller:
             self._reject(topic.controller, "presence", presence)
             return
-        if presence.controller == self.config.name and presence.session != self.session:
-            if presence.online and self._settled:
-                self.outbox.warn(presence.controller, engine_text.same_name(presence))
-            if not presence.online or self.leadership.leads:
-                # This controller's status on the broker was overwritten, so publish the status again. There are two
-                # possible causes. The broker may have sent a late "offline" message (the MQTT last will) for an earlier
-                # connection. Or another controller may have the same name.
-                self.announce()
-        if presence.controller == self.config.name:
-            self._presence_overwritten = payload != self.presence(online=True)[1]
-        self._apply_leadership(self.leadership.on_presence(presence, fresh=self._settled), now)
-        if self._settled and self.leadership.leads and presence.online and not presence.leader:
-            self._announcements_left = _ANNOUNCE_TICKS
+        self.leader.on_controller(presence, payload, now)
 
     def _reject(self, sender: str, kind: str, message: Rejected | object) -> None:
         self.outbox.warn(sender, engine_text.rejected(sender, kind, message))
 
-    # --- Leadership --------------------------------------------------------------------------------------------------
-
-    def presence(self, *, online: bool) -> tuple[str, bytes]:
-        """Return the topic and payload of this controller's retained status message.
-
-        With `online=False`, this is the MQTT last will, which the broker publishes if the connection breaks.
-        """
-        presence = ControllerPresence(
-            v=1,
-            controller=self.config.name,
-            session=self.session,
-            online=online,
-            leader=online and self.leadership.leads,
-            epoch=self.leadership.epoch,
-            version=self.version,
-            mode=self.config.failover.mode,
-            paced=True,
-            expands=True,
-            calm_load=self.load.calm_load,
-            has_dictionary=True,
-        )
-        return topics.controller(self.config.fleet, self.config.name), encode(presence)
-
-    def announce(self) -> None:
-        self.outbox.publish(*self.presence(online=True))
+    # --- Joining, leaving and stopping --------------------------------------------------------------------------------
 
     def add(self, node: str) -> None:
         """Add a node that joined after the controller started."""
@@ -768,21 +589,8 @@ class Engine:
     def set_key_salts(self, salts: Mapping[str, str]) -> None:
         """Set the salts of the nodes' keys, from this controller's files."""
         for node in self.keys.set_own(salts):
-            self._on_new_key(node)
-
-    def _on_new_key(self, node: str) -> None:
-        """Drop the node's former machine from the rosters, and replace the messages that were signed for it."""
-        self.rosters.remove(node)
-        self._assignments.sent.pop(node, None)
-        self._unchanged_since = None
-        if (state := self.fleet.nodes.get(node)) is None or state.presence is None or node in self.removed:
-            return
-        # The new machine's card may have arrived before its salt, which comes from another controller.
-        self.rosters.on_card(node, state.presence.card)
-        if self._settled and self.leadership.leads:
-            self._send_roster(node, b"")
-            if self._publish_desired(node) is None:
-                self._send_desired(node, b"")
+            self._unchanged_since = None
+            self.leader.on_new_key(node)
 
     def remove(self, node: str) -> None:
         """Remove a node from the peer lists (rosters) of all other nodes, and send the removed node an empty peer list.
@@ -791,69 +599,14 @@ class Engine:
         """
         final_roster = self.rosters.remove(node)
         if final_roster is not None and self.leadership.leads:
-            self._send_roster(node, final_roster)
+            self.leader.send_roster(node, final_roster)
         self.removed.add(node)
         self.checks.on_removed(node)
 
     def shut_down(self, now: float) -> None:
         """Publish the final messages before shutdown. Moves that are still being verified continue in the next run."""
-        if self._settled and self.leadership.leads:
-            self.drills.interrupt(engine_text.STOPS, now)
-            self.plans.flush()
-            self.restarts.withdraw(now)
-            self.handover.publish_orders(now)
-        self.handover.step_down(engine_text.STOPS, now)
-        self.outbox.publish(*self.presence(online=False))
+        self.leader.shut_down(now)
         self._absence.on_stop()
-
-    def _lead_or_wait(self, now: float) -> None:
-        if not self.leadership.leads:
-            inherited = self._predecessor.inherit(self.fleet, self.failover, now)
-            self.failover.follow(self.fleet, now, inherited)
-        self._apply_leadership(self.leadership.tick(now, self._settled), now)
-
-    def _apply_leadership(self, change: leadership.RoleChange | None, now: float) -> None:
-        if change is None:
-            return
-        text = engine_text.leadership(change)
-        severity = Severity.INFO if change.leads else Severity.WARNING
-        self.outbox.event("controller", "leadership", self.config.name, text, severity)
-        self.outbox.save()
-        self.announce()
-        if change.leads:
-            self._start_term(now)
-        else:
-            self.failover.stand_by()
-            # Only the leader reads new cards, so a standby would not notice that a claim was corrected.
-            self.fleet.set_refusals("", ())
-            self.handover.step_down(change.reason, now)
-
-    def _start_term(self, now: float) -> None:
-        """Start leading: publish our new epoch (term number), and resume any earlier leader's unfinished work."""
-        inherited = self.handover.inherit(self._predecessor.orders, now)
-        self._predecessor.clear()
-        self._assignments.start_epoch()
-        self.rosters.start_epoch()
-        self._wakefulness.plan.start_term(now)
-        self.restarts.start_term(self.session, self.leadership.epoch)
-        self.failover.renew_permits(self.fleet, self.situation(now), now)
-        self.plans.executor.restart_timeouts(now)
-        self.drills.revert_inherited(inherited.drill, now)
-        on_trial = inherited.pairs_on_trial(self.failover)
-        unclaimed = [trial for trial in open_trials(self.failover) if self.plans.executor.on_trial(trial.pair) is None]
-        self.plans.resume([trial for trial in unclaimed if trial.pair not in on_trial], now)
-        adopted = self.failover.pop_adopted()
-        for decision in adopted:
-            # The previous leader had moved these pairs to a backup path. Forget their assigned paths and repeat the
-            # moves below, so that both nodes confirm that the path carries traffic.
-            self.failover.intents.pop(decision.pair, None)
-        primary_paths = {decision.pair: self.fleet.paths_of(decision.pair)[0] for decision in adopted}
-        self.plans.apply_decisions(
-            [replace(decision, was=primary_paths[decision.pair], urgent=True) for decision in adopted], now
-        )
-        self.handover.resume_plan(self.fleet, self.failover, now)
-        for node in self.fleet.nodes:
-            self._publish_desired(node)
 
     # --- Decisions ---------------------------------------------------------------------------------------------------
 
@@ -863,9 +616,9 @@ class Engine:
         Two ticks in a row are never skipped, so no timer is more than `TICK_S` late.
         """
         is_unchanged, self._unchanged_since = self._unchanged_since == self.fleet.state_inputs, None
-        if not (is_unchanged and self._settled and self._assessor.is_calm) or self._grace.held:
+        if not (is_unchanged and self.leader.is_settled and self._assessor.is_calm) or self._grace.held:
             return False
-        if self.plans.busy(now) or self.drills.unfinished_pairs or self._announcements_left or self.fleet.overdue(now):
+        if self.leader.is_busy(now) or self.fleet.overdue(now):
             return False
         self._detect_suspend(now)
         self.fleet.timeout_factor = self._local_health.tick(now)
@@ -891,63 +644,33 @@ class Engine:
         if self._memory.needs_saving((verdict.subject for verdict in self.liveness.updates), now) or expired:
             self.outbox.save()
         self.checks.tick(now)
-        self.restarts.tick(now, leads=self._settled and self.leadership.leads)
+        self.restarts.tick(now, leads=self.leader.is_active)
         self.links.evaluate(self.fleet, now)
         self.quorum_verdict = self.quorum.evaluate(self.fleet, now)
-        if self._settled and self._presence_overwritten and now >= self._next_presence_fix_at:
-            # A message with this controller's name has overwritten this controller's status on the broker. The message
-            # may only be left over from an earlier run, so stop treating its sender as the leader. If a second
-            # controller with the same name really is the leader, that controller will publish its status again.
-            self._presence_overwritten, self._next_presence_fix_at = False, now + _PRESENCE_FIX_INTERVAL_S
-            self.leadership.demote_twin()
-            self.announce()
-        if self._settled:
-            self._lead_or_wait(now)
+        if self.leader.is_settled:
+            self.leader.elect(now)
             self.interrupted.tick(self.handover.plan, self.handover.other_leader, now)
-        if self._settled and self.leadership.leads:
-            for node in sorted(self._overwritten & self._assignments.sent.keys()):
-                self._send_desired(node, self._assignments.sent[node].payload)
-            self._overwritten.clear()
-            if self._announcements_left:
-                # Publish this leader's status again for clients that have just connected. The broker gave those clients
-                # a retained copy. But a retained message may be old, so it does not prove that the leader is alive.
-                self._announcements_left -= 1
-                self.announce()
-            self.plans.tick(now)
-            self.drills.tick(now)
-            members, peering = self.rosters.members, self.rosters.peers.state
-            for node, reason in self.rosters.process_cards():
-                self.outbox.warn(node, f"{node}: {reason}")
-            self.fleet.set_refusals("", self.rosters.refusals)
-            self.rosters.peers.review(self.rosters.members, self.fleet, self._peer_evidence(), now)
-            if self.rosters.members is not members or self.rosters.peers.state is not peering:
-                # Save the list of nodes, so that backups include the list. Without the list, a restored controller
-                # would know only the first nodes that reconnect. Those nodes would then get peer lists without all
-                # their other peers.
-                self.outbox.save()
-            self.handover.tick(now)
-            self.renew_permits(now)
-            for node in self._wakefulness.tick(self.drills.unfinished_pairs, now):
-                self._publish_desired(node)
-            for node, roster in self.rosters.due(self.leadership.epoch):
-                self._send_roster(node, roster)
+        if self.leader.is_active:
+            self.leader.tick(self._peer_evidence, now)
         self.machines.set_refusals(self.fleet.refusals(), now)
         self.links.members, self.links.timers = self.members(), self.quorum.timers
         observed = {name: state.observed for name, state in self.fleet.nodes.items() if state.observed is not None}
         reflex_pairs = [ordered(name, peer) for name, message in observed.items() for peer in message.reflex]
-        self._decide(now, dict.fromkeys((*self.links.checked, *self.failover.due(self.fleet), *reflex_pairs)))
+        self.leader.decide(now, dict.fromkeys((*self.links.checked, *self.failover.due(self.fleet), *reflex_pairs)))
         for difference, began in self.cluster.evaluate(self.fleet, self.liveness.verdicts, self.links, now):
             self.outbox.event("controller", "kubernetes", difference.node, *kubernetes.event(difference, began=began))
         for text in self.quorum.pop_updates():
             self.outbox.event("controller", "quorum", self.config.fleet, text, Severity.INFO)
         restored = self.incidents.tracker.pop_restored()
         self.machines.adopt(restored)
-        self._absence.on_restored_problems(restored)
+        self._grace.on_restored(restored)
         verdicts = (
+            *self._restored_verdicts,
             *(self.observer, self.quorum_verdict, *self.liveness.updates, *self.links.updates),
             *(*self.load.pop_updates(), *self.machines.pop_updates(), self.certificates.verdict),
             *self._conditions.evaluate(self.drills.unfit(), restored, now, self.assessment.unconfirmed),
         )
+        self._restored_verdicts = ()
         self._assess(verdicts, now)
         self.incidents.uncounted = count_elections(
             self.config.fleet, self.quorum, self.assessment, self.incidents.tracker, now
@@ -959,10 +682,12 @@ class Engine:
         self.outbox.changed()
 
     def _explain_absence(self, now: float, wall: float) -> None:
-        if self._absence.run.gap is not None:
+        if is_unexplained := self._absence.run.gap is not None:
             # The notification about the gap lists the open incidents.
             self.incidents.policy.summaries.due_at.clear()
         absence = self._absence.tick(now, wall, is_holding=bool(self._grace.held))
+        if absence is not None and is_unexplained:
+            self.outbox.event("controller", "controller", absence.host, absence_text.story(absence), Severity.WARNING)
         # A standby stays silent, because the leader reports its machine like any other.
         if absence is not None and self.leadership.leads:
             self.incidents.on_absence(absence, now, wall)
@@ -989,13 +714,6 @@ class Engine:
 
         return PeerEvidence(self.observer.state == "connected", self.members(), is_down, is_healthy)
 
-    def renew_permits(self, now: float) -> None:
-        """Recompute which pairs have permission to leave a dead path without asking the controller first."""
-        leads = self._settled and self.leadership.leads
-        if leads and self.failover.renew_permits(self.fleet, self.situation(now), now):
-            for node in self.fleet.nodes:
-                self._publish_desired(node)
-
     def _in_maintenance(self, node: str, wall: float | None) -> bool:
         return bool(
             self.pauses.covering(self.fleet, node)
@@ -1015,16 +733,6 @@ class Engine:
     def _wall(self) -> float | None:
         return None if self.fleet.wall_offset is None else self._last_call_at + self.fleet.wall_offset
 
-    def _decide(self, now: float, pairs: Iterable[Pair]) -> None:
-        if not (self._settled and self.leadership.leads):
-            return
-        self.drills.watch(now)
-        movable = [pair for pair in pairs if len(self.fleet.paths_of(pair)) > 1]
-        self.plans.watch(self.fleet, movable, now)
-        decisions = self.failover.evaluate(self.fleet, self.situation(now), now, movable)
-        if decisions:
-            self.plans.apply_decisions(decisions, now)
-
     def situation(self, now: float) -> Situation:
         quorum = self.quorum_verdict
         return Situation(
@@ -1036,17 +744,13 @@ class Engine:
             has_pauses=bool(self.pauses.active),
             busy=self.plans.busy(now),
             planned=self.plans.executor.planned,
-            heard=self._has_answered,
+            heard=self.leader.has_answered,
             wall=None if self.fleet.wall_offset is None else now + self.fleet.wall_offset,
         )
 
-    def _has_answered(self, node: str) -> bool:
-        state = self.fleet.nodes.get(node)
-        return state is None or state.observed is None or self._assignments.has_answered(state.observed)
-
     def members(self) -> frozenset[str]:
         """Return the nodes that run a voting etcd member."""
-        return self.quorum.members(self.fleet)
+        return self.quorum.members()
 
     # --- Incidents ---------------------------------------------------------------------------------------------------
 
@@ -1084,100 +788,12 @@ class Engine:
         """
         self.drills.shift_time(by_s, since)
         if downtime_s := self._absence.on_clock_set(by_s):
-            self._add_downtime(downtime_s)
-            self.incidents.tracker.add_downtime(downtime_s)
+            # The clock stood still while the machine was off. If the controller has restarted since the boot, it has
+            # also restored things that began after the boot, and those must not get older.
+            before = self._absence.started if self._absence.started < self.started else math.inf
+            self._add_downtime(downtime_s, before)
+            self.incidents.tracker.add_downtime(downtime_s, before)
         return self.incidents.tracker.shift_time(by_s, since)
-
-    # --- Checks for running plans (transaction.Checks) ---------------------------------------------------------------
-
-    def preflight(self, plan: MovePlan, step: Decision, now: float) -> str:
-        """Return why one move of a plan (a batch of moves) must not start now, or "" if the move may start.
-
-        Pauses, maintenance windows and similar checks block only automatic moves. The target path is checked for every
-        move, including an operator's move.
-        """
-        if self.failover.is_trying(step.pair, step.path):
-            # This move was already started before the controller restarted.
-            return ""
-        if step.automatic:
-            guard = self.failover.blocking_guard(self.fleet, self.situation(now), step.pair, now)
-            if guard:
-                return guards_text.describe(guard)
-            if sessions := sessions_at_risk(self.fleet, step):
-                return guards_text.would_reset(sessions)
-        target = self.failover.limitation(self.fleet, step.pair, step.path, now)
-        return policy_text.limitation(target) if target else ""
-
-    def dead(self, plan: MovePlan, step: Decision, now: float) -> bool:
-        """Return whether the move's old path is so broken that the move must not be rolled back.
-
-        For an urgent move, the old path counts as dead until one of the two nodes reports that the path works.
-        """
-        if step.was == step.path:
-            return False
-        old_link = self.links.status(self.fleet, step.pair, step.was, now)
-        new_link = self.links.status(self.fleet, step.pair, step.path, now)
-        if plan.drill and old_link.condition in DEAD and new_link.proven:
-            return True
-        if old_link.defect is not None:
-            return not new_link.unusable or new_link.usability > old_link.usability
-        return old_link.dead or (
-            plan.urgent and not any(end is not None and end.link.state in ALIVE for end in old_link.ends)
-        )
-
-    def silent(self, node: str, now: float) -> bool:
-        """Return whether a node is unknown, offline or late with its reports."""
-        state = self.fleet.nodes.get(node)
-        return (
-            state is None or state.lost_connection or self.fleet.sight(state, now) not in (Sight.FRESH, Sight.UNHEARD)
-        )
-
-    # --- Publishing to nodes -----------------------------------------------------------------------------------------
-
-    def _publish_desired(self, node: str, *, force: bool = False) -> Term | None:
-        """Publish a node's path assignments if they changed.
-
-        Return the sequence numbers (epoch, generation) of the assignments. The node reports these numbers back after it
-        has applied the assignments.
-        """
-        epoch, orders, restart = self.leadership.epoch, self.handover.generation, self.restarts.order_for(node)
-        renewed = self._assignments.renew(
-            node,
-            self.fleet,
-            self.failover,
-            epoch,
-            orders,
-            force=force,
-            restart=restart,
-            sleep=self._wakefulness.plan,
-            checks=self.checks.for_node(node),
-        )
-        if renewed is None:
-            return None
-        sent, is_new = renewed
-        if is_new:
-            self._send_desired(node, sent.payload)
-        return sent.term
-
-    def _invalidate_old_orders(self) -> None:
-        node = next(iter(self._assignments.sent), None)
-        if node is not None:
-            self._publish_desired(node, force=True)
-
-    def _publish_orders(self, now: float) -> None:
-        self.handover.publish_orders(now)
-
-    def _publish_restart(self, node: str, now: float) -> None:
-        if self.leadership.leads:
-            # The next leader must know of a restart before the node does.
-            self.handover.publish_orders(now)
-            self._publish_desired(node)
-
-    def _send_desired(self, node: str, payload: bytes) -> None:
-        self.outbox.publish(topics.node(self.config.fleet, node, "desired"), payload)
-
-    def _send_roster(self, node: str, payload: bytes) -> None:
-        self.outbox.publish(topics.roster(self.config.fleet, node), payload)
 
 
 def _event_severity(event: Event) -> Severity:

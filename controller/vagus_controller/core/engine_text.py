@@ -2,15 +2,9 @@
 
 from __future__ import annotations
 
-from typing import Final
-
-from vagus_controller.core.leader.leadership import RoleChange
 from vagus_controller.core.moves.assignments import Term
 from vagus_protocol.codec import Rejected
-from vagus_protocol.messages import ControllerPresence, Event, Observed
-
-STOPS: Final = "controller stopping"
-LEADS: Final = "is the leader"
+from vagus_protocol.messages import Event
 
 
 def broker(reason: str, *, connected: bool) -> str:
@@ -21,16 +15,8 @@ def stalled(for_s: float) -> str:
     return f"stalled for {for_s:.0f} s (suspended, or short of CPU): waiting for new reports before making decisions"
 
 
-def leadership(change: RoleChange) -> str:
-    return (f"{LEADS} in epoch {change.epoch}" if change.leads else "is on standby") + f": {change.reason}"
-
-
 def agent_event(event: Event) -> str:
     return event.text + (f" ({event.age_s:.0f} s ago)" if event.age_s >= 1 else "")
-
-
-def refused(observed: Observed) -> str:
-    return f"{observed.node} refused epoch {observed.refused_epoch}: {observed.reason}"
 
 
 def state_regressed(old_term: Term, new_term: Term) -> str:
@@ -45,21 +31,6 @@ def restricted(node: str) -> str:
     return (
         f"{node} joined with a shared line, so vagus ignores its etcd and its failover settings. To use them, give it "
         f"a line of its own: sudo vagusctl nodes add {node} --again"
-    )
-
-
-def unsigned_card(node: str, card: Rejected) -> str:
-    return f"a card for {node} has an invalid signature: {card.reason}"
-
-
-def unsigned_desired(node: str, desired: Rejected) -> str:
-    return f"assignments for {node} were not signed by a controller of this fleet: {desired.reason}"
-
-
-def same_name(other: ControllerPresence) -> str:
-    return (
-        f"another controller is also named {other.controller}: give each a unique `name` (its session is "
-        f"{other.session})"
     )
 
 

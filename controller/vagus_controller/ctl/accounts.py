@@ -6,7 +6,7 @@ import getpass
 import sys
 import time
 from enum import StrEnum
-from typing import Annotated, Final
+from typing import Annotated
 from urllib.parse import quote
 
 import typer
@@ -18,8 +18,6 @@ from vagus_controller.ctl.grid import TableColumn
 from vagus_controller.ctl.output import Json, api_client, parse_duration, show
 from vagus_controller.ctl.tables import table
 from vagus_runtime import text
-
-_CONTEXT_SETTINGS: Final = {"help_option_names": ["-h", "--help"]}
 
 
 class Role(StrEnum):
@@ -53,8 +51,8 @@ class CreatedToken(Struct):
 Name = Annotated[str, typer.Argument(metavar="NAME", help="The username.")]
 NewRole = Annotated[Role, typer.Option("--role", help="A viewer can only read. An operator can make changes.")]
 
-users = typer.Typer(invoke_without_command=True, rich_markup_mode=None, context_settings=_CONTEXT_SETTINGS)
-tokens = typer.Typer(invoke_without_command=True, rich_markup_mode=None, context_settings=_CONTEXT_SETTINGS)
+users = typer.Typer(invoke_without_command=True)
+tokens = typer.Typer(invoke_without_command=True)
 
 
 @users.callback()
@@ -168,7 +166,7 @@ def _print_tokens(console: Console, entries: list[TokenRow]) -> None:
     rows = [
         (
             *(token.id, token.name, token.role, token.owner),
-            "expired " * token.expired + _format_date(token.expires_at),
+            ("expired " if token.expired else "") + _format_date(token.expires_at),
             _format_date(token.used_at),
         )
         for token in entries

@@ -13,7 +13,7 @@ from vagus_controller.ctl.grid import TableColumn
 from vagus_controller.ctl.prose import explain, heading, hint, with_stop
 from vagus_controller.models.phrases import uptime_percent
 from vagus_controller.models.service_checks import CheckDetailView, CheckOutage, ServiceCheckView
-from vagus_protocol.machine.check_names import CHECK_PREFIX
+from vagus_faults.check_names import CHECK_PREFIX
 
 _OUTAGES: Final = 5
 
@@ -30,11 +30,15 @@ def history_subject(client: ApiClient, subject: str) -> str:
     """Return the subject of a check's events. A node of the same name comes first, unless "check:" is in front."""
     if "--" in subject or (data := fetch_check(client, subject)) is None:
         return subject
+    return subject if is_node(client, subject) else decode(data, CheckDetailView).subject
+
+
+def is_node(client: ApiClient, name: str) -> bool:
     try:
-        client.request("GET", f"/nodes/{quote(subject, safe='')}")
+        client.request("GET", f"/nodes/{quote(name, safe='')}")
     except CtlError:
-        return decode(data, CheckDetailView).subject
-    return subject
+        return False
+    return True
 
 
 def describe_mute(check: ServiceCheckView) -> str:
@@ -63,4 +67,8 @@ def print_check(console: Console, check: CheckDetailView) -> None:
 
 
 def _length(outage: CheckOutage) -> str:
-    return "unknown" if outage.lasted_s is None else tables.duration(outage.lasted_s) + " so far" * outage.ongoing
+    if outage.lasted_s is not None:
+        length = tables.duration(outage.lasted_s) + (" so far" if outage.ongoing else "")
+    else:
+        length = f"at least {tables.duration(outage.down_s + outage.unseen_s)}" if outage.down_s else "unknown"
+    return f"{length} ({tables.duration(outage.unseen_s)} unseen)" if outage.unseen_s >= 1 else length

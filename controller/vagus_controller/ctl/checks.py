@@ -59,7 +59,7 @@ Public = Annotated[
 Critical = Annotated[bool | None, typer.Option("--critical/--no-critical", help="Make its alert critical.")]
 Force = Annotated[bool, typer.Option("--force", help="Save the check without trying it.")]
 
-checks = typer.Typer(rich_markup_mode=None, context_settings={"help_option_names": ["-h", "--help"]})
+checks = typer.Typer()
 
 
 @checks.callback(invoke_without_command=True)
@@ -217,9 +217,10 @@ def _try(client: ApiClient, body: dict[str, Any]) -> dict[str, str]:
     return {"certificate": trial.certificate} if trial.certificate else {}
 
 
-def _uptime(share: float, observed_s: float) -> str:
-    # A controller of release 0.9 does not send the observed time.
-    return uptime_percent(share) + (f" over {tables.duration(observed_s)}" if observed_s else "")
+def _uptime(view: ServiceCheckView) -> str:
+    if view.uptime is None:
+        return tables.ABSENT
+    return f"{uptime_percent(view.uptime)} over {tables.duration(view.observed_s)}"
 
 
 def _notes(view: ServiceCheckView) -> tuple[str, ...]:
@@ -247,7 +248,7 @@ def _print_checks(console: Console, views: tuple[ServiceCheckView, ...]) -> None
             view.name,
             text(view.state, view.severity),
             tables.duration(view.response_s),
-            tables.ABSENT if view.uptime is None else _uptime(view.uptime, view.observed_s),
+            _uptime(view),
             view.node,
             view.address or tables.ABSENT,
             "; ".join(filter(None, _notes(view))),

@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+# From Python 3.15 on, this import waits until a command needs it, so that `--help` is quicker.
+__lazy_modules__ = ["httpx2"]
+
 import getpass
 import os
 import socket
@@ -83,7 +86,7 @@ class ApiClient:
     def request(self, method: str, path: str, body: dict[str, Any] | None = None, **params: Any) -> bytes:
         """Send a request and return the response body, which is JSON or empty. Raise `CtlError` on failure."""
         query = {key: value for key, value in params.items() if value is not None}
-        deadline = time.monotonic() + _TOTAL_TIMEOUT_S
+        deadline = time.monotonic() + max(_TOTAL_TIMEOUT_S, self._http.timeout.read or 0.0)
         content = bytearray()
         try:
             with self._http.stream(method, f"/api/v1{path}", json=body, params=query) as response:

@@ -9,13 +9,13 @@ from typing import Final, NamedTuple
 
 from rich.console import Console
 
-from vagus_controller.ctl.prose import NO_ACTION, explain, with_stop
+from vagus_controller.ctl.prose import explain, with_stop
 from vagus_controller.ctl.site_summary import SMALL_FLEET_NODES
 from vagus_controller.ctl.tables import duration
 from vagus_controller.models.phrases import count, sentence
 from vagus_controller.models.records import IncidentView, Severity, rank
 from vagus_controller.models.views import FaultView, FleetView, HealthFaultView, NodeView
-from vagus_protocol.machine.check_names import CHECK_PREFIX
+from vagus_faults.check_names import CHECK_PREFIX
 
 # The fleet overview shows at most this many faults per machine, to leave room for the faults of other nodes.
 _MAX_OF_A_MACHINE: Final = 3
@@ -39,7 +39,7 @@ def print_faults(console: Console, faults: Iterable[FaultLines]) -> None:
 def describe_fault(fleet: FleetView, fault: FaultView, node: str = "") -> FaultLines:
     """Describe one of the fleet's faults, with the advice for `node` if it has its own."""
     advice = fault.advice_by_node.get(node, fault.advice)
-    return FaultLines(fault.text, fault.severity, (advice or NO_ACTION, _history(fleet, fault)))
+    return FaultLines(fault.text, fault.severity, (advice, _history(fleet, fault)))
 
 
 def describe_health(fleet: FleetView, node: NodeView, fault: HealthFaultView) -> FaultLines:
@@ -112,7 +112,7 @@ def incident_faults(view: IncidentView) -> list[FaultLines]:
         elif view.state == "open" and view.recurring and fault.is_cause:
             details = [fault.detail and f"Last time: {fault.detail}", _ignore(fault.subject, fault.rule, "")]
         else:
-            details = [fault.detail and f"At the time: {fault.detail}", "It has ended." * (view.state == "open")]
+            details = [fault.detail and f"At the time: {fault.detail}", "It has ended." if view.state == "open" else ""]
         is_own = fault.is_cause or is_companion
         headline = sentence(fault.title, [fault.subject]) if is_own else f"As a result, {fault.title}"
         entries.append(FaultLines(headline, fault.severity if is_current else None, details))
@@ -120,9 +120,8 @@ def incident_faults(view: IncidentView) -> list[FaultLines]:
 
 
 def _machine_of(fault: FaultView) -> str:
-    """Return the node if a fault is one machine's own. A silent node's faults are listed through their incidents."""
-    is_own = fault.kind == "machine" or (fault.kind == "incident" and not fault.path)
-    return fault.nodes[0] if is_own and len(fault.nodes) == 1 else ""
+    """Return the node if a fault is one machine's own. A silent node's faults have the kind "incident"."""
+    return fault.nodes[0] if fault.kind in ("machine", "incident") and len(fault.nodes) == 1 else ""
 
 
 def _is_same(fault: FaultView, own: HealthFaultView) -> bool:

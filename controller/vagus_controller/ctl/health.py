@@ -15,7 +15,7 @@ from vagus_controller.ctl.output import Json, api_client, show
 from vagus_controller.ctl.prose import hint
 from vagus_controller.ctl.settings import NodeOption, SiteOption, scope_body
 
-health = typer.Typer(rich_markup_mode=None, context_settings={"help_option_names": ["-h", "--help"]})
+health = typer.Typer()
 
 _Name = Annotated[
     str,

@@ -20,7 +20,7 @@ _STATE_NOTES: Final = {
     "withheld": "the controller is not connected to its MQTT broker, or has lost its channels",
 }
 
-heartbeat = typer.Typer(rich_markup_mode=None, context_settings={"help_option_names": ["-h", "--help"]})
+heartbeat = typer.Typer()
 
 
 @heartbeat.callback(invoke_without_command=True)

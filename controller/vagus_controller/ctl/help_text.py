@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 COMMAND_GROUPS: Final = {
-    "See what is happening": ("status", "watch", "nodes", "checks", "links", "quorum", "why", "events"),
+    "See what is happening": ("status", "watch", "nodes", "top", "checks", "links", "quorum", "why", "events"),
     "Handle incidents": ("incidents", "incident", "ack", "note", "resolve", "mute", "unmute", "health", "repair"),
     "Move traffic": ("switchover", "failback", "approve", "plans", "pause", "resume"),
     "Prepare for a failure": ("survival", "may-reboot", "kubernetes", "drill", "drills"),
@@ -24,6 +24,10 @@ EXAMPLES: Final[dict[str, tuple[tuple[str, str], ...]]] = {
     "why": (
         ("Why is this pair on the backup, and when does it move back?", "why berlin--tokyo"),
         ("What is wrong with this node?", "why tokyo"),
+    ),
+    "top": (
+        ("What kept this node busy at three?", "top tokyo --at 03:00"),
+        ("Who writes to the SD cards?", "top --sort writes"),
     ),
     "events": (
         ("What happened to this node lately?", "events tokyo -n 10"),

@@ -27,11 +27,12 @@ from vagus_controller.ctl.site_summary import should_shorten
 from vagus_controller.ctl.styles import text
 from vagus_controller.ctl.tables import ABSENT, duration, empty_message, format_time, table
 from vagus_controller.models.phrases import count, join_and, rescued_packets, sentence
-from vagus_controller.models.records import IncidentView, Severity, rank
+from vagus_controller.models.records import IncidentView, OccurrenceView, PhaseView, Severity, rank
 from vagus_controller.models.views import ChannelView, FaultView
-from vagus_protocol.machine.check_names import CHECK_PREFIX, named
+from vagus_faults.check_names import CHECK_PREFIX, named
 
 _MAX_OCCURRENCES: Final = 5
+_MAX_PHASES: Final = 12
 
 
 def print_incidents(
@@ -62,6 +63,8 @@ def print_incidents(
         *(TableColumn("id"), TableColumn("state"), TableColumn("started (UTC)", 1), TableColumn("lasted", 2)),
         TableColumn("what", wraps=True),
     )
+    parts = _fold_merged(views)
+    views = [view for view in views if view.id in parts]
     groups = [[view] for view in views]
     if max_rows is not None and should_shorten(console, len(views)):
         groups = _by_fault(views)[:max_rows]
@@ -69,10 +72,24 @@ def print_incidents(
     for view, *same in groups:
         more = f"; the same in {count(len(same), 'more incident')}" if same else ""
         what = f"{view.title}{more}" if same else _describe(view)
+        if merged := parts[view.id]:
+            what = f"{with_stop(what)} It includes incident{'s' if merged[1:] else ''} {join_and(map(str, merged))}."
         rows.append((str(view.id), _state_cell(view), format_time(_start(view)), _open_for(view), what))
     table(console, columns, rows, "")
     if len(rows) < len(views):
         hint(console, "To list every incident, add --verbose.")
+
+
+def _fold_merged(views: Sequence[IncidentView]) -> dict[int, list[int]]:
+    """Map each incident that gets a row to the listed incidents that were merged into it."""
+    into = {view.id: view.merged_into for view in views}
+    parts: dict[int, list[int]] = {}
+    for number in sorted(into):
+        chain = [number]
+        while (taker := into[chain[-1]]) is not None and taker in into and taker not in chain:
+            chain.append(taker)
+        parts.setdefault(chain[-1], []).extend(chain[:-1][:1])
+    return parts
 
 
 def _by_fault(views: Sequence[IncidentView]) -> list[list[IncidentView]]:
@@ -101,11 +118,12 @@ def print_incident(
         faults = [fault for fault in faults if fault.kind not in ("machine", "incident")]
     explain(
         console,
-        with_stop(f"Incident {view.id}{'' if is_open else ' is closed. Its title was'}: {view.title}"),
+        with_stop(f"Incident {view.id}{'' if is_open else ' is closed'}: {view.title}"),
         view.severity if is_open else None,
+        _describe_phases(view),
         *(_describe_dormant(view) if _is_dormant(view) else ()),
         *cause,
-        *(_advice(view, faults) if is_open else [NO_ACTION]),
+        *(_advice(view, faults) if is_open else [NO_ACTION * (not view.advice)]),
         sentence(view.did),
         view.repair,
         sentence(rescued_packets(view.rescued)) if view.rescued else "",
@@ -118,8 +136,9 @@ def print_incident(
     if len(view.occurrences) > 1:
         _print_occurrences(console, view, every=verbose)
     bullets(console, "Notes", [f"{note.who} wrote on {format_time(note.at)}: {note.text}" for note in view.notes])
-    if view.why and not (is_about_machine and all(trouble.title for trouble in view.troubles)):
-        heading(console, "Cause" if is_open and not all(each.over for each in view.troubles) else "Cause at the time")
+    adds_to_title = view.why.lower() not in ("", with_stop(view.title).lower())
+    if adds_to_title and not (is_about_machine and all(trouble.title for trouble in view.troubles)):
+        heading(console, "Cause")
         print_wrapped(console, view.why)
     print_doubts(console, view.doubts)
     if view.not_notified:
@@ -140,26 +159,44 @@ def _describe_dormant(view: IncidentView) -> tuple[str, str]:
     return "The last occurrence has ended, but the fault keeps returning, so the incident stays open.", view.advice
 
 
+def _phases(occurrence: OccurrenceView) -> str:
+    parts = [f"{each.label} {_lasted(each)}" for each in occurrence.phases]
+    return ", ".join(parts if len(parts) <= _MAX_PHASES else ["…", *parts[-_MAX_PHASES:]])
+
+
+def _describe_phases(view: IncidentView) -> str:
+    if not (view.occurrences and (phases := _phases(view.occurrences[-1]))):
+        return ""
+    return f"{'Phases of the latest occurrence' if view.occurrences[1:] else 'Phases'}: {phases}."
+
+
+def _lasted(part: OccurrenceView | PhaseView) -> str:
+    return duration(max(part.lasted_s, 1.0)) + (" so far" if part.ongoing else "")
+
+
 def _print_occurrences(console: Console, view: IncidentView, *, every: bool) -> None:
     shown = view.occurrences if every else view.occurrences[-_MAX_OCCURRENCES:]
     heading(console, f"Latest {len(shown)} of {view.times} occurrences" if len(shown) < view.times else "Occurrences")
+    columns = [TableColumn("began (UTC)"), TableColumn("lasted"), TableColumn("severity")]
+    if any(map(_describe_occurrence, shown)):
+        columns.append(TableColumn("what happened", wraps=True))
     rows = [
-        (
-            format_time(each.at),
-            duration(max(each.lasted_s, 1.0)) + " so far" * each.ongoing,
-            text(each.severity.value, each.severity),
-        )
+        (format_time(each.at), _lasted(each), text(each.severity.value, each.severity), _describe_occurrence(each))
         for each in reversed(shown)
     ]
-    table(console, (TableColumn("began (UTC)"), TableColumn("lasted"), TableColumn("severity")), rows, "")
+    table(console, columns, [row[: len(columns)] for row in rows], "")
+
+
+def _describe_occurrence(occurrence: OccurrenceView) -> str:
+    phases, who = _phases(occurrence), occurrence.acknowledged_by
+    parts = (occurrence.title, phases, occurrence.did, who and f"acknowledged by {who}")
+    return "; ".join(filter(None, parts))
 
 
 def _advice(view: IncidentView, faults: Sequence[FaultView]) -> list[str]:
     if _is_dormant(view):
         return []
-    related = [fault for fault in faults if fault.incident == view.id or (view.quorum_lost and fault.kind == "quorum")]
-    advice = list(dict.fromkeys(fault.advice for fault in related if fault.advice))
-    return advice or ([NO_ACTION] if related else [])
+    return [fault.advice for fault in faults if fault.incident == view.id and fault.advice]
 
 
 def _describe(view: IncidentView) -> str:
@@ -170,7 +207,7 @@ def _describe(view: IncidentView) -> str:
         # The title now announces the recovery, which came after the moves.
         did = f"during the incident, {did}"
     summary, owner = (
-        "; ".join(filter(None, (view.title, "the last occurrence has ended" * _is_dormant(view), did))),
+        "; ".join(filter(None, (view.title, "the last occurrence has ended" if _is_dormant(view) else "", did))),
         _describe_owner(view),
     )
     return f"{with_stop(summary)} {owner}" if owner else summary
@@ -234,7 +271,12 @@ def incident_line(view: IncidentView) -> Text:
 def print_channels(console: Console, views: Sequence[ChannelView]) -> None:
     if failing := [channel.name for channel in views if channel.state == "fails"]:
         advice = f"Check the URL and the service, then run `sudo vagusctl notify test {failing[0]}`."
-        explain(console, f"Notifications do not reach {join_and(failing)}.", Severity.CRITICAL, advice)
+        explain(
+            console,
+            f"The latest delivery to {join_and(failing)} has failed, for all or some recipients.",
+            Severity.CRITICAL,
+            advice,
+        )
         console.print()
     columns = (
         *(
@@ -280,4 +322,4 @@ def _open_for(view: IncidentView) -> str:
 
 
 def _state_cell(view: IncidentView) -> Text:
-    return text(view.severity.value if view.state == "open" else view.state, view.severity)
+    return text(view.severity.value if view.state == "open" else f"{view.state}, was {view.worst.value}", view.severity)

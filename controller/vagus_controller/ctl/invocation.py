@@ -37,7 +37,7 @@ def invoked_with(url: str, token_file: Path | None) -> Iterator[None]:
         needs_sudo = shutil.which("sudo") is not None
     if url != (DEFAULT_URL if needs_sudo else os.environ.get("VAGUS_URL") or DEFAULT_URL):
         options += ["--url", url]
-    previous = _program.set(shlex.join([*["sudo"] * needs_sudo, "vagusctl", *options]))
+    previous = _program.set(shlex.join([*(["sudo"] if needs_sudo else []), "vagusctl", *options]))
     try:
         yield
     finally:

@@ -27,7 +27,7 @@ from vagus_controller.ctl import (
 )
 from vagus_controller.ctl import watch as watching
 from vagus_controller.ctl.accounts import read_secret, tokens, users
-from vagus_controller.ctl.check_why import fetch_check, history_subject, print_check
+from vagus_controller.ctl.check_why import fetch_check, history_subject, is_node, print_check
 from vagus_controller.ctl.checks import checks
 from vagus_controller.ctl.client import EXIT_FAILED, EXIT_FORBIDDEN, ApiClient, CtlError, decode
 from vagus_controller.ctl.health import health
@@ -36,7 +36,7 @@ from vagus_controller.ctl.invocation import DEFAULT_TOKEN_FILE, DEFAULT_URL, ada
 from vagus_controller.ctl.nodes import nodes
 from vagus_controller.ctl.output import Json, Verbose, api_client, new_console, parse_duration, show
 from vagus_controller.ctl.pairs import print_pairs
-from vagus_controller.ctl.period import Since, Until, parse_period
+from vagus_controller.ctl.period import At, Since, Until, parse_moment, parse_period
 from vagus_controller.ctl.prose import hint, print_wrapped
 from vagus_controller.ctl.quorum import print_quorum
 from vagus_controller.ctl.settings import (
@@ -57,11 +57,12 @@ from vagus_controller.ctl.settings import (
 from vagus_controller.ctl.site_summary import ListAll, OnlySite, at_site, check_site_option
 from vagus_controller.ctl.status import URGENT, print_guide, print_mute, print_pause, print_status
 from vagus_controller.ctl.timeline import print_timeline
+from vagus_controller.ctl.top import Sort, SortFigure, print_top
 from vagus_controller.ctl.upgrade import upgrade
 from vagus_controller.ctl.upgrade_steps import fetch_steps, print_steps
 from vagus_controller.ctl.why import print_why
 from vagus_controller.models.guide import GuideView
-from vagus_controller.models.names import parse_pair
+from vagus_controller.models.names import name_key, parse_pair
 from vagus_controller.models.records import (
     MAX_PAUSE_S,
     MAX_REASON_LENGTH,
@@ -75,7 +76,9 @@ from vagus_controller.models.records import (
 )
 from vagus_controller.models.service_checks import CheckDetailView
 from vagus_controller.models.survival import KubernetesView, SurvivalView
+from vagus_controller.models.usage import NodeUsage
 from vagus_controller.models.views import (
+    NOTIFICATION_TEST_S,
     ChannelView,
     FleetView,
     NodeView,
@@ -90,7 +93,6 @@ from vagus_runtime.settings import ConfigError, read_line
 from vagus_runtime.text import trimmed
 
 _PAUSE_RANGE: Final = f"{MIN_PAUSE_S:.0f} s to {MAX_PAUSE_S / 86_400:.0f} days"
-_CONTEXT_SETTINGS: Final = {"help_option_names": ["-h", "--help"]}
 
 # The base class of all usage errors. Typer does not export this class, so look it up as the parent of `BadParameter`.
 _USAGE_ERROR: Final = typer.BadParameter.__mro__[1]
@@ -106,7 +108,7 @@ app = typer.Typer(
     no_args_is_help=True,
     pretty_exceptions_enable=False,
     rich_markup_mode=None,
-    context_settings=_CONTEXT_SETTINGS,
+    context_settings={"help_option_names": ["-h", "--help"]},
 )
 
 _MAX_LIMIT: Final = 1000
@@ -172,7 +174,9 @@ _completions = complete.Completions(_completion_client)
 OnlySubject = Annotated[
     str | None,
     typer.Argument(
-        help="Show only this node or pair.", callback=_check_not_empty, autocompletion=_completions.subjects
+        help="Show only this node or pair, or search for this word.",
+        callback=_check_not_empty,
+        autocompletion=_completions.subjects,
     ),
 ]
 Reason = Annotated[
@@ -374,6 +378,30 @@ def may_reboot(
 
 
 @app.command()
+def top(
+    context: typer.Context,
+    node: Annotated[
+        str | None,
+        typer.Argument(
+            metavar="NODE", help="Show only this node.", callback=_check_not_empty, autocompletion=_completions.nodes
+        ),
+    ] = None,
+    at: At = None,
+    sort: Sort = SortFigure.CPU,
+    limit: Limit = 20,
+    json: Json = False,
+) -> None:
+    """Show the CPU, memory and disk writes of containers, services and pods."""
+    moment = None if at is None else parse_moment(at, datetime.now(UTC))
+    render = partial(print_top, sort=sort, limit=limit, is_past=at is not None)
+    if node is None:
+        show(json, api_client(context).request("GET", "/usage", at=moment), list[NodeUsage], render)
+    else:
+        data = api_client(context).request("GET", f"/nodes/{quote(name_key(node), safe='')}/usage", at=moment)
+        show(json, data, NodeUsage, lambda console, view: render(console, [view]))
+
+
+@app.command()
 def kubernetes(context: typer.Context, json: Json = False) -> None:
     """Compare the Kubernetes Nodes with what vagus sees."""
     show(json, api_client(context).request("GET", "/kubernetes"), KubernetesView, survival_tables.print_kubernetes)
@@ -398,11 +426,9 @@ def events(
     client = api_client(context)
     about = subject and history_subject(client, subject)
     if json:
-        typer.echo(client.request("GET", "/events", None, limit=limit, subject=about, **period).decode())
+        typer.echo(_search(client, "/events", about, limit=limit, **period).decode())
         return
-    entries = decode(
-        client.request("GET", "/timeline", None, limit=limit, subject=about, **period), list[TimelineEntry]
-    )
+    entries = decode(_search(client, "/timeline", about, limit=limit, **period), list[TimelineEntry])
     if entries or not period:
         print_timeline(new_console(), entries, subject, verbose=verbose)
     if period:
@@ -707,8 +733,16 @@ def incidents(
         if period:
             _describe_period(console, "incidents", len(views), limit, subject)
 
-    data = api_client(context).request("GET", "/incidents", None, limit=limit, subject=subject, **query)
+    data = _search(api_client(context), "/incidents", subject, limit=limit, **query)
     show(json, data, list[IncidentView], render)
+
+
+def _search(client: ApiClient, route: str, subject: str | None, **query: Any) -> bytes:
+    """Return the entries about `subject`. If it has none and is no node or pair, search their text for it."""
+    data = client.request("GET", route, None, subject=subject, **query)
+    if not subject or "--" in subject or data != b"[]" or is_node(client, subject):
+        return data
+    return client.request("GET", route, None, text=subject, **query)
 
 
 def _describe_period(console: Console, kind: str, found: int, limit: int, subject: str | None) -> None:
@@ -771,7 +805,7 @@ def resolve(
     _confirm(json, data, f"Incident {incident_id} is closed. A new or worse problem would reopen it.")
 
 
-notify = typer.Typer(invoke_without_command=True, rich_markup_mode=None, context_settings=_CONTEXT_SETTINGS)
+notify = typer.Typer(invoke_without_command=True)
 app.command()(upgrade)
 app.add_typer(nodes, name="nodes")
 app.add_typer(checks, name="checks")
@@ -862,7 +896,9 @@ def notify_remove(context: typer.Context, channel: ChannelArgument) -> None:
 @notify.command("test")
 def notify_test(context: typer.Context, channel: ChannelArgument, json: Json = False) -> None:
     """Send a test notification and wait for the result."""
-    data = api_client(context).request("POST", "/notifications/test", {"channel": channel})
+    client = api_client(context)
+    client.set_timeout(NOTIFICATION_TEST_S + 10)
+    data = client.request("POST", "/notifications/test", {"channel": channel})
     result = decode(data, NotificationTest)
     if json:
         typer.echo(data.decode())

@@ -23,6 +23,7 @@ from vagus_controller.ctl.ratings import (
 from vagus_controller.ctl.site_summary import MAX_ROWS, at_site, print_sites, should_shorten
 from vagus_controller.ctl.styles import text
 from vagus_controller.ctl.tables import ABSENT, duration, percent, print_relays, table
+from vagus_controller.ctl.upkeep import reboot_cell, updates_cell
 from vagus_controller.models.phrases import count, join_names, limit_lines
 from vagus_controller.models.records import Severity, rank
 from vagus_controller.models.views import NodeView
@@ -130,6 +131,8 @@ COLUMNS: Final = (
     NodeColumn("disk", _figure(_disk), drop_order=4, watch_width=6, watch_from=100),
     NodeColumn("temp", _figure(_temperature), drop_order=5, watch_width=6, watch_from=53),
     *map(_sensor_column, SENSORS),
+    NodeColumn("updates", updates_cell, drop_order=6),
+    NodeColumn("reboot", reboot_cell, drop_order=6),
     NodeColumn("version", lambda node: node.version, drop_order=7),
 )
 
@@ -145,7 +148,7 @@ def describe_problems(node: NodeView) -> list[str]:
         for verdict in node.verdicts
         if verdict.severity is not Severity.OK and not (titles and verdict is node.machine)
     ]
-    notes += [f"probably replaced by {node.successor}"] * bool(node.successor)
+    notes += [f"probably replaced by {node.successor}"] if node.successor else []
     titles += [fault.title for fault in node.dormant_faults]
     titles += [f"ignored: {fault.title}" for fault in node.ignored_faults]
     return [*notes, *limit_lines(titles, _MAX_FAULTS), *(f"drift: {item}" for item in node.drift)]

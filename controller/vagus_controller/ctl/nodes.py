@@ -20,11 +20,7 @@ from vagus_controller.models.records import LedgerEntry
 from vagus_controller.models.views import AddedView, JoiningView, LineView, NodeView
 
 # The `vagusctl nodes` command group. Without a subcommand it lists the nodes.
-nodes = typer.Typer(
-    invoke_without_command=True,
-    rich_markup_mode=None,
-    context_settings={"help_option_names": ["-h", "--help"]},
-)
+nodes = typer.Typer(invoke_without_command=True)
 nodes.add_typer(lines, name="lines")
 
 

@@ -58,7 +58,8 @@ def worst_first(pairs: Sequence[PairView]) -> list[PairView]:
 
 def print_pair(console: Console, pair: PairView, *extra: str) -> None:
     summary = pair.summary
-    explain(console, summary.text, pair.severity, summary.advice or NO_ACTION, summary.next, *extra)
+    advice = summary.advice or NO_ACTION * (pair.severity is Severity.OK)
+    explain(console, summary.text, pair.severity, advice, summary.next, *extra)
 
 
 def print_problems(console: Console, pairs: Sequence[PairView]) -> None:

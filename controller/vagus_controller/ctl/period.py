@@ -1,4 +1,4 @@
-"""The options --since and --until, which limit a list to a period."""
+"""The options --since and --until, which limit a list to a period, and --at."""
 
 from __future__ import annotations
 
@@ -16,6 +16,13 @@ _FORMATS = "an age such as 12h or 2d, or a time in UTC such as 22:00 or '2026-12
 
 Since = Annotated[str | None, typer.Option("--since", metavar="TIME", help=f"The period's start: {_FORMATS}.")]
 Until = Annotated[str | None, typer.Option("--until", metavar="TIME", help="The period's end, written like --since.")]
+At = Annotated[str | None, typer.Option("--at", metavar="TIME", help=f"Show an earlier time: {_FORMATS}.")]
+
+
+def parse_moment(text: str, now: datetime) -> float:
+    if (moment := _parse_time(text, "--at", now, now)) > now:
+        raise CtlError("--at: must not be in the future; times are in UTC", 2)
+    return max(moment.timestamp(), 0.0)
 
 
 def parse_period(since: str | None, until: str | None, now: datetime) -> dict[str, float]:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import inspect
 from collections.abc import Callable
 from contextlib import suppress
-from typing import Annotated, Any, Final
+from typing import Annotated, Any
 
 import typer
 from msgspec import Struct
@@ -20,8 +20,6 @@ from vagus_controller.ctl.prose import print_wrapped
 from vagus_controller.models.names import same_name
 from vagus_controller.models.views import WindowView
 from vagus_protocol.metrics import LIMITS, Limit
-
-_CONTEXT_SETTINGS: Final = {"help_option_names": ["-h", "--help"]}
 
 
 class VersionRow(Struct):
@@ -47,17 +45,9 @@ class ThresholdRow(with_limits(_ScopedRow), frozen=True, kw_only=True):  # type:
     in_file: bool
 
 
-windows = typer.Typer(
-    rich_markup_mode=None,
-    context_settings=_CONTEXT_SETTINGS,
-)
-thresholds = typer.Typer(rich_markup_mode=None, context_settings=_CONTEXT_SETTINGS)
-settings = typer.Typer(
-    help="List, undo or export changes to the settings.",
-    no_args_is_help=True,
-    rich_markup_mode=None,
-    context_settings=_CONTEXT_SETTINGS,
-)
+windows = typer.Typer()
+thresholds = typer.Typer()
+settings = typer.Typer(help="List, undo or export changes to the settings.", no_args_is_help=True)
 
 SiteOption = Annotated[str | None, typer.Option("--site", help="Apply to this site only.")]
 NodeOption = Annotated[str | None, typer.Option("--node", help="Apply to this node only.")]

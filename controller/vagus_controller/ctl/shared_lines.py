@@ -24,11 +24,7 @@ from vagus_controller.models.shared_lines import (
     SharedLineView,
 )
 
-lines = typer.Typer(
-    invoke_without_command=True,
-    rich_markup_mode=None,
-    context_settings={"help_option_names": ["-h", "--help"]},
-)
+lines = typer.Typer(invoke_without_command=True)
 
 AllowUpgrades = Annotated[
     bool, typer.Option("--allow-upgrades", help="Allow remote upgrades. This gives the controller root on the node.")

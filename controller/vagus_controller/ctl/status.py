@@ -97,7 +97,7 @@ def print_guide(console: Console, guide: GuideView, *, has_fault: bool = False) 
     """Print the next step of setting up a new fleet, if there is one."""
     if guide.next is None:
         return
-    purpose = " of the setup, once this is fixed" * has_fault
+    purpose = " of the setup, once this is fixed" if has_fault else ""
     done = sum(step.done for step in guide.steps)
     heading(console, f"Next step{purpose} ({done} of {count(len(guide.steps), 'step')} done)")
     print_wrapped(console, guide.next.text)

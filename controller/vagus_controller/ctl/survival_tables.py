@@ -34,12 +34,15 @@ def print_survival(console: Console, view: SurvivalView, kubernetes: KubernetesV
     has_pods = any(scenario.pods is not None for scenario in view.scenarios)
     has_etcd = any(scenario.quorum is not None for scenario in view.scenarios)
     columns = [TableColumn("if"), TableColumn("result"), TableColumn("pairs left")]
-    columns += [TableColumn("pod pairs", 1)] * has_pods + [TableColumn("etcd quorum")] * has_etcd
+    columns += ([TableColumn("pod pairs", 1)] if has_pods else []) + ([TableColumn("etcd quorum")] if has_etcd else [])
     rows = [
         [
             text(scenario.title),
             text(scenario.verdict, scenario.severity),
-            *map(_remaining_cell, [scenario.pairs] + [scenario.pods] * has_pods + [scenario.quorum] * has_etcd),
+            *map(
+                _remaining_cell,
+                [scenario.pairs] + ([scenario.pods] if has_pods else []) + ([scenario.quorum] if has_etcd else []),
+            ),
         ]
         for scenario in scenarios
     ]
@@ -47,8 +50,8 @@ def print_survival(console: Console, view: SurvivalView, kubernetes: KubernetesV
     print_wrapped(
         console,
         "PAIRS LEFT counts the pairs of surviving nodes that would stay connected."
-        + " POD PAIRS counts the same for the pods on those nodes." * has_pods
-        + " A loss of quorum is an outage even if every pair stays connected." * has_etcd,
+        + (" POD PAIRS counts the same for the pods on those nodes." if has_pods else "")
+        + (" A loss of quorum is an outage even if every pair stays connected." if has_etcd else ""),
     )
     for scenario in scenarios:
         if scenario.risks:

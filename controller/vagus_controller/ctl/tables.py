@@ -14,7 +14,15 @@ from vagus_controller.ctl.grid import TableColumn
 from vagus_controller.ctl.prose import print_wrapped
 from vagus_controller.ctl.ratings import state_label
 from vagus_controller.ctl.styles import text
-from vagus_controller.models.phrases import count, join_limited, limit_lines, path_label, path_name, rescued_packets
+from vagus_controller.models.phrases import (
+    count,
+    join_limited,
+    limit_lines,
+    path_label,
+    path_name,
+    rescued_packets,
+    size,
+)
 from vagus_controller.models.records import (
     LedgerEntry,
     Severity,
@@ -42,14 +50,6 @@ def percent(share: float | None) -> str:
     return ABSENT if share is None else f"{share * 100:.0f} %"
 
 
-def _format_size(value: float) -> str:
-    units = ["B", "KiB", "MiB", "GiB", "TiB"]
-    while value >= 1024 and len(units) > 1:
-        value /= 1024
-        del units[0]
-    return f"{value:.{1 if value < 9.95 and units[0] != 'B' else 0}f} {units[0]}"
-
-
 def transport(path: PathView) -> str:
     """Return how the link is connected: "LAN", "direct" or "via RELAY"; "" if unknown."""
     if path.relayed_by:
@@ -61,11 +61,7 @@ def describe_relaying(node: NodeView) -> list[str]:
     """Return one phrase for each path on which the node relays traffic."""
     return [
         f"relays {path_name(relay.path)} for {count(len(relay.pairs), 'pair')}"
-        + (
-            ""
-            if relay.bps is None or relay.bytes is None
-            else f": {_format_size(relay.bps)}/s, {_format_size(relay.bytes)} in total"
-        )
+        + ("" if relay.bps is None or relay.bytes is None else f": {size(relay.bps)}/s, {size(relay.bytes)} in total")
         for relay in node.relaying
         if relay.pairs
     ]

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+__lazy_modules__ = ["httpx2"]
+
 import os
 import signal
 import sys
@@ -9,7 +11,7 @@ import threading
 import time
 from collections.abc import Iterator
 from queue import Empty, Queue
-from typing import Final
+from typing import Final, TypeAlias
 
 import typer
 from httpx2 import ServerSentEvent
@@ -37,7 +39,7 @@ _POLL_INTERVAL_S: Final = 0.1
 # The timeline is fetched this many seconds after an event, because the other events of a failover follow closely.
 _TIMELINE_DELAY_S: Final = 1.0
 
-_Update = ServerSentEvent | tuple[TimelineEntry, ...] | BaseException
+_Update: TypeAlias = "ServerSentEvent | tuple[TimelineEntry, ...] | BaseException"
 
 
 def stream_messages(client: ApiClient, last_id: str, *, has_connected: bool) -> Iterator[ServerSentEvent | CtlError]:

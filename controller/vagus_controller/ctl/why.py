@@ -16,6 +16,7 @@ from vagus_controller.ctl.ratings import health_caveat
 from vagus_controller.ctl.status import print_overview
 from vagus_controller.ctl.tables import duration, print_copies, print_links, print_verdicts, table
 from vagus_controller.ctl.timeline import print_timeline
+from vagus_controller.ctl.upkeep import print_upkeep
 from vagus_controller.models.phrases import path_name, rescued_packets, sentence
 from vagus_controller.models.records import IncidentView, Severity
 from vagus_controller.models.views import CheckView, FleetView, NodeView, PairView, WhyView
@@ -68,6 +69,7 @@ def _print_node(console: Console, node: NodeView, fleet: FleetView, *, verbose: 
     if troubled and not any(fault.kind in ("controller", "link", "liveness", "move") for fault in faults):
         console.print()
         pair_text.print_problems(console, pairs)
+    print_upkeep(console, node)
     if verbose and pairs:
         console.print()
         print_links(console, pair_text.worst_first(pairs))

@@ -14,6 +14,9 @@ ten seconds. A writer thread does all other work in small steps, and sleeps brie
 If the disk fails, `problem` describes the failure and the writer keeps trying. Meanwhile, the samples of the last 15
 minutes wait in memory.
 
+If the disk is short of space, the SQLite file keeps its size, and new rows take the place of the oldest. The size is
+the limit, and not the free space, so another program that fills the disk erases no charts.
+
 Each row carries the time of the controller's wall clock, because charts show that time. If the clock is set back, the
 same period occurs twice. The samples from both occurrences are kept.
 """
@@ -22,12 +25,14 @@ from __future__ import annotations
 
 import logging
 import math
+import shutil
 import sqlite3
 import threading
 import time
 import zlib
 from collections import deque
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from contextlib import suppress
 from itertools import chain, groupby
 from pathlib import Path
 from typing import Final, NamedTuple, TypeVar
@@ -39,23 +44,26 @@ from sqlalchemy.exc import SQLAlchemyError
 
 from vagus_controller.config import HistoryConfig
 from vagus_controller.core.fleet.node import NodeState
-from vagus_controller.history import charts, rollup
+from vagus_controller.core.fleet.rare_parts import MAX_ARRIVALS, Measurement
+from vagus_controller.history import chart_tables as tables
+from vagus_controller.history import charts, late, rollup
+from vagus_controller.history.chart_tables import row_id
 from vagus_controller.history.database import Database
 from vagus_controller.history.figures import response_values, scaled_values, unscale
 from vagus_controller.history.rollup import HOUR, LEVELS, MINUTE, RAW, Chunk, Level, MetricSample, Sampler
+from vagus_controller.history.usage_archive import UsageArchive
 from vagus_controller.models.chart_views import NodeHistory, PairHistory, Sparklines
-from vagus_protocol.messages import Observed, Report
+from vagus_controller.models.usage import NodeUsage, UsageHistory
+from vagus_controller.views.usage import stretch_of
+from vagus_protocol.codec import Rejected
+from vagus_protocol.compression import expand_late
+from vagus_protocol.messages import LateBatch, Observed, Report, Usage
 
 log = logging.getLogger("vagus.history")
 
 SCHEMA_VERSION: Final = 1
 # The maximum number of chart points that `best_step` allows.
 MAX_SLOTS: Final = 1500
-# A row's ID has three parts: the node's number, the row's start time in seconds, and a counter of `_PASS_BITS` bits.
-# The first two parts keep a node's rows together and in time order. The counter increases whenever the clock is set
-# back, so rows for a repeated time get new IDs.
-_PASS_BITS: Final = 3
-_NODE_BITS: Final = 34 + _PASS_BITS
 # The response times of all checks share the rows of this name, which no node can have.
 _CHECKS: Final = "(checks)"
 _SAMPLE_GROUPS: Final = RAW.record_s
@@ -77,39 +85,16 @@ _PRUNE_INTERVAL_S: Final = 600.0
 # `_TRUST_S`. A wrong clock could otherwise expire rows that should be kept.
 _JUMP_S: Final = 60.0
 _TRUST_S: Final = 590.0
-_SHRINK_FACTOR: Final = 0.9
+_SHRINK_FACTOR: Final = 0.95
+# A disk is short of space if less than a tenth is free, within these bounds in bytes. The lower bound leaves room for
+# the write-ahead logs of both databases.
+_MIN_RESERVE, _MAX_RESERVE = 10e6, 1e9
+# The seconds of data that are kept however full the disk is. The next coarser resolution is computed from them.
+_MIN_KEEP_S: Final = {RAW: 1800, MINUTE: 7 * 3600, HOUR: 86400}
 # These two constants estimate the size of the data in PostgreSQL. `_ROW_BYTES` is the overhead of one row, including
 # its index entry. `_PAGE_OVERHEAD` is a factor that allows for partly filled pages.
 _ROW_BYTES: Final = 60
 _PAGE_OVERHEAD: Final = 1.15
-# Maximum bytes of a row after decompression. The largest real row, for a node with 160 links, is under a megabyte.
-_MAX_EXPANDED: Final = 16 << 20
-
-_metadata = sa.MetaData()
-_Id = sa.BigInteger().with_variant(sa.Integer(), "sqlite")
-_schema = sa.Table("history_schema", _metadata, sa.Column("version", sa.Integer, nullable=False))
-_nodes = sa.Table(
-    "history_nodes",
-    _metadata,
-    sa.Column("id", _Id, primary_key=True, autoincrement=False),
-    sa.Column("name", sa.String, nullable=False, unique=True),
-)
-# For the minute and the hour resolution, this table stores the time up to which summaries have been computed.
-_marks = sa.Table(
-    "history_marks",
-    _metadata,
-    sa.Column("level", sa.String, primary_key=True),
-    sa.Column("until", sa.BigInteger, nullable=False),
-)
-_rows = {
-    level: sa.Table(
-        f"history_{level.name}",
-        _metadata,
-        sa.Column("id", _Id, primary_key=True, autoincrement=False),
-        sa.Column("data", sa.LargeBinary, nullable=False),
-    )
-    for level in LEVELS
-}
 
 
 T = TypeVar("T")
@@ -140,7 +125,7 @@ class Archive:
     """Writes chart data to the database and reads it back. Call `start` before use, and `stop` to flush."""
 
     def __init__(self, store_url: str, settings: HistoryConfig) -> None:
-        self._database = Database(archive_url(store_url), _metadata, _schema, SCHEMA_VERSION)
+        self._database = Database(archive_url(store_url), tables.metadata, tables.schema, SCHEMA_VERSION)
         self._keep_s = {
             RAW: settings.raw_hours * 3600,
             MINUTE: settings.minute_days * 86400,
@@ -163,6 +148,11 @@ class Archive:
         # Shared between the event loop and the writer thread.
         self._queue: deque[_QueuedReport | _QueuedValues | _SampleShift] = deque(maxlen=_MAX_QUEUED)
         self._clock = (0.0, 0.0)
+        # Each arrival has its wall-clock time here.
+        self._arrivals: deque[Measurement] = deque(maxlen=MAX_ARRIVALS)
+        # What has happened on a node while the controller could not hear it. The event loop takes these.
+        self.late_changes: deque[late.MissedChange] = deque(maxlen=MAX_ARRIVALS)
+        self._usage = UsageArchive(self._database, self._stored_id, self._on_failure)
         self._stopping = threading.Event()
         self._wake = threading.Event()
         # The writer thread changes the following fields. Other threads must hold the lock to read them.
@@ -181,6 +171,9 @@ class Archive:
         self._retention_share = 1.0
         # The share of the size limit that the data used when it was last pruned. It is 1 while rows are deleted early.
         self.used_share = 0.0
+        # Whether the file must not grow, because its disk is short of space.
+        self.lacks_space = False
+        self._is_over_limit = False
         self._lost = 0
         self._problem = ""
 
@@ -212,8 +205,8 @@ class Archive:
 
     def _open(self) -> None:
         with self._database.opened() as connection:
-            numbers = {row.name: row.id for row in connection.execute(sa.select(_nodes))}
-            until = {row.level: row.until for row in connection.execute(sa.select(_marks))}
+            numbers = {row.name: row.id for row in connection.execute(sa.select(tables.nodes))}
+            until = {row.level: row.until for row in connection.execute(sa.select(tables.marks))}
             with self._lock:
                 self._node_ids = numbers
                 self._rolled_until = {level: until.get(level.name, 0) for level in self._rolled_until}
@@ -225,6 +218,12 @@ class Archive:
         if response_s and (slot := int(wall) // RAW.record_s) != self._check_slot:
             self._check_slot = slot
             self._queue.append(_QueuedValues(_CHECKS, max(int(wall), 0), response_values(response_s)))
+
+    def collect_arrivals(self, arrivals: deque[Measurement], now: float, wall: float) -> None:
+        """Take the workloads' usage and the late samples out of `arrivals`, and queue them for the writer."""
+        while arrivals:
+            arrival = arrivals.popleft()
+            self._arrivals.append(arrival._replace(at=arrival.at + wall - now))
 
     def collect(self, nodes: Mapping[str, NodeState], now: float, wall: float) -> None:
         """Queue new reports for the writer. Call this at least once a second.
@@ -291,6 +290,7 @@ class Archive:
             self._apply_shifts()
             self._restore_sparks()
             self._write(flush_all=flush_all)
+            self._write_arrivals(flush_all=flush_all)
             self._on_recovery()
         except (SQLAlchemyError, sqlite3.Error) as error:
             self._on_failure(error)
@@ -305,6 +305,7 @@ class Archive:
             item = self._queue.popleft()
             if isinstance(item, _SampleShift):
                 self._shifts.append(item)
+                self._usage.shift_waiting(item.since, item.by_s)
                 with self._lock:
                     self._waiting = {
                         node: [
@@ -344,19 +345,20 @@ class Archive:
                     rows = [
                         _shifted(chunk, by_s) for chunk in self._read_rows(connection, RAW, number, since, until + 1)
                     ]
-                    for level, table in _rows.items():
+                    for level, table in tables.rows.items():
                         range_start = since // level.row_s * level.row_s
                         ids = table.c.id
-                        old = sa.and_(ids >= _row_id(number, range_start), ids < _row_id(number, until + 1))
+                        old = sa.and_(ids >= row_id(number, range_start), ids < row_id(number, until + 1))
                         connection.execute(sa.delete(table).where(old))
                     self._insert(connection, RAW, [_row(number, chunk, self._clock_setbacks) for chunk in rows])
+                    self._usage.shift_stored(connection, number, since, until + 1, by_s)
                 self._stopping.wait(_YIELD_S)
             del self._shifts[0]
 
     def _set_mark(self, level: Level, until: int) -> None:
         with self._database.engine.begin() as connection:
-            connection.execute(sa.delete(_marks).where(_marks.c.level == level.name))
-            connection.execute(sa.insert(_marks).values(level=level.name, until=until))
+            connection.execute(sa.delete(tables.marks).where(tables.marks.c.level == level.name))
+            connection.execute(sa.insert(tables.marks).values(level=level.name, until=until))
         with self._lock:
             self._rolled_until[level] = until
 
@@ -369,14 +371,76 @@ class Archive:
             for node, samples in self._waiting.items()
         }
         ready = {node: samples for node, samples in ready.items() if samples}
-        for nodes in _batches(sorted(ready)):
-            self._flush({node: ready[node] for node in nodes})
-        if ready and not flush_all:
-            self._roll_up(MINUTE, RAW, minute)
-            self._roll_up(HOUR, MINUTE, min(minute, self._rolled_until[MINUTE]))
-            if steady_s >= _TRUST_S and time.monotonic() >= self._prune_at:
-                self._prune(int(min(wall, self.expiry_clock())))
-                self._prune_at = time.monotonic() + _PRUNE_INTERVAL_S
+        try:
+            for nodes in _batches(sorted(ready)):
+                self._flush({node: ready[node] for node in nodes})
+            if ready and not flush_all:
+                self._roll_up(MINUTE, RAW, minute)
+                self._roll_up(HOUR, MINUTE, min(minute, self._rolled_until[MINUTE]))
+        finally:
+            # On a full disk, a write can succeed only after old rows have made room.
+            if ready and not flush_all:
+                with suppress(OSError, SQLAlchemyError):
+                    self._check_space()
+                if steady_s >= _TRUST_S and time.monotonic() >= self._prune_at:
+                    self._prune(int(min(wall, self.expiry_clock())))
+                    self._prune_at = time.monotonic() + _PRUNE_INTERVAL_S
+
+    def _write_arrivals(self, *, flush_all: bool) -> None:
+        """Handle arrivals for at most one write interval, so that late samples never hold up the live ones for long."""
+        deadline = time.monotonic() + _WRITE_INTERVAL_S / 2
+        while self._arrivals and time.monotonic() < deadline:
+            node, at, data = self._arrivals.popleft()
+            if isinstance(data, Usage):
+                self._usage.add(node, stretch_of(data, at))
+            else:
+                self._fill_gaps(node, at, data)
+            self._stopping.wait(_YIELD_S)
+        for node in self._usage.due(math.inf if flush_all else self._clock[0]):
+            with self._database.track_wait(), self._database.engine.begin() as connection:
+                self._usage.write(connection, node, self._node_id(connection, node))
+            self._usage.mark_written(node)
+            self._stopping.wait(_YIELD_S)
+
+    def _fill_gaps(self, node: str, arrived_at: float, batch: LateBatch) -> None:
+        """Store late samples for the times that have none, and summarise those times again."""
+        found = expand_late(batch.zlib)
+        if isinstance(found, Rejected):
+            log.warning("history: skipping late samples of %s: %s", node, found.reason)
+            return
+        ended_at = arrived_at - batch.age_s
+        for usage in found.usage:
+            if late.is_recent(batch.age_s + usage.age_s):
+                self._usage.add(node, stretch_of(usage, ended_at))
+        if not (slots := late.slots(found.samples, ended_at, arrived_at)):
+            return
+        start, end = min(slots), max(slots) + RAW.record_s
+        with self._database.track_wait(), self._database.engine.begin() as connection:
+            number = self._node_id(connection, node)
+            raw, minutes = (list(self._read_rows(connection, level, number, start, end)) for level in (RAW, MINUTE))
+            for at in late.taken(raw, minutes, self._waiting.get(node, ())):
+                slots.pop(at, None)
+            chunks = late.chunks(slots)
+            # A row's ID has the second of its first sample, so a late row never replaces a live one.
+            self._insert(connection, RAW, [_row(number, chunk) for chunk in chunks])
+            # The finer rows of an old summary may be gone, so add to the summary instead of computing it again.
+            for level in (MINUTE, HOUR):
+                for row_start, new in groupby(chunks, lambda chunk: chunk.start - chunk.start % level.row_s):  # noqa: B023
+                    if row_start < self._rolled_until[level]:
+                        self._add_to_summary(connection, level, number, row_start, new)
+        with self._lock:
+            for at, sample in slots.items():
+                if "load" in sample.values and at > arrived_at - charts.SPARK_S * (charts.SPARK_POINTS - 1):
+                    self._sparks.setdefault(node, charts.SparkBuffer()).add(at, sample.values["load"])
+        self.late_changes.extend(late.missed_changes(node, slots, ended_at))
+
+    def _add_to_summary(
+        self, connection: Connection, level: Level, number: int, start: int, new: Iterable[Chunk]
+    ) -> None:
+        rolled = rollup.roll_up(chain(self._read_rows(connection, level, number, start, start + 1), new), start, level)
+        if rolled is not None:
+            connection.execute(sa.delete(tables.rows[level]).where(tables.rows[level].c.id == row_id(number, start)))
+            self._insert(connection, level, [_row(number, rolled)])
 
     def _flush(self, ready: dict[str, list[MetricSample]]) -> None:
         rows = []
@@ -396,17 +460,20 @@ class Archive:
                 else:
                     del self._waiting[node]
 
+    def _stored_id(self, node: str) -> int | None:
+        return self._node_ids.get(node)
+
     def _node_id(self, connection: Connection, node: str) -> int:
         number = self._node_ids.get(node)
         if number is None:
             number = max(self._node_ids.values(), default=0) + 1
-            connection.execute(sa.insert(_nodes).values(id=number, name=node))
+            connection.execute(sa.insert(tables.nodes).values(id=number, name=node))
             self._node_ids[node] = number
         return number
 
     def _insert(self, connection: Connection, level: Level, rows: list[dict[str, object]]) -> None:
         if rows:
-            connection.execute(self._database.insert(_rows[level]).on_conflict_do_nothing(), rows)
+            connection.execute(self._database.insert(tables.rows[level]).on_conflict_do_nothing(), rows)
 
     def _roll_up(self, level: Level, finer: Level, until: int) -> None:
         """Summarise the rows of the resolution `finer` into rows of the resolution `level`, up to the time `until`.
@@ -437,7 +504,7 @@ class Archive:
                             continue
                         if start in existing and sum(existing[start].counts) < sum(rolled.counts):
                             connection.execute(
-                                sa.delete(_rows[level]).where(_rows[level].c.id == _row_id(number, start))
+                                sa.delete(tables.rows[level]).where(tables.rows[level].c.id == row_id(number, start))
                             )
                         rows.append(_row(number, rolled))
                     self._stopping.wait(_YIELD_S)
@@ -467,42 +534,66 @@ class Archive:
 
     # --- retention ---------------------------------------------------------------------------------------------------
 
+    def _check_space(self) -> None:
+        """Update `lacks_space`. The disk of a PostgreSQL server is out of sight."""
+        if self._database.is_sqlite:
+            disk = shutil.disk_usage(Path(self._database.name).resolve().parent)
+            is_short = disk.free < min(max(disk.total / 10, _MIN_RESERVE), _MAX_RESERVE)
+            self.lacks_space = is_short and self._page_bytes("page_count") * _SHRINK_FACTOR < self._max_bytes
+            if is_short:
+                # The write-ahead log then starts over, instead of growing.
+                self._pragma("wal_checkpoint")
+
     def _prune(self, wall: int) -> None:
         """Delete expired rows. If the data is still too large, keep rows for a shorter time until the data fits.
 
         PostgreSQL does not return the freed space to the file system, but reuses the space after a vacuum.
         """
-        if self._used_bytes() < _SHRINK_FACTOR * self._max_bytes:
+        # Part of a file that must not grow stays free for the rows that arrive until the next time.
+        limit = self._page_bytes("page_count") * _SHRINK_FACTOR if self.lacks_space else self._max_bytes
+        self._is_over_limit = (used := self._used_bytes()) > self._max_bytes
+        if used < _SHRINK_FACTOR * limit:
             self._retention_share = min(self._retention_share / _SHRINK_FACTOR, 1.0)
         self._delete_old(wall)
-        while self._used_bytes() > self._max_bytes and self._retention_share > 0.001:
+        while self._used_bytes() > limit and self._retention_share > 0.001:
             self._retention_share *= _SHRINK_FACTOR
             self._delete_old(wall)
-        self.used_share = 1.0 if self._retention_share < 1.0 else self._used_bytes() / self._max_bytes
+        share = self._used_bytes() / self._max_bytes
+        # Far below the limit, only a lack of disk space can have shortened the retention.
+        self.used_share = 1.0 if self._retention_share < 1.0 and share > 0.8 else share
         if not self._database.is_sqlite and self._retention_share < 1.0:
             with self._database.engine.connect().execution_options(isolation_level="AUTOCOMMIT") as connection:
-                connection.execute(sa.text(f"vacuum {', '.join(table.name for table in _rows.values())}"))
+                connection.execute(sa.text(f"vacuum {', '.join(table.name for _, table in tables.ALL_ROWS)}"))
+
+    def _kept_s(self, level: Level) -> float:
+        keep_s = self._keep_s[level]
+        return max(keep_s * self._retention_share, 0 if self._is_over_limit else min(keep_s, _MIN_KEEP_S[level]))
 
     def _delete_old(self, wall: int) -> None:
-        for level, keep_s in self._keep_s.items():
-            oldest = max(int(wall - keep_s * self._retention_share), 0)
-            ids = _rows[level].c.id
+        for level, table in tables.ALL_ROWS:
+            oldest = max(int(wall - self._kept_s(level)), 0)
+            ids = table.c.id
             for numbers in _batches(sorted(self._node_ids.values())):
-                with self._database.engine.begin() as connection:
+                with self._database.engine.connect() as connection:
                     for number in numbers:
-                        old = sa.and_(ids >= _row_id(number, 0), ids < _row_id(number, oldest))
-                        connection.execute(sa.delete(_rows[level]).where(old))
+                        old = sa.and_(ids >= row_id(number, 0), ids < row_id(number, oldest))
+                        connection.execute(sa.delete(table).where(old))
+                        # A large transaction would need disk space for its write-ahead log.
+                        connection.commit()
                 self._stopping.wait(_YIELD_S)
 
-    def _used_bytes(self) -> int:
+    def _pragma(self, name: str) -> int:
         with self._database.engine.connect() as connection:
-            if self._database.is_sqlite:
-                pages, free, size = (
-                    int(connection.exec_driver_sql(f"PRAGMA {name}").scalar_one())
-                    for name in ("page_count", "freelist_count", "page_size")
-                )
-                return (pages - free) * size
-            names = [table.name for table in _rows.values()]
+            return int(connection.exec_driver_sql(f"PRAGMA {name}").scalar_one())
+
+    def _page_bytes(self, count: str) -> int:
+        return self._pragma(count) * self._pragma("page_size")
+
+    def _used_bytes(self) -> int:
+        if self._database.is_sqlite:
+            return self._page_bytes("page_count") - self._page_bytes("freelist_count")
+        with self._database.engine.connect() as connection:
+            names = [table.name for _, table in tables.ALL_ROWS]
             file_bytes = sum(
                 int(connection.execute(sa.text("select pg_total_relation_size(:name)"), {"name": name}).scalar_one())
                 for name in names
@@ -513,7 +604,7 @@ class Archive:
             # the overhead for the index and the pages.
             sizes = [
                 connection.scalar(sa.select(sa.func.sum(sa.func.pg_column_size(table.c.data) + _ROW_BYTES)))
-                for table in _rows.values()
+                for _, table in tables.ALL_ROWS
             ]
             return min(int(sum(int(size or 0) for size in sizes) * _PAGE_OVERHEAD), file_bytes)
 
@@ -532,7 +623,7 @@ class Archive:
         wall, _ = self._clock
         for level in LEVELS:
             fits = (end - start) / level.record_s <= MAX_SLOTS
-            if fits and (start >= wall - self._keep_s[level] * self._retention_share - level.row_s or level is HOUR):
+            if fits and (start >= wall - self._kept_s(level) - level.row_s or level is HOUR):
                 return level.record_s
         hours = -(-(end - start) // (HOUR.record_s * MAX_SLOTS))
         return HOUR.record_s * hours
@@ -549,6 +640,18 @@ class Archive:
     def pair_history(self, a: str, b: str, start: int, end: int, step_s: int) -> PairHistory:
         ends = [(node, self._load_chunks(node, start, end, step_s)) for node in (a, b)]
         return charts.pair_history(ends, start, end, step_s)
+
+    def usage_now(self, node: str, usage: Usage | None, wall: float) -> NodeUsage:
+        return self._usage.table_now(node, usage, wall)
+
+    def usage_at(self, node: str, start: int, end: int) -> NodeUsage:
+        return self._usage.table_at(node, self._usage_level(start, end), start, end)
+
+    def usage_history(self, node: str, start: int, end: int, step_s: int) -> UsageHistory:
+        return self._usage.history(node, self._usage_level(start, end), start, end, step_s)
+
+    def _usage_level(self, start: int, end: int) -> Level:
+        return MINUTE if self.best_step(start, end) < HOUR.record_s else HOUR
 
     def sparklines(self) -> Sparklines:
         slot = int(self._clock[0]) // charts.SPARK_S
@@ -598,11 +701,11 @@ class Archive:
 
     def _read_rows(self, connection: Connection, level: Level, number: int, start: int, end: int) -> Iterator[Chunk]:
         """Fetch the node's rows that overlap the time from `start` to before `end`, and decode them on demand."""
-        ids = _rows[level].c.id
+        ids = tables.rows[level].c.id
         start -= start % level.row_s
         query = (
-            sa.select(_rows[level].c.data)
-            .where(ids >= _row_id(number, start), ids < _row_id(number, end))
+            sa.select(tables.rows[level].c.data)
+            .where(ids >= row_id(number, start), ids < row_id(number, end))
             .order_by(ids)
         )
         return self._decode_rows(connection.execute(query).scalars().all())
@@ -610,7 +713,7 @@ class Archive:
     def _decode_rows(self, rows: Iterable[bytes]) -> Iterator[Chunk]:
         for data in rows:
             try:
-                yield rollup.decode(_decompress(data))
+                yield rollup.decode(tables.decompress(data))
             except (zlib.error, msgspec.MsgspecError, ValueError, RecursionError) as error:
                 self._database.report_damage(str(error))
                 log.warning("history: skipping a corrupt row of %s: %s", self._database.name, error)
@@ -655,18 +758,5 @@ def _shifted(chunk: Chunk, by_s: int) -> Chunk:
     return msgspec.structs.replace(chunk, start=chunk.start + by_s)
 
 
-def _row_id(number: int, at: int, setbacks: int = 0) -> int:
-    return (number << _NODE_BITS) + (max(at, 0) << _PASS_BITS) + setbacks % (1 << _PASS_BITS)
-
-
 def _row(number: int, chunk: Chunk, setbacks: int = 0) -> dict[str, object]:
-    return {"id": _row_id(number, chunk.start, setbacks), "data": zlib.compress(rollup.encode(chunk))}
-
-
-def _decompress(data: bytes) -> bytes:
-    """Decompress a row. Raise `zlib.error` or `ValueError` if it is corrupt or too large."""
-    stream = zlib.decompressobj()
-    expanded = stream.decompress(data, _MAX_EXPANDED)
-    if not stream.eof:
-        raise ValueError(f"it is truncated, or expands to more than {_MAX_EXPANDED >> 20} MB")
-    return expanded
+    return {"id": row_id(number, chunk.start, setbacks), "data": zlib.compress(rollup.encode(chunk))}

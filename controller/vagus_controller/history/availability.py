@@ -1,6 +1,6 @@
 """Measures how long the overlay and the nodes were down, and how long traffic was interrupted.
 
-The totals are kept per half hour for 30 days. Time in which several pairs or nodes are down counts only once.
+Each is a subject with its own spans. Time in which several pairs or nodes are down counts only once.
 `node_outages.py` finds the outages of the nodes.
 
 An outage of a pair begins with the last probe reply over the failed path. When vagus moves the traffic to another path,
@@ -15,21 +15,17 @@ The last reply of a pair that slept may be minutes old. Its agents report how lo
 from __future__ import annotations
 
 import math
-from collections.abc import Iterable
+from collections.abc import Sequence
+from itertools import chain, repeat
 from typing import Final, NamedTuple
 
-import msgspec
-
-from vagus_controller.core.clock import MIN_VALID_TIME
 from vagus_controller.core.detect.link.status import UNUSABLE
 from vagus_controller.core.detect.liveness.facts import LivenessState
-from vagus_controller.core.engine import Engine
 from vagus_controller.core.fleet.fleet import Pair
+from vagus_controller.core.state import ControllerState
 from vagus_controller.history.node_outages import NodeOutages
-from vagus_controller.history.uptime import DAY_S, Uptime, split
+from vagus_controller.history.uptime import DAY_S, Uptime, UptimeTotals
 from vagus_controller.models.views import AvailabilitySlot, AvailabilityView
-from vagus_controller.views.fault_draft import gone_nodes
-from vagus_protocol.json_text import from_json
 from vagus_protocol.messages import LinkState
 
 SLOT_S: Final = 1800
@@ -53,17 +49,13 @@ class AvailabilitySample(NamedTuple):
     pairs_moved: int = 0
 
 
-def _total(samples: Iterable[AvailabilitySample]) -> AvailabilitySample:
-    return AvailabilitySample(*map(sum, zip(AvailabilitySample(), *samples, strict=True)))
-
-
 class AvailabilityMeter:
     """Measures how long the overlay and the traffic were down since the previous sample."""
 
     def __init__(self) -> None:
         self._at = -math.inf
         # The times up to which overlay and traffic outages have been counted.
-        self._overlay_until = self._traffic_until = 0.0
+        self._overlay_until = self.traffic_until = 0.0
         # The end of the last time that was not observed.
         self._observed_since = 0.0
         # `_down` holds the pairs whose primary path is unusable. `_interrupted` holds the pairs whose traffic is on an
@@ -74,19 +66,20 @@ class AvailabilityMeter:
         # When each node was last seen down or offline.
         self._gone_at: dict[str, float] = {}
 
-    def sample(self, engine: Engine, now: float) -> AvailabilitySample:
+    def sample(self, engine: ControllerState, now: float) -> AvailabilitySample:
         """Return the downtime and moves since the last call."""
         previous_at, self._at = self._at, now
         intents = engine.failover.intents
         moved = {pair for pair, intent in intents.items() if intent.origin in ("auto", "reflex") and not intent.drill}
         newly_moved, self._moved = moved - self._moved, moved
         if now - previous_at > _MAX_TICK_GAP_S or engine.observer.state != "connected" or not engine.fleet.nodes:
-            self._overlay_until = self._traffic_until = self._observed_since = now
+            self._overlay_until = self.traffic_until = self._observed_since = now
             return AvailabilitySample()
         troubled = {*engine.links.dead(), *engine.links.hindered()}
         if not (troubled or self._down or self._interrupted):
             return AvailabilitySample(now - previous_at, pairs_moved=len(newly_moved))
-        gone = gone_nodes(engine) if troubled else set()
+        verdicts = engine.liveness.verdicts.items() if troubled else ()
+        gone = {name for name, verdict in verdicts if verdict.state in (LivenessState.DOWN, LivenessState.OFFLINE)}
         self._gone_at |= dict.fromkeys(gone, now)
         failed = {
             pair: paths
@@ -114,14 +107,14 @@ class AvailabilityMeter:
             else max((intents[pair].since for pair in restored), default=0.0)
         )
         waits_since = max(_traffic_waits_since(engine, new, now), running_since)
-        start = max(self._traffic_until, min(previous_at if self._interrupted else now, waits_since))
+        start = max(self.traffic_until, min(previous_at if self._interrupted else now, waits_since))
         if end > start:
-            traffic_s, self._traffic_until = end - start, end
+            traffic_s, self.traffic_until = end - start, end
         self._down, self._interrupted = down, interrupted
         return AvailabilitySample(now - previous_at, overlay_s, traffic_s, pairs_moved=len(newly_moved))
 
 
-def _failed_paths(engine: Engine, pair: Pair, *, confirmed: bool) -> set[str]:
+def _failed_paths(engine: ControllerState, pair: Pair, *, confirmed: bool) -> set[str]:
     """Return the pair's unusable paths, or an empty set if one of the two nodes may simply have lost power.
 
     A node without power is not a network outage. A power loss is ruled out if both nodes have reported since the paths
@@ -139,19 +132,19 @@ def _failed_paths(engine: Engine, pair: Pair, *, confirmed: bool) -> set[str]:
     return set(failed) if reports or any(_last_reply(engine, pair, path) >= since for path in paths) else set()
 
 
-def _last_reply(engine: Engine, pair: Pair, path: str) -> float:
+def _last_reply(engine: ControllerState, pair: Pair, path: str) -> float:
     ends = (engine.fleet.link(node, peer, path) for node, peer in (pair, pair[::-1]))
     return max((end.at - end.link.proven_s for end in ends if end and end.link.proven_s is not None), default=-math.inf)
 
 
-def _down_since(engine: Engine, pair: Pair, now: float) -> float:
+def _down_since(engine: ControllerState, pair: Pair, now: float) -> float:
     """Return when the first agent found the pair's primary path down, or `now` if neither reports that."""
     path = engine.fleet.paths_of(pair)[0]
     ends = filter(None, (engine.fleet.link(node, peer, path) for node, peer in (pair, pair[::-1])))
     return min((end.at - end.link.since_s for end in ends if end.link.state is LinkState.DOWN), default=now)
 
 
-def _paths_in_use(engine: Engine, pair: Pair) -> set[str]:
+def _paths_in_use(engine: ControllerState, pair: Pair) -> set[str]:
     """Return the paths that the two nodes use, according to their reports.
 
     If neither node has a current report, return the path that the controller assigned to the pair.
@@ -169,7 +162,7 @@ def _paths_in_use(engine: Engine, pair: Pair) -> set[str]:
     return paths - {""} or {engine.failover.intent(engine.fleet, pair).path}
 
 
-def _outage_start(engine: Engine, failed: dict[Pair, set[str]], now: float) -> float:
+def _outage_start(engine: ControllerState, failed: dict[Pair, set[str]], now: float) -> float:
     """Return when these paths failed, or `now` if there are none."""
     links = [(pair, path) for pair, paths in failed.items() for path in paths]
     detected = min((engine.links.verdicts[link].since for link in links), default=now)
@@ -177,7 +170,7 @@ def _outage_start(engine: Engine, failed: dict[Pair, set[str]], now: float) -> f
     return min(detected, max(replied, detected - _DETECTION_S))
 
 
-def _traffic_waits_since(engine: Engine, failed: dict[Pair, set[str]], now: float) -> float:
+def _traffic_waits_since(engine: ControllerState, failed: dict[Pair, set[str]], now: float) -> float:
     """Return when traffic began to wait for these paths. A reported wait counts back from the failure."""
     starts: list[float] = []
     awake: dict[Pair, set[str]] = {}
@@ -192,79 +185,67 @@ def _traffic_waits_since(engine: Engine, failed: dict[Pair, set[str]], now: floa
 
 
 class Availability:
-    """Availability totals for each half hour of wall-clock time. `nodes` has each node's uptime."""
+    """The subjects of `fleet` are the fields of a sample. `nodes` has each node's uptime.
+
+    No page lists these outages, because their incidents do that. So only their sums are kept.
+    """
 
     def __init__(self) -> None:
-        self.nodes = Uptime((DAY_S,))
-        # The slots that have changed since the last `dump`.
-        self.recent: dict[int, AvailabilitySample] = {}
-        # Which of "overlay" and "traffic" were down in the latest sample.
-        self.down: set[str] = set()
-        self._slots: dict[int, AvailabilitySample] = {}
-        self._meter, self._outages = AvailabilityMeter(), NodeOutages()
+        self.fleet, self.nodes = Uptime({SLOT_S: _MAX_SLOTS}, max_spans=0), Uptime({DAY_S: 90}, max_spans=0)
+        # Whether the overlay and the traffic were down in the latest sample.
+        self.down = (False, False)
+        self._meter, self._outages = AvailabilityMeter(), NodeOutages(self.nodes, self.fleet)
         self._nodes_due = -math.inf
 
-    def observe(self, engine: Engine, now: float, at: float) -> AvailabilitySample:
-        """Count the time since the last call, and return the pairs' sample. `at` is the Unix time at `now`."""
-        sample = self._meter.sample(engine, now)
-        self.add(at, sample)
-        self.down = {name for name, s in (("overlay", sample.overlay_down_s), ("traffic", sample.traffic_down_s)) if s}
+    def observe(self, engine: ControllerState, now: float, at: float) -> AvailabilitySample:
+        """Record the time since the last call, and return the pairs' sample. `at` is the Unix time at `now`."""
+        sample, offset_s = self._meter.sample(engine, now), self.fleet.offset_s(now, at)
+        self.add(now + offset_s, sample, self._meter.traffic_until + offset_s)
+        self.down = (sample.overlay_down_s > 0, sample.traffic_down_s > 0)
         if now >= self._nodes_due:
             self._nodes_due = now + _NODES_INTERVAL_S
-            self._observe_nodes(engine, now, at - now)
+            self._outages.judge(engine, now, offset_s)
         return sample
 
-    def _observe_nodes(self, engine: Engine, now: float, offset_s: float) -> None:
-        for span in self._outages.judge(engine, now):
-            self.nodes.record(span.node, span.start + offset_s, span.end + offset_s, is_up=span.is_up)
-            for start, end in () if span.is_up else self._outages.uncounted(span):
-                for at, length_s in split(start + offset_s, end + offset_s, SLOT_S):
-                    self.add(at, AvailabilitySample(nodes_down_s=length_s))
-
-    def add(self, at: float, sample: AvailabilitySample) -> None:
-        if at >= MIN_VALID_TIME and any(sample):
-            slot = int(at // SLOT_S)
-            self._set(slot, _total((self._slots.get(slot, AvailabilitySample()), sample)))
-
-    def merge(self, recent: dict[int, AvailabilitySample]) -> None:
-        """Adopt the slots that have higher totals than the restored ones, and are therefore newer."""
-        for slot, sample in recent.items():
-            if sum(sample) > sum(self._slots.get(slot, ())):
-                self._set(slot, sample)
-
-    def _set(self, slot: int, total: AvailabilitySample) -> None:
-        self._slots[slot] = self.recent[slot] = total
-        if len(self._slots) > _MAX_SLOTS:
-            # Drop the half hour that was added first. If the clock was ahead for a while, this may not be the half hour
-            # with the earliest time.
-            del self._slots[next(iter(self._slots))]
+    def add(self, at: float, sample: AvailabilitySample, traffic_at: float | None = None) -> None:
+        """Record spans that end at the Unix time `at`. An interruption of traffic may have ended earlier."""
+        for name, amount in zip(sample._fields, sample, strict=True):
+            if amount and name == "pairs_moved":
+                self.fleet.count(name, at, amount)
+            elif amount:
+                end = traffic_at if traffic_at is not None and name == "traffic_down_s" else at
+                self.fleet.record(name, end - amount, end, is_up=name == "observed_s")
 
     def view(self, range_: str, at: float) -> AvailabilityView:
         """Return the availability for the period `range_` ("24h" or "30d") up to the Unix time `at`."""
         count, step_s = RANGES[range_]
-        per_slot = step_s // SLOT_S
-        first = int(at // SLOT_S) + 1 - count * per_slot
-        totals = {
-            start * SLOT_S: _total(self._slots.get(start + offset, AvailabilitySample()) for offset in range(per_slot))
-            for start in range(first, first + count * per_slot, per_slot)
-        }
-        slots = tuple(_slot_view(start, total) for start, total in totals.items())
-        return AvailabilityView(step_s=step_s, total=_slot_view(first * SLOT_S, _total(totals.values())), slots=slots)
-
-    def dump(self) -> bytes:
-        self.recent = {}
-        return msgspec.json.encode(
-            {slot: [round(value, 3) for value in sample] for slot, sample in self._slots.items()}
-        )
-
-    def restore(self, saved: bytes) -> str:
-        """Load saved totals. Return "" on success, or the error message if the data is invalid."""
-        try:
-            self._slots = from_json(saved, dict[int, AvailabilitySample])
-        except msgspec.MsgspecError as error:
-            return str(error)
-        return ""
+        first = (int(at // SLOT_S) + 1) * SLOT_S - count * step_s
+        starts, columns = range(first, first + count * step_s, SLOT_S), []
+        for name in AvailabilitySample._fields:
+            seconds = list(chain.from_iterable(map(self.fleet.sums(name, SLOT_S).get, starts, repeat((0.0, 0.0)))))
+            size = len(seconds) // count
+            columns.append([sum(seconds[index : index + size]) for index in range(0, len(seconds), size)])
+        slots = (_slot_view(first + index * step_s, row) for index, row in enumerate(zip(*columns, strict=True)))
+        return AvailabilityView(step_s=step_s, total=_slot_view(first, [*map(sum, columns)]), slots=tuple(slots))
 
 
-def _slot_view(at: int, sample: AvailabilitySample) -> AvailabilitySlot:
-    return AvailabilitySlot(at=at, **{name: round(value, 3) for name, value in sample._asdict().items()})
+def as_samples(totals: UptimeTotals) -> dict[int, AvailabilitySample]:
+    """Return the fleet's sums in their stored form, by the number of the half hour."""
+    columns = [totals.get(name, {}).get(SLOT_S, {}) for name in AvailabilitySample._fields]
+    starts = sorted(set().union(*columns))[-_MAX_SLOTS:]
+    return {start // SLOT_S: _rounded([sum(each.get(start, ())) for each in columns]) for start in starts}
+
+
+def as_totals(samples: dict[int, AvailabilitySample]) -> UptimeTotals:
+    return {
+        name: {SLOT_S: {slot * SLOT_S: (each[index], 0.0) for slot, each in samples.items() if each[index]}}
+        for index, name in enumerate(AvailabilitySample._fields)
+    }
+
+
+def _rounded(sums: Sequence[float]) -> AvailabilitySample:
+    return AvailabilitySample(round(sums[0], 3), round(sums[1], 3), round(sums[2], 3), round(sums[3], 3), int(sums[4]))
+
+
+def _slot_view(at: int, sums: Sequence[float]) -> AvailabilitySlot:
+    return AvailabilitySlot(at=at, **_rounded(sums)._asdict())

@@ -7,7 +7,7 @@ from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from math import isnan
 from typing import Any, Final
 
-from vagus_controller.history.figures import LINK_METRICS, ROUTE_METRICS, response_key
+from vagus_controller.history.figures import ROUTE_METRICS, response_key
 from vagus_controller.history.rollup import Cells, Chunk, aggregate
 from vagus_controller.models.chart_views import (
     Band,
@@ -19,6 +19,7 @@ from vagus_controller.models.chart_views import (
     Shares,
     Ways,
 )
+from vagus_protocol.chart_values import LINK_METRICS
 from vagus_protocol.metrics import METRICS
 
 SPARK_S: Final = 120

@@ -14,8 +14,11 @@ from typing import Final
 
 import msgspec
 
+from vagus_controller.core.assessment.problem import Key
+from vagus_controller.core.detect.subject import NodeFault
 from vagus_controller.core.detect.verdict import Verdict
 from vagus_controller.core.fleet.fleet import Notice
+from vagus_controller.history.late import MissedChange
 from vagus_controller.history.store import HistoryStore
 from vagus_controller.models.records import IncidentView, LedgerEntry, Severity
 from vagus_controller.models.row_facts import EventFacts, SettingsFacts
@@ -39,10 +42,10 @@ class EventLog:
         self._store = store
         self._broadcast = broadcast
         self._changes = 0
-        self._verdicts: dict[tuple[str, str], Verdict] = {}
+        self._verdicts: dict[Key, Verdict] = {}
         # The nodes, links and other subjects that have had no event yet, because none of their states was worth
         # recording.
-        self._unrecorded: set[tuple[str, str]] = set()
+        self._unrecorded: set[Key] = set()
         self._warning_limiter = RateLimiter("; suppressing further messages about this sender for a minute")
 
     def event(self, source: str, kind: str, subject: str, text: str, severity: Severity = Severity.INFO) -> None:
@@ -52,8 +55,17 @@ class EventLog:
     def event_with_facts(
         self, source: str, kind: str, subject: str, text: str, severity: Severity, facts: EventFacts | None
     ) -> None:
+        self._record(self.clock(), source, kind, subject, text, severity, facts)
+
+    def missed(self, change: MissedChange) -> None:
+        """Record what a node has reported late, at the time when it happened."""
+        self._record(change.at, change.node, "late", change.node, change.text, change.severity, EventFacts())
+
+    def _record(
+        self, at: float, source: str, kind: str, subject: str, text: str, severity: Severity, facts: EventFacts | None
+    ) -> None:
         entry = self._store.record_event(
-            at=self.clock(), source=source, kind=kind, subject=subject, text=text, severity=severity, facts=facts
+            at=at, source=source, kind=kind, subject=subject, text=text, severity=severity, facts=facts
         )
         self._changes += 1
         self._broadcast(HistoryUpdate(self._changes, "event", entry))
@@ -118,7 +130,7 @@ class EventLog:
             if previous is not None and (previous.state, previous.severity) == (verdict.state, verdict.severity):
                 continue
             unrecorded = previous is None or key in self._unrecorded
-            if verdict.fault:
+            if isinstance(verdict.about, NodeFault):
                 # Log every verdict on a machine fault. A healthy machine produces none.
                 if verdict.severity is Severity.OK:
                     del self._verdicts[key]

@@ -13,8 +13,8 @@ from sqlalchemy.exc import DBAPIError
 
 from vagus_controller.core.clock import MIN_VALID_TIME
 from vagus_controller.models.records import IncidentView, LedgerEntry
-from vagus_controller.models.views import ACCOUNT_ACTIONS, EventEntry, HistoryQuery
-from vagus_protocol.machine.check_names import CHECK_PREFIX
+from vagus_controller.models.views import ACCOUNT_ACTIONS, SEARCHED_FIELDS, EventEntry, HistoryQuery
+from vagus_faults.check_names import CHECK_PREFIX
 from vagus_protocol.schemas import prepared
 
 # While the disk fails, at most this many rows per table (about 5 MB) stay in memory. The oldest rows are dropped first.
@@ -197,6 +197,14 @@ class Journal(Generic[E]):
             query = query.where(columns.id < wanted.before)
         if wanted.subject is not None:
             query = query.where(_is_about(self.table, wanted.subject, fleet_wide=wanted.fleet_wide))
+        if wanted.text:
+            fields = [each for each in columns if each.key in SEARCHED_FIELDS]
+            terms = set(map(replace_nul, wanted.terms))
+            found = [each.icontains(term, autoescape=True) for term in terms for each in fields]
+            if self.table is incidents:
+                body = sa.cast(columns.body, sa.String)
+                found += (body.contains(f'{{"kind": {json.dumps(term)}, "subject"', autoescape=True) for term in terms)
+            query = query.where(sa.or_(*found))
         if not wanted.accounts and "action" in columns:
             query = query.where(columns.action.not_in(ACCOUNT_ACTIONS))
         if wanted.action is not None:

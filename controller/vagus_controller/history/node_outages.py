@@ -7,30 +7,21 @@ reboot. Time in which the controller could not have heard the node is never judg
 
 from __future__ import annotations
 
-from collections.abc import Iterator
 from dataclasses import dataclass
-from typing import Final, NamedTuple
+from typing import Final
 
 from vagus_controller.core.detect.liveness.evidence import last_sign, links_to
 from vagus_controller.core.detect.liveness.facts import LivenessState
-from vagus_controller.core.engine import Engine
 from vagus_controller.core.fleet.fleet import Fleet
 from vagus_controller.core.fleet.node import NodeState
+from vagus_controller.core.state import ControllerState
+from vagus_controller.history.uptime import Uptime
 
 _REPORTING: Final = (LivenessState.FRESH, LivenessState.REBOOTED, LivenessState.CLONED, LivenessState.DUPLICATE)
 # A machine that has answered pings for this many seconds runs without its agent. Before that, it may be booting.
 _RUNNING_S: Final = 60.0
 # A clean shutdown that no peer confirms counts as a reboot for this many seconds. Later, it may be a stopped agent.
 _REBOOT_S: Final = 600.0
-
-
-class NodeSpan(NamedTuple):
-    """`start` and `end` are monotonic times."""
-
-    node: str
-    start: float
-    end: float
-    is_up: bool
 
 
 @dataclass(slots=True)
@@ -44,13 +35,16 @@ class _NodeRecord:
 
 
 class NodeOutages:
-    def __init__(self) -> None:
+    """Records each node's spans in `nodes`, and those in which any node was down in `fleet`."""
+
+    def __init__(self, nodes: Uptime, fleet: Uptime) -> None:
+        self._nodes, self._fleet = nodes, fleet
         self._records: dict[str, _NodeRecord] = {}
         # The spans in which at least one node was down, in order, as far as a later outage can overlap them.
         self._counted: list[tuple[float, float]] = []
 
-    def judge(self, engine: Engine, now: float) -> Iterator[NodeSpan]:
-        """Yield the spans whose meaning has become known since the last call."""
+    def judge(self, engine: ControllerState, now: float, offset_s: float) -> None:
+        """Record the time whose meaning has become known. `offset_s` turns monotonic times into Unix times."""
         fleet, verdicts = engine.fleet, engine.liveness.verdicts
         if not fleet.connected or fleet.session_at is None:
             return
@@ -69,15 +63,17 @@ class NodeOutages:
                 end, is_up = _judge_silence(record, fleet, node, verdict.state, now)
             if end > record.until:
                 if is_up is not None:
-                    yield NodeSpan(name, record.until, end, is_up)
+                    self._nodes.record(name, record.until + offset_s, end + offset_s, is_up=is_up)
+                for first, last in self._uncounted(record.until, end) if is_up is False else ():
+                    self._fleet.record("nodes_down_s", first + offset_s, last + offset_s, is_up=False)
                 record.until = end
 
-    def uncounted(self, outage: NodeSpan) -> list[tuple[float, float]]:
-        """Return the parts of `outage` that no outage in an earlier call has covered."""
-        parts, start = [], outage.start
-        first, last, apart = outage.start, outage.end, []
+    def _uncounted(self, began: float, ended: float) -> list[tuple[float, float]]:
+        """Return the parts of an outage that no outage in an earlier call has covered."""
+        parts, start = [], began
+        first, last, apart = began, ended, []
         for other_start, other_end in self._counted:
-            if other_end < outage.start or other_start > outage.end:
+            if other_end < began or other_start > ended:
                 apart.append((other_start, other_end))
                 continue
             parts.append((start, other_start))
@@ -86,7 +82,7 @@ class NodeOutages:
             oldest = min(record.until for record in self._records.values())
             apart = [span for span in apart if span[1] >= oldest]
         self._counted = sorted([*apart, (first, last)])
-        return [(start, end) for start, end in (*parts, (start, outage.end)) if end > start]
+        return [(start, end) for start, end in (*parts, (start, ended)) if end > start]
 
 
 def _judge_report(record: _NodeRecord, node: NodeState, state: str) -> tuple[float, bool | None]:

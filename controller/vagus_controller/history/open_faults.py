@@ -15,11 +15,11 @@ from vagus_controller.core.detect.machine.detector import MachineDetector
 from vagus_controller.core.detect.machine.tracker import FaultRecord
 from vagus_controller.core.incidents import migrations
 from vagus_controller.models.records import Severity
+from vagus_faults.check_results import CheckNote, FailingCheck
+from vagus_faults.spec import FaultSpec
+from vagus_faults.specs import SPECS
+from vagus_faults.specs.service_checks import ExpiringHttpsCertificate
 from vagus_protocol.checks import without_secrets
-from vagus_protocol.machine.check_results import CheckNote, FailingCheck
-from vagus_protocol.machine.spec import FaultSpec
-from vagus_protocol.machine.specs import SPECS
-from vagus_protocol.machine.specs.service_checks import ExpiringHttpsCertificate
 from vagus_protocol.messages import Certificate
 from vagus_protocol.tolerance import from_later_json
 
@@ -27,7 +27,7 @@ _SPECS: Final = {(spec.code, spec.facts.__name__): spec for spec in SPECS}
 
 
 class _SavedFault(msgspec.Struct, frozen=True):
-    """`problem` holds the facts, and `kind` is the name of their class. Only 0.9 needs `severity` and `clear_s`."""
+    """`problem` holds the facts, and `kind` is the name of their class. 0.10 requires `severity` and `clear_s`."""
 
     node: str
     code: str
@@ -39,7 +39,7 @@ class _SavedFault(msgspec.Struct, frozen=True):
     problem: object
     at_joining: bool = False
     ignored_count: int | None = None
-    # The last field of a service check's facts. Release 0.9 rejects facts that are longer than its own.
+    # The last field of a service check's facts. Release 0.10 reads it from here.
     note: CheckNote | None = None
 
     @classmethod

@@ -3,13 +3,15 @@
 from __future__ import annotations
 
 import logging
+from collections.abc import Callable
 from functools import partial
+from pickle import PicklingError
 from time import monotonic
 from typing import Final
 
 from vagus_controller.core.engine import Engine
 from vagus_controller.core.moves.plans import OPEN
-from vagus_controller.history import incident_parts
+from vagus_controller.history import evidence, incident_parts
 from vagus_controller.history.availability import Availability
 from vagus_controller.history.open_faults import OpenFaults
 from vagus_controller.history.saved_uptime import SavedUptime
@@ -25,14 +27,17 @@ _JOIN_SAVE_INTERVAL_S: Final = 10.0
 
 
 class StatePersistence:
-    def __init__(self, store: HistoryStore, engine: Engine, availability: Availability) -> None:
+    def __init__(
+        self, store: HistoryStore, engine: Engine, availability: Availability, clock: Callable[[], float] = monotonic
+    ) -> None:
+        self._clock = clock
         self._store = store
         self._engine = engine
         self.check_uptime = Uptime()
         self._uptime = SavedUptime(store, availability, self.check_uptime)
         self._faults = OpenFaults(engine.machines, engine.certificates)
         self.guide = Guide(partial(store.save_state, "guide"))
-        self._baselines_due = monotonic() + _BASELINE_SAVE_INTERVAL_S
+        self._baselines_due = self._clock() + _BASELINE_SAVE_INTERVAL_S
         self._joined_saved, self._joined_due = 0, 0.0
 
     def restore(self, ran_at: float | None = None) -> None:
@@ -42,18 +47,32 @@ class StatePersistence:
         """
         load, engine = self._store.load_state, self._engine
         self.guide.restore(load("guide"), first_start=load("controller") is None)
-        if (saved := self._load_incidents()) is not None and (error := engine.incidents.restore(saved, monotonic())):
+        if (saved := self._load_incidents()) is not None and (error := engine.incidents.restore(saved, self._clock())):
             self._skip("the saved incidents are corrupt (%s): ongoing ones will be reopened", error)
-        if (saved := load("controller")) is not None and (error := engine.restore(saved, monotonic(), ran_at)):
+        if (saved := load("controller")) is not None and (error := engine.restore(saved, self._clock(), ran_at)):
             self._skip("the saved state is corrupt (%s): starting from the broker's retained messages", error)
         engine.interrupted.add(self._store.open_entries(OPEN))
-        if (saved := load("load")) is not None and (error := engine.load.restore(saved, monotonic())):
+        if (saved := load("load")) is not None and (error := engine.load.restore(saved, self._clock())):
             self._skip("load baselines are corrupt (%s): relearning them", error)
-        if (saved := load("health")) is not None and (error := engine.machines.restore(saved, monotonic())):
+        if (saved := load("health")) is not None and (error := engine.machines.restore(saved, self._clock())):
             self._skip("the history of disks and CPU jobs is corrupt (%s): relearning it", error)
-        if (saved := load("faults")) is not None and (error := self._faults.restore(saved, monotonic())):
+        if (saved := load("faults")) is not None and (error := self._faults.restore(saved, self._clock())):
             self._skip("the saved faults of machines and certificates are corrupt (%s): finding them again", error)
         self._uptime.restore(self._skip)
+
+    def restore_evidence(self, boot: str) -> None:
+        """Call this after `restore`, to let the detectors continue after a quick restart. `boot` is the boot ID."""
+        if saved := self._store.load_state("evidence"):
+            self._store.save_state("evidence", b"")
+            if evidence.restore(self._engine, saved, boot, self._clock()):
+                log.info("continuing with the evidence from before the restart")
+
+    def save_evidence(self, boot: str) -> None:
+        """Call this only when the controller stops."""
+        try:
+            self._store.save_state("evidence", evidence.dump(self._engine, boot, self._clock()))
+        except (PicklingError, AttributeError, TypeError):
+            log.exception("the detectors' evidence cannot be saved: they will start afresh")
 
     def _skip(self, message: str, detail: object) -> None:
         log.error(message, detail)
@@ -68,15 +87,15 @@ class StatePersistence:
         return state
 
     def save_engine(self) -> None:
-        self._store.save_state("controller", self._engine.dump_state(monotonic()))
+        self._store.save_state("controller", self._engine.dump_state(self._clock()))
 
     def save_incidents(self, state: bytes) -> None:
         # Save the open faults now too. Otherwise a power cut could keep an incident but lose its fault, and the next
         # start would announce a recovery.
         if self._faults.has_changed():
-            self._store.save_state("faults", self._faults.dump_state(monotonic()))
+            self._store.save_state("faults", self._faults.dump_state(self._clock()))
         if self._engine.load.has_unsaved_news:
-            self._store.save_state("load", self._engine.load.dump_state(monotonic()))
+            self._store.save_state("load", self._engine.load.dump_state(self._clock()))
         self._store.save_state("incidents", state, incident_parts.split)
 
     def wait_for_incidents(self, timeout_s: float) -> bool:

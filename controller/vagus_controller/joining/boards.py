@@ -6,8 +6,10 @@ A serial number is only a machine's own claim. It leads to advice, and never to 
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Container
+from collections.abc import Container, Mapping
 from typing import Final
+
+from msgspec.structs import replace
 
 from vagus_controller.core.fleet.fleet import Fleet
 from vagus_controller.core.fleet.node import NodeState
@@ -27,17 +29,23 @@ class BoardWatch:
         self._together_since: dict[str, float] = {}
 
     def record(self, node: str, serial_hash: str) -> None:
-        if (board := serial_hash[:_DIGITS]) and self._profiles.get(node).board not in (board, _NOT_UNIQUE):
-            self._profiles.note(node, board=board)
+        self._record({node: serial_hash})
+
+    def _record(self, serial_hashes: Mapping[str, str]) -> None:
+        """Record all boards in one update, because each update restamps every profile."""
+        profiles = ((node, self._profiles.get(node), each[:_DIGITS]) for node, each in serial_hashes.items() if each)
+        self._profiles.update(
+            {node: replace(old, board=new) for node, old, new in profiles if old.board not in (new, _NOT_UNIQUE)}
+        )
 
     def tick(self, joined: Container[str], now: float) -> None:
         """Update `Fleet.successors`. Only the nodes in `joined` can be replaced from the controller."""
         boards: defaultdict[str, list[NodeState]] = defaultdict(list)
-        for name, state in self._fleet.nodes.items():
-            if name in joined:
-                self.record(name, state.presence.board if state.presence else "")
-                if state.profile.board not in ("", _NOT_UNIQUE):
-                    boards[state.profile.board].append(state)
+        nodes = [state for name, state in self._fleet.nodes.items() if name in joined]
+        self._record({state.name: state.presence.board for state in nodes if state.presence})
+        for state in nodes:
+            if state.profile.board not in ("", _NOT_UNIQUE):
+                boards[state.profile.board].append(state)
         self._fleet.successors = {}
         for board, states in boards.items():
             if len(states) > 1:
@@ -50,8 +58,7 @@ class BoardWatch:
             # The old card's last report may still count as on time, so wait until both nodes report again.
             since = self._together_since.setdefault(board, now)
             if sum(reported[name] > since for name in fresh) > 1:
-                for state in states:
-                    self._profiles.note(state.name, board=_NOT_UNIQUE)
+                self._record({state.name: _NOT_UNIQUE for state in states})
             return
         self._together_since.pop(board, None)
         if reported:

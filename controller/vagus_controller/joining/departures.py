@@ -41,8 +41,7 @@ class Departures:
         engine, joined = self._engine, set(self._joiner.names)
         self._invited |= joined
         if self._profiles is not None:
-            for node in filter(self._has_left, self._profiles.named_nodes - joined - self._listed):
-                self._profiles.forget(node)
+            self._profiles.forget(*filter(self._has_left, self._profiles.named_nodes - joined - self._listed))
         pauses = [pause for pause in engine.pauses.active if pause.scope == "node"]
         by_pair = (engine.failover.intents, engine.drills.last)
         named = self._settings.named_nodes

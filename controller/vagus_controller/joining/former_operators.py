@@ -6,15 +6,12 @@ while this one was stopped.
 
 from __future__ import annotations
 
-from contextlib import suppress
-
 from vagus_controller.accounts.access import AccessManager
 from vagus_controller.accounts.entries import user_key
 from vagus_controller.accounts.model import Accounts
 from vagus_controller.joining.joiner import Joiner
 from vagus_controller.joining.registry import LINE_LIFETIME_S
 from vagus_controller.joining.shared_joiner import SharedJoiner
-from vagus_controller.models.records import Refused
 
 
 def has_lost_rights(accounts: Accounts, who: str, created_at: float) -> bool:
@@ -42,12 +39,9 @@ class FormerOperators:
     def tick(self) -> None:
         if self.access is not None and self.access.accounts is not self._checked:
             self._checked = self.access.accounts
-            # If the disk refuses the change, `before_join` tries again.
-            with suppress(Refused):
-                self._end_lines(self._checked)
+            self._end_lines(self._checked)
 
     def before_join(self) -> None:
-        """Raises `Refused` if the end of a line cannot be saved."""
         if self.access is not None:
             self._end_lines(self.access.current_accounts())
 

@@ -29,18 +29,18 @@ from vagus_controller.joining import (
     kinds,
     registry,
     registry_file,
-    registry_merge,
     tailnet_only,
 )
 from vagus_controller.joining.kinds import BackupUse, NodeKind
+from vagus_controller.joining.layouts import NodeLayout
 from vagus_controller.joining.progress import JoinProgress
 from vagus_controller.joining.provision import build_archive, keys_file
 from vagus_controller.joining.registry import LINE_LIFETIME_S, JoinLine, RegistryEntry
 from vagus_controller.joining.settings import agent_toml, tunnel_port
 from vagus_controller.models.records import Refused
 from vagus_controller.models.views import AddedView, JoiningView, LineView
+from vagus_controller.storage.document_store import DocumentStore
 from vagus_controller.storage.state_file import DamagedFile
-from vagus_controller.storage.tables import Mailbox, TableStore
 from vagus_controller.upgrade import releases
 from vagus_install import bundle, names
 from vagus_protocol.signing import broker_password, key_salt, node_key
@@ -108,12 +108,15 @@ class FleetHooks(NamedTuple):
     backup_use: Callable[[str], BackupUse] = lambda _: BackupUse()
 
 
-class Joiner(TableStore):
+class Joiner(DocumentStore[registry.Registry]):
     """Creates join lines, answers the machines that run them, and keeps the registry of joined nodes.
 
     `audit(who, action, node, reason)` writes to the ledger (the audit log). If the settings have no [join] table, every
     request is refused.
     """
+
+    FILE = registry_file.FILE
+    LAYOUT = NodeLayout()
 
     def __init__(
         self,
@@ -123,39 +126,22 @@ class Joiner(TableStore):
         clock: Callable[[], float],
         audit: Callable[[str, str, str, str], object],
     ) -> None:
+        super().__init__(config.http.accounts, clock)
         self._config = config
         self._fleet_key = fleet_key
         self._hooks = hooks
-        self._clock = clock
         self._audit = audit
         self._directory = config.http.accounts
-        # Why the registry cannot be read or saved, and how to fix that; "" if there is no problem.
-        self.problem = ""
-        intact = registry.Registry()
         try:
-            loaded = (
-                registry_file.read_with_timeout(self._directory, START_TIMEOUT_S)
-                if config.join is not None
-                else registry.Registry()
-            )
-        except ConfigError as error:
+            loaded = self._read_within(START_TIMEOUT_S) if config.join is not None else registry.Registry()
+            self._on_loaded(self._with_usable_endpoints(loaded))
+        except (ConfigError, TimeoutError) as error:
             if isinstance(error, DamagedFile):
-                intact = registry_file.intact_nodes(error.remains)
-            loaded, self.problem = None, f"{error}, then restart. Until then no node can be added or removed"
-        # A registry that could not be read must not be overwritten.
-        self.is_loaded = loaded is not None
-        self._registry = loaded or intact
-        if (join := config.join) is not None:
-            # Release 0.2 stored endpoints without validating them. Drop any endpoint that is unusable.
-            nodes = self._registry.nodes
-            usable = (
-                replace(node, endpoint="") if endpoints.endpoint_error(node.endpoint, join) else node for node in nodes
-            )
-            self._registry = replace(self._registry, nodes=tuple(usable))
+                self.document = self._with_usable_endpoints(registry_file.intact_nodes(error.remains))
+            self.problem = f"{str(error) or self.problem}, then restart. Until then no node can be added or removed"
         recent_ms = (clock() - _RECENT_REMOVAL_S) * 1000
-        self._changed = any(self._registry.changed.get(name, 0) > recent_ms for name in self._registry.removed)
+        self._changed = any(self.document.changed.get(name, 0) > recent_ms for name in self.document.removed)
         self._rewrite_at: list[float] = []
-        self._published: registry.Registry | None = None
         # The names of the nodes that other controllers have added and removed, until `pop_adopted` returns them.
         self._adopted: tuple[set[str], set[str]] = (set(), set())
         # The time until which each machine that is installing vagus keeps its place.
@@ -170,6 +156,14 @@ class Joiner(TableStore):
                 )
         except ConfigError as error:
             self.problem = self.problem or f"{error}, then restart"
+
+    def _with_usable_endpoints(self, known: registry.Registry) -> registry.Registry:
+        """Drop the unusable endpoints, which release 0.2 stored without validating them."""
+        join = self._config.join
+        bad = {node.name for node in known.nodes if join and endpoints.endpoint_error(node.endpoint, join)}
+        return replace(
+            known, nodes=tuple(replace(each, endpoint="") if each.name in bad else each for each in known.nodes)
+        )
 
     # --- operator requests -------------------------------------------------------------------------------------------
 
@@ -188,7 +182,7 @@ class Joiner(TableStore):
                 monitored=entry.is_monitored,
                 on_controller=entry.here,
             )
-            for entry in self._registry.nodes
+            for entry in self.document.nodes
             # Skip the nodes that the settings file lists, because the API cannot change them.
             if entry.name not in self._config.nodes
         )
@@ -199,7 +193,7 @@ class Joiner(TableStore):
             nodes=nodes,
             monitor_only=join.monitor_only,
             can_monitor=join.keep_addresses,
-            failover_refusal=kinds.failover_refusal(join, self._registry, "", self._backup_use("")),
+            failover_refusal=kinds.failover_refusal(join, self.document, "", self._backup_use("")),
         )
 
     def add(
@@ -232,7 +226,7 @@ class Joiner(TableStore):
             is_update=is_update,
         )
         entry = RegistryEntry(name=name, site=site, endpoint=endpoint, who=who, line=line, monitored=bool(monitored))
-        invited = registry.invite(self._registry, entry, self._hooks.names(), again=again)
+        invited = registry.invite(self.document, entry, self._hooks.names(), again=again)
         if self._kind(invited.find(name) or entry) is NodeKind.MONITORED and endpoint:
             raise Refused(f"{name} would be only monitored, and so has no use for an endpoint: omit the endpoint")
         self._save(invited)
@@ -262,14 +256,14 @@ class Joiner(TableStore):
 
         Raise `KeyError` if the node has not joined with a join line.
         """
-        join, entry, use = self.settings, self._registry.find(name), self._backup_use(name)
+        join, entry, use = self.settings, self.document.find(name), self._backup_use(name)
         if entry is None or entry.joined_at is None or name in self._config.nodes:
             raise KeyError(name)
         if enabled or name in use.nodes or not (join.monitor_only or entry.is_monitored):
             return self.add(name, "", "", again=True, who=who, monitored=not enabled, is_update=True)
         kinds.check_monitored(join, entry, use)
         # Dropping the node's line also cancels an earlier request to turn failover on.
-        self._save(registry.with_monitored(self._registry, replace(entry, line=None), monitored=True))
+        self._save(registry.with_monitored(self.document, replace(entry, line=None), monitored=True))
         self._audit(who, "add node", name, "it stays only monitored, even if the fleet turns failover on")
         return LineView(name=name, line="", ends_in_s=0.0)
 
@@ -278,45 +272,45 @@ class Joiner(TableStore):
         _ = self.settings
         if name in self._config.nodes:
             raise Refused(f"{name} is listed in the settings file: remove it there")
-        self._save(registry.remove(self._registry, name))
+        self._revoke(registry.remove(self.document, name))
         self._audit(who, "remove node", name, "its broker password is revoked, and the other nodes drop it as a peer")
 
     def open_invitations(self) -> list[RegistryEntry]:
         """Return the entries whose line is unused and has not expired."""
-        now, nodes = self._clock(), self._registry.nodes if self.is_loaded else ()
+        now, nodes = self._clock(), self.document.nodes if self.is_loaded else ()
         return [entry for entry in nodes if entry.line and _has_unused_line(entry) and entry.line.ends_at > now]
 
     def end_line(self, entry: RegistryEntry, reason: str) -> None:
-        """Let the entry's line expire now. Raises `Refused`."""
+        """Let the entry's line expire now."""
         assert entry.line is not None
         ended = replace(entry, line=replace(entry.line, ends_at=self._clock()))
-        self._save(registry.with_entry(self._registry, ended))
+        self._revoke(registry.with_entry(self.document, ended))
         self._audit("vagus", "revoke join line", entry.name, f"its unused line has ended, because {reason}")
 
     @property
     def node_list(self) -> registry.Registry:
-        return self._registry
+        return self.document
 
     @property
     def names(self) -> tuple[str, ...]:
-        return tuple(entry.name for entry in self._registry.nodes)
+        return tuple(entry.name for entry in self.document.nodes)
 
     @property
     def records(self) -> dict[str, JoinRecord]:
         """Return the addresses that each node got when it joined."""
-        if self._records[0] is not self._registry:
-            holders, joined = kinds.place_holders(self._registry), (n for n in self._registry.nodes if n.addresses)
+        if self._records[0] is not self.document:
+            holders, joined = kinds.place_holders(self.document), (n for n in self.document.nodes if n.addresses)
             records = {node.name: JoinRecord(node.addresses, node.inner, node.name in holders) for node in joined}
-            self._records = self._registry, records
+            self._records = self.document, records
         return self._records[1]
 
     @property
     def key_salts(self) -> Mapping[str, str]:
         """Return the salt of each node's keys, or "". A node is missing if its salt cannot be read."""
-        if self._salts[0] is not self._registry:
-            salts = key_salts.salts_of(self._registry, self._fleet_key, self._listed_salts)
+        if self._salts[0] is not self.document:
+            salts = key_salts.salts_of(self.document, self._fleet_key, self._listed_salts)
             self._salts = (
-                self._registry,
+                self.document,
                 salts
                 if self.is_loaded
                 else {name: salt for name, salt in self._listed_salts.items() if name not in self.names},
@@ -325,47 +319,27 @@ class Joiner(TableStore):
 
     @property
     def removed(self) -> tuple[str, ...]:
-        return self._registry.removed
+        return self.document.removed
 
     def tick(self, now: float) -> None:
         """Remove expired join lines, and write the registry file again if a write is due. `now` is monotonic time.
 
         If a node never used its join line, the node is removed too, and so loses its broker user.
         """
-        if (remaining := registry.expire(self._registry, self._clock())) is not self._registry:
-            self._registry, self._rewrite_at = remaining, [now + wait for wait in (0.0, *_REWRITE_DELAYS_S)]
+        if (remaining := self._without_expired(self.document)) is not self.document:
+            self.document, self._rewrite_at = remaining, [now + wait for wait in (0.0, *_REWRITE_DELAYS_S)]
         elif self._changed:
             self._changed, self._rewrite_at = False, [now + wait for wait in _REWRITE_DELAYS_S]
         if self._rewrite_at and now >= self._rewrite_at[0]:
             self._rewrite_at.pop(0)
-            try:
-                registry_file.save(self._directory, self._registry)
-            except OSError as error:
-                self.problem, self._rewrite_at = (
-                    _describe_write_error(error),
-                    [now + wait for wait in _REWRITE_DELAYS_S],
-                )
-            else:
-                self.problem = ""
+            self._try_to_write(self.document)
 
-    def exchange(self, mailbox: Mailbox) -> None:
-        if not (self.is_loaded and mailbox.is_shared):
-            return
-        before = merged = self._registry
-        for remote in mailbox.peek(registry.Registry, registry.VERSION).values():
-            merged = registry_merge.merge(merged, remote)
-        if merged is not before:
-            try:
-                self._write(merged)
-            except Refused:
-                # The copies stay in the mailbox for the next attempt.
-                return
-            self._adopted[0].update(set(self.names) - {entry.name for entry in before.nodes})
-            self._adopted[1].update(set(self.removed) - set(before.removed))
-        mailbox.received.clear()
-        if self._registry is not self._published:
-            self._published = self._registry
-            mailbox.send(self._registry)
+    def _on_merged(self, document: registry.Registry) -> None:
+        before = self.document
+        super()._on_merged(document)
+        joined = {entry.name for entry in before.nodes if entry.joined_at is not None}
+        self._adopted[0].update(set(self.names) - {entry.name for entry in before.nodes})
+        self._adopted[1].update(set(self.removed) - set(before.removed), joined - set(self.names))
 
     def pop_adopted(self) -> tuple[set[str], set[str]]:
         adopted, self._adopted = self._adopted, (set(), set())
@@ -376,7 +350,7 @@ class Joiner(TableStore):
     def script(self, secret: str) -> str:
         """Return the shell script for a join line. If the line is refused, the script prints the reason and fails."""
         try:
-            entry = registry.find_by_secret(self._registry, secret, self._clock())
+            entry = registry.find_by_secret(self.document, secret, self._clock())
             kind = self._kind(entry)
             script = self.build_script(secret, entry.name, kind, entry.line.asked if entry.line else ())
         except Refused as refused:
@@ -387,7 +361,7 @@ class Joiner(TableStore):
 
     def build_script(self, secret: str, node: str, kind: NodeKind, asked: Collection[str]) -> str:
         """Return the script that sets a machine up. `node` is "" for a shared line. Raises `Refused`."""
-        join, digest, entry = self.settings, self._offered_digest(), self._registry.find(node)
+        join, digest, entry = self.settings, self._offered_digest(), self.document.find(node)
         networks = (*join.backup_networks, *(() if join.keep_addresses else join.service_networks))
         parameters = {
             "url": self._url(secret),
@@ -409,7 +383,7 @@ class Joiner(TableStore):
 
     def release_file(self, secret: str, name: str) -> Path:
         """Return the path of a release file for a joining machine. Raise `Refused` if the secret is not valid."""
-        registry.find_by_secret(self._registry, secret, self._clock())
+        registry.find_by_secret(self.document, secret, self._clock())
         return releases.release_file(Path(self.settings.release), name)
 
     def claim(self, secret: str, claim: Claim, client: str, *, is_local: bool) -> bytes:
@@ -420,7 +394,7 @@ class Joiner(TableStore):
         """
         join = self.settings
         port = tunnel_port(flannel_wireguard=claim.flannel_wireguard, used_ports=claim.udp_ports)
-        current, entry = self._registry, registry.find_by_secret(self._registry, secret, self._clock())
+        current, entry = self.document, registry.find_by_secret(self.document, secret, self._clock())
         kind, salt = self._kind(entry), self._choose_salt(entry, claim, is_local=is_local)
         if _has_unused_line(entry):
             current = registry.with_monitored(current, entry, monitored=kind is NodeKind.MONITORED)
@@ -440,9 +414,9 @@ class Joiner(TableStore):
             is_local=is_local and join.brokers[:1] in ((), (join.address,)),
             keep_addresses=claim.tailscale_addresses if join.keep_addresses else None,
         )
-        if updated is not self._registry:
+        if updated is not self.document:
             # Save before answering, so that two machines can never get the same name.
-            self._save_join(updated, entry, salt)
+            self._save(key_salts.with_salt(updated, entry, salt))
             self._audit(entry.who, "add node", entry.name, f"joined from {client}")
         self._places_held.pop(entry.name, None)
         return self.build_files(entry, claim, kind)
@@ -450,19 +424,19 @@ class Joiner(TableStore):
     def register(self, entry: RegistryEntry, join_id: str) -> None:
         """Save a node that has joined with a shared line. `join_id` identifies the line and the machine."""
         salt = "" if self._is_unused(entry.name) else key_salt(self._fleet_key, join_id)
-        self._save_join(registry.with_entry(self._registry, entry), entry, salt)
+        self._save(key_salts.with_salt(registry.with_entry(self.document, entry), entry, salt))
 
     def mark_restricted(self, marks: Mapping[str, bool]) -> None:
-        """Record for each of these nodes whether it joined with a shared line. The next `tick` saves that."""
-        nodes = (replace(node, restricted=marks.get(node.name, node.restricted)) for node in self._registry.nodes)
-        self._registry = replace(self._registry, nodes=tuple(nodes))
+        """Record for each of these nodes whether it joined with a shared line."""
+        nodes = (replace(node, restricted=marks.get(node.name, node.restricted)) for node in self.document.nodes)
+        self.document = replace(self.document, nodes=tuple(nodes))
         self._rewrite_at.insert(0, 0.0)
 
     def build_files(self, entry: RegistryEntry, claim: Claim, kind: NodeKind) -> bytes:
         """Return the /etc/vagus files of a node that has joined, as a tar archive."""
         join, key, salt = self.settings, self._fleet_key, self.key_salts[entry.name]
         port = tunnel_port(flannel_wireguard=claim.flannel_wireguard, used_ports=claim.udp_ports)
-        broker_node = next((node for node in self._registry.nodes if node.here), None)
+        broker_node = next((node for node in self.document.nodes if node.here), None)
         tailscale = claim.tailscale or join.keep_addresses
 
         def settings(join: JoinConfig) -> str:
@@ -482,7 +456,7 @@ class Joiner(TableStore):
         )
 
     def progress(self, secret: str) -> JoinProgress:
-        name = registry.find_by_secret(self._registry, secret, self._clock()).name
+        name = registry.find_by_secret(self.document, secret, self._clock()).name
         return self._hooks.progress(name)
 
     # --- helpers -----------------------------------------------------------------------------------------------------
@@ -493,9 +467,7 @@ class Joiner(TableStore):
         if self._config.join is None:
             raise Refused("this controller's settings have no [join] table: see docs/install.md")
         if not self.is_loaded:
-            raise Refused(
-                self.problem or f"cannot read {self._directory / registry_file.FILE_NAME}: the disk is not responding"
-            )
+            raise Refused(self.problem)
         return self._config.join
 
     def _is_unused(self, name: str) -> bool:
@@ -505,7 +477,7 @@ class Joiner(TableStore):
         if restore_marker.exists(self._directory) or join.brokers[:1] not in ((), (join.address,)):
             return False
         try:
-            return key_salts.is_unused(self._registry, name) and name not in issued_keys.read(
+            return key_salts.is_unused(self.document, name) and name not in issued_keys.read(
                 self._config.fleet_key_file
             )
         except ConfigError:
@@ -524,11 +496,11 @@ class Joiner(TableStore):
         return key_salt(self._fleet_key, f"{entry.line.secret} {claim.claimant}")
 
     def _kind(self, entry: RegistryEntry) -> NodeKind:
-        return kinds.decide(self.settings, self._registry, entry, self._backup_use(entry.name))
+        return kinds.decide(self.settings, self.document, entry, self._backup_use(entry.name))
 
     def _backup_use(self, name: str) -> BackupUse:
         now = self._clock()
-        invited = {entry.name for entry in self._registry.nodes if _has_unused_line(entry)}
+        invited = {entry.name for entry in self.document.nodes if _has_unused_line(entry)}
         self._places_held = {node: end for node, end in self._places_held.items() if end > now and node in invited}
         return self._hooks.backup_use(name)._replace(starting=tuple(self._places_held))
 
@@ -537,20 +509,11 @@ class Joiner(TableStore):
         host = f"[{join.address}]" if ":" in join.address else join.address
         return f"https://{host}:{join.port}/{secret}"
 
-    def _save(self, changed: registry.Registry) -> None:
-        self._write(registry_merge.with_timestamps(self._registry, changed, self._clock()))
+    def _without_expired(self, document: registry.Registry) -> registry.Registry:
+        return registry.expire(document, self._clock())
 
-    def _save_join(self, changed: registry.Registry, entry: RegistryEntry, salt: str) -> None:
-        self._write(
-            key_salts.with_salt(registry_merge.with_timestamps(self._registry, changed, self._clock()), entry, salt)
-        )
-
-    def _write(self, changed: registry.Registry) -> None:
-        try:
-            registry_file.save(self._directory, changed)
-        except OSError as error:
-            raise Refused(_describe_write_error(error)) from None
-        self._registry, self._changed = changed, True
+    def _adopt(self, document: registry.Registry) -> None:
+        self.document, self._changed = document, True
 
     def _read_pin(self, file: str) -> str:
         try:
@@ -577,7 +540,3 @@ def refusal_script(refused: Refused) -> str:
 
 def _has_unused_line(entry: RegistryEntry) -> bool:
     return entry.line is not None and not entry.line.claimant
-
-
-def _describe_write_error(error: OSError) -> str:
-    return f"{error.filename} cannot be written: {error.strerror}. Free some space, or check the disk"

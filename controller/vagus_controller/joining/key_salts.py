@@ -1,11 +1,11 @@
 """Decides which keys a join gets, so that no two joins share a node key or a broker password. Does no I/O.
 
 A node's keys derive from the fleet key, its name and a salt (`vagus_protocol/signing.py`). The first join under a name
-has no salt, because release 0.9 knows only those keys. Every other join gets a salt from its line and its machine.
+has no salt, so that its broker password can be set up in advance. Every other join gets a salt from its line and its
+machine.
 
-The salts are keys of `Registry.changed`, in the form NAME:SALT, with the time of the join as their value. Release 0.9
-keeps and merges that table, whereas it drops new fields. A salt is ignored if its node has joined again since, which
-means that release 0.9 has handed out the keys without a salt.
+The salts are keys of `Registry.changed`, in the form NAME:SALT, with the time of the join as their value. A salt is
+ignored if its node has joined again since, which means that release 0.9 has handed out the keys without a salt.
 """
 
 from __future__ import annotations

@@ -7,6 +7,7 @@ from time import monotonic
 
 from vagus_controller.core.engine import Engine
 from vagus_controller.core.fleet.rosters import Rosters
+from vagus_controller.core.moves.checks import is_silent
 from vagus_controller.joining.joiner import FleetHooks, Joiner
 from vagus_controller.joining.kinds import BackupUse
 from vagus_controller.joining.progress import LEFT_OUT, JoinProgress, measure
@@ -89,7 +90,9 @@ class FleetMembership:
         all_nodes = {node.name: node.addresses for node in self._joiner.joining().nodes}
         all_nodes |= {member.name: member.addresses for member in self._engine.rosters.members}
         nodes, now = self._engine.fleet.nodes, monotonic()
-        reporting = {name for name, state in nodes.items() if state.report_at and not self._engine.silent(name, now)}
+        reporting = {
+            name for name, state in nodes.items() if state.report_at and not is_silent(self._engine.fleet, name, now)
+        }
         return {name: addresses for name, addresses in all_nodes.items() if name not in reporting}
 
 

@@ -10,6 +10,7 @@ from msgspec.structs import replace
 
 from vagus_controller.core.engine import Engine
 from vagus_controller.core.fleet import frugality, frugality_text
+from vagus_controller.core.moves.checks import is_silent
 from vagus_controller.joining import naming
 from vagus_controller.joining.profile_store import Profiles, ProfileStore
 from vagus_controller.models.profiles import ProfileView, inherit
@@ -142,7 +143,7 @@ class ProfileEditor:
             raise Refused(f"{old} cannot replace itself: name the old node and then the new one")
         if entry is None:
             raise Refused(f"{old} was not added with a join line: set up the new machine under the same name instead")
-        if old in nodes and nodes[old].report_at is not None and not self._engine.silent(old, self._now()):
+        if old in nodes and nodes[old].report_at is not None and not is_silent(self._engine.fleet, old, self._now()):
             raise Refused(f"{old} is still reporting: check that it is the old node, and switch it off first")
         if new not in nodes or nodes[new].presence is None or new in self._engine.removed:
             raise Refused(f"{new} has not reported yet: run its join line first")

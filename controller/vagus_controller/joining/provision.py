@@ -27,7 +27,7 @@ from pathlib import Path
 from typing import Final
 
 from vagus_controller.config import Config
-from vagus_controller.joining import issued_keys, key_salts, registry_file
+from vagus_controller.joining import full_disk, issued_keys, key_salts, registry_file
 from vagus_controller.joining.registry import Registry
 from vagus_controller.settings.loader import ConfigError, read_fleet_key
 from vagus_install import authority, mosquitto, plans, record
@@ -77,10 +77,15 @@ def provision(config: Config, directory: Path, addresses: Sequence[str], echo: P
     # Only a node that has keys gets an archive, so a leftover archive shows that its node has left.
     members = list(dict.fromkeys((*config.nodes, *(each.name for each in known.nodes if each.joined_at is not None))))
     departed = {file.stem for file in nodes.glob("*.tar")} - {*members}
-    listed = _record_issued_keys(config, key, members, departed, owners, echo)
+    listed, issued = _plan_issued_keys(config, key, members, departed, echo)
     salts = key_salts.salts_of(known, key, listed)
+    guests = [HOME_ASSISTANT] if config.home_assistant.enabled else []
+    users = {user: broker_password(key, user, salts.get(user, "")) for user in (config.mqtt.username, *names, *guests)}
+    logins = [mosquitto.password_line(user, password) for user, password in users.items()]
+    # This comes first, because every other write fails on a full disk.
+    full_disk.disable_logins(broker / "passwords", {*logins})
 
-    _write(plans.broker_plan(BrokerSpec(), str(broker)).files, owners)
+    _write([*issued, *plans.broker_plan(BrokerSpec(), str(broker)).files], owners)
     if not (broker / "ca.key").exists():
         new_ca = authority.create_ca()
         # Write ca.key last. If ca.key exists, later runs assume that the certificate authority is complete.
@@ -100,14 +105,12 @@ def provision(config: Config, directory: Path, addresses: Sequence[str], echo: P
         # after an interruption between the writes.
         pair = authority.issue_server_certificate(ca, hosts, _read_text(broker / "key.pem"))
         echo(f"{broker / 'certificate.pem'}: for {', '.join(hosts)}")
-    guests = [HOME_ASSISTANT] if config.home_assistant.enabled else []
-    users = {user: broker_password(key, user, salts.get(user, "")) for user in (config.mqtt.username, *names, *guests)}
     spec = BrokerSpec(
         settings="" if (broker / "mosquitto.conf").exists() else mosquitto.settings(),
         acl=mosquitto.acl(
             config.fleet, controller=config.mqtt.username, home_assistant=config.home_assistant.prefix if guests else ""
         ),
-        passwords="".join(mosquitto.password_line(user, password) + "\n" for user, password in users.items()),
+        passwords="".join(f"{line}\n" for line in logins),
         **pair,
     )
     files = [
@@ -135,10 +138,10 @@ def provision(config: Config, directory: Path, addresses: Sequence[str], echo: P
         echo(str(file))
 
 
-def _record_issued_keys(
-    config: Config, key: bytes, members: Iterable[str], departed: Iterable[str], owners: Owners, echo: Printer
-) -> dict[str, str]:
-    """Update `issued-keys.json`, and return the salts of the nodes that the settings file lists."""
+def _plan_issued_keys(
+    config: Config, key: bytes, members: Iterable[str], departed: Iterable[str], echo: Printer
+) -> tuple[dict[str, str], list[PlannedFile]]:
+    """Return the salts of the nodes that the settings file lists, and `issued-keys.json` if that must change."""
     try:
         issued = issued_keys.read(config.fleet_key_file)
     except ConfigError as error:
@@ -146,12 +149,11 @@ def _record_issued_keys(
             raise
         # Nodes with join lines do not depend on the file, and a removed one must still lose its password.
         echo(f"warning: {error}")
-        return {}
+        return {}, []
     retired = {name: issued_keys.next_salt(key, issued.get(name, "")) for name in departed}
-    if (renewed := dict.fromkeys(members, "") | issued | retired) != issued:
-        file = issued_keys.path(config.fleet_key_file)
-        _write([PlannedFile(str(file), issued_keys.encode(renewed), 0o640, CONTROLLER)], owners)
-    return issued_keys.listed_salts(renewed, config.nodes, key)
+    renewed = dict.fromkeys(members, "") | issued | retired
+    file = PlannedFile(str(issued_keys.path(config.fleet_key_file)), issued_keys.encode(renewed), 0o640, CONTROLLER)
+    return issued_keys.listed_salts(renewed, config.nodes, key), [file] if renewed != issued else []
 
 
 def _new_addresses(config: Config, broker: Path) -> Sequence[str]:
@@ -185,7 +187,7 @@ def _add_users(broker: Path, names: Sequence[str], known: Registry, key: bytes, 
     The passwords that Ansible generated for the nodes in its inventory are kept.
     """
     passwords = broker / "passwords"
-    existing = {line.partition(":")[0]: line for line in passwords.read_text().splitlines()}
+    existing = {line.partition(":")[0]: line for line in passwords.read_text().splitlines() if line[:1] != "#"}
 
     def derive(user: str, salt: str) -> str:
         return mosquitto.password_line(user, broker_password(key, user, salt))
@@ -197,11 +199,13 @@ def _add_users(broker: Path, names: Sequence[str], known: Registry, key: bytes, 
         for each in known.nodes
         if salts[each.name] and each.joined_at is not None
     }
-    lines = {user: derive(user, salts.get(user, "")) for user in names} | {
+    # Only the playbook admits a node of the inventory. Restored settings may list one that has left it.
+    lines = {user: derive(user, salts.get(user, "")) for user in names if user in existing or user in salts} | {
         user: line
         for user, line in existing.items()
         if all(line != derive(user, salt) for salt in key_salts.all_salts(known, key, user))
     }
+    full_disk.disable_logins(passwords, {*lines.values()})
     spec = BrokerSpec(passwords="".join(f"{lines[user]}\n" for user in sorted(lines)))
     _write(plans.broker_plan(spec, str(broker)).files, _owners(BROKER))
     echo(f"{passwords}: for {', '.join(sorted(lines))}")

@@ -24,12 +24,13 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from vagus_controller.models.records import Refused
+from vagus_controller.storage.stamps import Stamps
 
 VERSION: Final = 1
 LINE_LIFETIME_S: Final = 3600.0
 # Maximum number of expired or replaced join lines that are remembered, so that an error can explain why a line stopped
 # working.
-_MAX_ENDED_LINES: Final = 100
+MAX_ENDED_LINES: Final = 100
 _MAX_RETIRED: Final = 1000
 
 _NEW_LINE_HINT: Final = "create a new one on the page or with `sudo vagusctl nodes add`"
@@ -107,9 +108,10 @@ class Registry(Struct, frozen=True, kw_only=True):
     over: dict[str, LineEndReason] = {}
     removed: tuple[str, ...] = ()
     retired: tuple[str, ...] = ()
-    # Maps a node name to the time it was last added, changed or removed, in Unix milliseconds. See registry_merge.py.
+    # Maps a node name to the time it was last added, changed or removed, in Unix milliseconds.
     # No entry of a name that a machine has used may be dropped. The keys with a colon belong to key_salts.py.
     changed: dict[str, int] = {}
+    stamps: Stamps = Stamps()
 
     def find(self, name: str) -> RegistryEntry | None:
         return next((entry for entry in self.nodes if entry.name == name), None)
@@ -165,7 +167,7 @@ def remove(registry: Registry, name: str) -> Registry:
     registry = _end_line(registry, entry, "removed")
     nodes = tuple(node for node in registry.nodes if node.name != name)
     retired = (*registry.retired, *entry.addresses)[-_MAX_RETIRED:]
-    return replace(registry, nodes=nodes, removed=(*registry.removed, name)[-_MAX_ENDED_LINES:], retired=retired)
+    return replace(registry, nodes=nodes, removed=(*registry.removed, name)[-MAX_ENDED_LINES:], retired=retired)
 
 
 def with_monitored(registry: Registry, entry: RegistryEntry, *, monitored: bool) -> Registry:
@@ -305,5 +307,5 @@ def with_entry(registry: Registry, entry: RegistryEntry) -> Registry:
 def _end_line(registry: Registry, entry: RegistryEntry | None, reason: LineEndReason) -> Registry:
     if entry is None or entry.line is None:
         return registry
-    recent = list(registry.over.items())[1 - _MAX_ENDED_LINES :]
+    recent = list(registry.over.items())[1 - MAX_ENDED_LINES :]
     return replace(registry, over={**dict(recent), entry.line.secret: reason})

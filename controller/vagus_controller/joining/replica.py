@@ -6,7 +6,7 @@ as a retained MQTT message, and merges the copies of the others into its own. An
 Simply copying the leader's tables would be wrong. A controller that returns from an outage may connect to its own,
 empty broker. That controller then sees no other leader, and may become the leader with outdated tables.
 
-The tables that release 0.9 shares are fields of one signed message, `NodeList`. Every other table is encrypted, and has
+Four tables are fields of one signed message, `NodeList`. Every other table is encrypted, and has
 a topic of its own.
 """
 
@@ -24,12 +24,9 @@ from vagus_protocol import topics
 from vagus_protocol.codec import Rejected, decode
 from vagus_protocol.messages import ControllerPresence, NodeList
 from vagus_protocol.signing import open_node_list, orders_key, seal_node_list
-from vagus_protocol.upgrades import is_older
 
 # The broker disconnects a client that sends a packet of more than 2 MiB.
 _MAX_BYTES: Final = 2_000_000
-# The first release that shares the encrypted tables.
-_SHARES_ALL_SINCE: Final = "0.10"
 
 
 def has_standby(config: Config) -> bool:
@@ -74,7 +71,6 @@ class Replica:
         self._encrypted = {name: self.mailboxes[name] for name, field in fields.items() if not field}
         # What each topic has got in this session, before signing or encryption.
         self._published: dict[str, object] = {}
-        self._versions: dict[str, str] = {}
         # `standby remove` leaves only this controller in the list, and the removed one must get no more secrets.
         is_alone = config.join is not None and len(config.join.brokers) == 1
         filters = () if is_alone else (topics.node_list(config.fleet, "+"), topics.table(config.fleet, "+", "+"))
@@ -83,17 +79,13 @@ class Replica:
     def reset_session(self) -> None:
         self._published.clear()
 
-    def shares_all_with(self, controller: str) -> bool:
-        """Return whether another controller exchanges the encrypted tables with this one."""
-        return not is_older(self._versions.get(controller, ""), _SHARES_ALL_SINCE)
-
     def receive(self, topic: str, payload: bytes) -> bool:
         """Keep another controller's tables for the next merge. Return False if the message is about something else."""
         if not (self.subscriptions and topic.startswith(self._prefix)):
             return False
         match topic.removeprefix(self._prefix).split("/"):
             case [sender] if sender != self._name:
-                self._on_presence(sender, payload)
+                self._on_presence(payload)
                 return False
             case [sender, "nodes"]:
                 refusal = self._on_node_list(sender, payload) if payload else None
@@ -106,10 +98,9 @@ class Replica:
             self._warn(f"another controller's copy of the stored data is refused: {refusal.reason}")
         return True
 
-    def _on_presence(self, sender: str, payload: bytes) -> None:
+    def _on_presence(self, payload: bytes) -> None:
         """Notice a controller that shares this one's broker, and so is not in the settings."""
-        if isinstance(presence := decode(payload, ControllerPresence), ControllerPresence):
-            self._versions[sender] = presence.version
+        if isinstance(decode(payload, ControllerPresence), ControllerPresence):
             for mailbox in self.mailboxes.values():
                 mailbox.is_shared = True
 

@@ -8,10 +8,8 @@ from __future__ import annotations
 import math
 import secrets
 from collections.abc import Callable, Iterator, Mapping
-from concurrent.futures import Future
 from contextlib import contextmanager
 from pathlib import Path
-from threading import Thread
 from time import monotonic
 from typing import Annotated, Final
 
@@ -24,15 +22,17 @@ from vagus_controller.history.database import START_TIMEOUT_S
 from vagus_controller.joining import registry, shared_lines
 from vagus_controller.joining.joiner import Claim, FleetHooks, Joiner, refusal_script
 from vagus_controller.joining.kinds import NodeKind
+from vagus_controller.joining.layouts import LineLayout
 from vagus_controller.joining.progress import JoinProgress
 from vagus_controller.joining.registry import RegistryEntry
 from vagus_controller.joining.shared_lines import Applicant, LinePlace, LineRefused, SharedLine, SharedLines
 from vagus_controller.models.phrases import count as plural
 from vagus_controller.models.records import Refused, Severity
 from vagus_controller.models.shared_lines import CreatedLineView, SharedLineView
+from vagus_controller.storage.document_store import DocumentStore
 from vagus_controller.storage.documents import DocumentFile
 from vagus_controller.storage.state_file import DamagedFile
-from vagus_controller.storage.tables import Mailbox, TableStore
+from vagus_controller.storage.tables import Mailbox
 from vagus_controller.upgrade import releases
 from vagus_protocol import durations
 from vagus_protocol.messages import Name
@@ -42,8 +42,6 @@ from vagus_runtime.settings import ConfigError
 LINES_FILE: Final = DocumentFile("join-lines.json", SharedLines, "lines", shared_lines.VERSION)
 # A refused machine keeps trying, so each kind of refusal is recorded for a line only once in this many seconds.
 _REFUSAL_EVENT_S: Final = 3600.0
-# Seconds between attempts to save a revocation or another controller's changes while the disk refuses writes.
-_RETRY_SAVE_S: Final = 5.0
 
 
 class SharedClaim(Claim, frozen=True, kw_only=True):
@@ -58,12 +56,15 @@ class SharedClaim(Claim, frozen=True, kw_only=True):
     node: Name | None = None
 
 
-class SharedJoiner(TableStore):
+class SharedJoiner(DocumentStore[SharedLines]):
     """Keeps the shared join lines.
 
     `audit(who, action, subject, reason)` writes to the ledger, and `event(source, kind, subject, text, severity)` to
     the events. Set `on_joined` to learn the name of each new node.
     """
+
+    FILE = LINES_FILE
+    LAYOUT = LineLayout()
 
     def __init__(
         self,
@@ -75,50 +76,33 @@ class SharedJoiner(TableStore):
         audit: Callable[[str, str, str, str], object],
         event: Callable[[str, str, str, str, Severity], object],
     ) -> None:
+        super().__init__(config.http.accounts, clock)
         self._config = config
         self._key_id = key_id(fleet_key)
         self._joiner = joiner
         self._hooks = hooks
-        self._clock = clock
         self._audit = audit
         self._event = event
-        self._directory = config.http.accounts
         self.on_joined: Callable[[str], None] = lambda _: None
         # Called with the name of a node that has joined, and the hash of its serial number.
         self.on_hardware: Callable[[str, str], None] = lambda _node, _hash: None
-        # Why the lines cannot be read or saved, and how to fix that; "" if there is no problem.
-        self.problem = ""
         self._is_damaged = False
-        loaded = self._load() if config.join is not None else SharedLines()
-        # A file that could not be read must not be overwritten.
-        self.is_loaded = loaded is not None
-        self._lines = loaded or SharedLines()
-        self._save_at = math.inf
+        self._load()
         self._marked: registry.Registry | None = None
-        self._published: SharedLines | None = None
         # The result of `records`, after the two values from which it was built.
         self._records: tuple[object, object, Mapping[str, JoinRecord]] = (None, None, {})
         self._refused_at: dict[tuple[str, str], float] = {}
 
-    def _load(self) -> SharedLines | None:
-        result: Future[SharedLines] = Future()
-
-        def read() -> None:
-            try:
-                result.set_result(LINES_FILE.read(self._directory))
-            except ConfigError as error:
-                result.set_exception(error)
-
-        Thread(target=read, name="join-lines", daemon=True).start()
+    def _load(self) -> None:
         try:
-            return result.result(START_TIMEOUT_S)
+            self._on_loaded(self._read_within(START_TIMEOUT_S) if self._config.join is not None else SharedLines())
+            return
         except ConfigError as error:
             self._is_damaged = isinstance(error, DamagedFile)
             cause = f"{error}, or move it away to end all shared lines" if self._is_damaged else str(error)
         except TimeoutError:
-            cause = f"{self._directory / LINES_FILE.name}: the disk is not responding: check it"
+            cause = self.problem
         self.problem = f"{cause}, then restart. Until then shared join lines do not work. Their nodes keep their limits"
-        return None
 
     # --- operator requests -------------------------------------------------------------------------------------------
 
@@ -135,7 +119,7 @@ class SharedJoiner(TableStore):
                 created_at=line.created_at,
                 ends_at=line.ends_at,
             )
-            for line in self._lines.lines
+            for line in self.document.lines
         )
 
     def create(self, count: int, lifetime_s: float, site: str, *, who: str) -> CreatedLineView:
@@ -158,53 +142,44 @@ class SharedJoiner(TableStore):
             site=site,
             who=who,
         )
-        self._save(shared_lines.with_line(self._without_old_lines(self._lines), line))
+        self._save(shared_lines.with_line(self._without_expired(self.document), line))
         limits = f"{plural(count, 'machine')}, valid for {durations.seconds(lifetime_s)}"
         self._audit(who, "create join line", self._config.name, f"shared line {line.id} for {limits}")
         return CreatedLineView(id=line.id, line=command, count=count, ends_in_s=lifetime_s)
 
     def revoke(self, line_id: str, *, who: str) -> None:
         self._require_loaded()
-        line = {each.id: each for each in self._lines.lines}[line_id]
+        line = {each.id: each for each in self.document.lines}[line_id]
         if not line.is_revoked:
             self._audit(who, "revoke join line", self._config.name, f"shared line {line_id}; its nodes stay")
-        self._adopt(shared_lines.with_line(self._lines, replace(line, is_revoked=True)))
-        if self.problem:
-            raise Refused(f"the line is revoked, but a restart of the controller would undo that: {self.problem}")
+        self._revoke(shared_lines.with_line(self.document, replace(line, is_revoked=True)))
 
     @property
     def records(self) -> Mapping[str, JoinRecord]:
         """Return the joiner's records, with the nodes of shared lines marked. The engine asks on every tick."""
         plain = self._joiner.records
-        if self._records[0] is not plain or self._records[1] is not self._lines:
+        if self._records[0] is not plain or self._records[1] is not self.document:
             known = self._joiner.node_list
-            names = shared_lines.node_names(self._lines, known) | {node.name for node in known.nodes if node.restricted}
+            names = shared_lines.node_names(self.document, known) | {
+                node.name for node in known.nodes if node.restricted
+            }
             if not self.is_loaded:
                 names.update(shared_lines.missing_marks(None, known))
             marked = {name: record._replace(is_restricted=name in names) for name, record in plain.items()}
             if not self._joiner.is_loaded:
-                for place in (place for line in self._lines.lines for place in line.places):
+                for place in (place for line in self.document.lines for place in line.places):
                     marked.setdefault(place.name, JoinRecord(place.addresses, may_fail_over=False, is_restricted=True))
-            self._records = plain, self._lines, marked
+            self._records = plain, self.document, marked
         return self._records[2]
 
     def exchange(self, mailbox: Mailbox) -> None:
         self._mark_nodes()
-        if not self.is_loaded:
-            return
-        combined = self._lines
-        for remote in mailbox.pop(SharedLines, shared_lines.VERSION).values():
-            combined = self._without_old_lines(shared_lines.merge(combined, remote))
-        if (combined is not self._lines and combined != self._lines) or monotonic() >= self._save_at:
-            self._adopt(combined)
-        if mailbox.is_shared and self._lines is not self._published:
-            self._published = self._lines
-            mailbox.send(self._lines)
+        super().exchange(mailbox)
 
     # --- requests from a joining machine -----------------------------------------------------------------------------
 
     def has(self, secret: str) -> bool:
-        return shared_lines.find(self._lines, secret) is not None
+        return shared_lines.find(self.document, secret) is not None
 
     def script(self, secret: str, client: str) -> str:
         """Return the shell script for a shared line. If the line has ended, the script prints the reason and fails."""
@@ -232,13 +207,13 @@ class SharedJoiner(TableStore):
             place = self._find_place(line, claim) or self._take_place(line, claim)
             entry = self._joiner.node_list.find(place.name) or self._register(line, place, client)
             if not place.is_registered:
-                self._save(shared_lines.with_place(self._lines, line, replace(place, is_registered=True)))
+                self._save(shared_lines.with_place(self.document, line, replace(place, is_registered=True)))
             self.on_hardware(entry.name, claim.hardware)
             return self._joiner.build_files(entry, claim, NodeKind.MONITORED)
 
     def progress(self, secret: str, node: str, client: str) -> JoinProgress:
         with self._open(secret, client):
-            if node not in shared_lines.node_names(self._lines, self._joiner.node_list):
+            if node not in shared_lines.node_names(self.document, self._joiner.node_list):
                 raise Refused("no node with this name has joined with a shared line")
             return self._hooks.progress(node)
 
@@ -247,7 +222,7 @@ class SharedJoiner(TableStore):
     @contextmanager
     def _open(self, secret: str, client: str) -> Iterator[SharedLine]:
         """Yield the line unless it has ended. Record every refusal as an event, because nobody watches a first boot."""
-        join, line = self._joiner.settings, shared_lines.find(self._lines, secret)
+        join, line = self._joiner.settings, shared_lines.find(self.document, secret)
         assert line is not None
         try:
             shared_lines.check_open(line, self._key_id, {*join.brokers} - {join.address}, self._clock())
@@ -262,7 +237,7 @@ class SharedJoiner(TableStore):
 
     def _find_place(self, line: SharedLine, claim: SharedClaim) -> LinePlace | None:
         applicant = Applicant(_machine_id(claim), claim.tailscale_addresses, claim.node or "")
-        return shared_lines.find_place(self._lines, line, self._joiner.node_list, applicant)
+        return shared_lines.find_place(self.document, line, self._joiner.node_list, applicant)
 
     def _pick_addresses(self, claim: Claim) -> tuple[str, ...]:
         networks = [str(each) for each in self._joiner.settings.service_networks if claim.ipv6 or each.version == 4]
@@ -276,11 +251,11 @@ class SharedJoiner(TableStore):
         known = self._joiner.node_list
         taken = {*self._hooks.names(), *self._joiner.names, *self._config.nodes, *known.removed, *known.changed}
         suffixes = iter(lambda: secrets.token_hex(2), None)
-        name = shared_lines.choose_name(claim.host_name, suffixes, self._lines, {*taken, self._config.mqtt.username})
+        name = shared_lines.choose_name(claim.host_name, suffixes, self.document, {*taken, self._config.mqtt.username})
         place = LinePlace(
             name=name, machine=_machine_id(claim), addresses=self._pick_addresses(claim), joined_at=self._clock()
         )
-        self._save(shared_lines.with_place(self._lines, line, place))
+        self._save(shared_lines.with_place(self.document, line, place))
         return place
 
     def _register(self, line: SharedLine, place: LinePlace, client: str) -> RegistryEntry:
@@ -307,10 +282,10 @@ class SharedJoiner(TableStore):
         known = self._joiner.node_list
         if known is not self._marked and self._joiner.is_loaded and (self.is_loaded or self._is_damaged):
             self._marked = known
-            if marks := shared_lines.missing_marks(self._lines if self.is_loaded else None, known):
+            if marks := shared_lines.missing_marks(self.document if self.is_loaded else None, known):
                 self._joiner.mark_restricted(marks)
 
-    def _without_old_lines(self, lines: SharedLines) -> SharedLines:
+    def _without_expired(self, lines: SharedLines) -> SharedLines:
         if not self._joiner.is_loaded:
             return lines
         return shared_lines.without_old_lines(lines, self._joiner.node_list, self._clock())
@@ -318,22 +293,6 @@ class SharedJoiner(TableStore):
     def _require_loaded(self) -> None:
         if not self.is_loaded:
             raise Refused(self.problem)
-
-    def _save(self, lines: SharedLines) -> None:
-        """Apply a change only if it reaches the disk. Raises `Refused`."""
-        try:
-            LINES_FILE.save(self._directory, lines)
-        except OSError as error:
-            path = self._directory / LINES_FILE.name
-            raise Refused(f"{path} cannot be written: {error.strerror}. Free some space, or check the disk") from None
-        self._lines, self._save_at, self.problem = lines, math.inf, ""
-
-    def _adopt(self, lines: SharedLines) -> None:
-        """Apply a change even if the disk refuses it, because a revocation must take effect at once."""
-        try:
-            self._save(lines)
-        except Refused as refused:
-            self._lines, self._save_at, self.problem = lines, monotonic() + _RETRY_SAVE_S, str(refused)
 
 
 def _machine_id(claim: SharedClaim) -> str:

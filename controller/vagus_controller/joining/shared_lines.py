@@ -180,26 +180,15 @@ def missing_marks(lines: SharedLines | None, registry: Registry) -> dict[str, bo
 
 
 def with_line(lines: SharedLines, line: SharedLine) -> SharedLines:
-    """Add `line`, or merge it into the line with the same ID."""
-    return merge(lines, SharedLines(lines=(line,)))
+    """Add `line`, or replace the line with the same ID."""
+    return replace(lines, lines=tuple(({each.id: each for each in lines.lines} | {line.id: line}).values()))
 
 
 def with_place(lines: SharedLines, line: SharedLine, place: LinePlace) -> SharedLines:
     """Add the place to `line`. If any line already has the place, update it there."""
     owner = next((each for each in lines.lines if any(old.name == place.name for old in each.places)), line)
-    return with_line(lines, replace(owner, places=(place,)))
-
-
-def merge(local: SharedLines, remote: SharedLines) -> SharedLines:
-    """Return all lines of both lists, with every place and every revocation that either list has."""
-    by_id = {line.id: line for line in local.lines}
-    for line in remote.lines:
-        known = by_id.get(line.id, line)
-        places = {place.name: place for place in known.places}
-        places |= {place.name: place for place in line.places if place.is_registered or place.name not in places}
-        ordered = tuple(sorted(places.values(), key=lambda place: (place.joined_at, place.name)))
-        by_id[line.id] = replace(known, is_revoked=known.is_revoked or line.is_revoked, places=ordered)
-    return replace(local, lines=tuple(sorted(by_id.values(), key=lambda line: (line.created_at, line.id))))
+    places = {each.name: each for each in owner.places} | {place.name: place}
+    return with_line(lines, replace(owner, places=tuple(places.values())))
 
 
 def without_old_lines(lines: SharedLines, registry: Registry, now: float) -> SharedLines:

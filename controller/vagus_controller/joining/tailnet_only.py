@@ -7,7 +7,6 @@ from ipaddress import ip_network
 from typing import Final
 
 from vagus_controller.config import Config, JoinConfig
-from vagus_install import names
 from vagus_protocol.tailscale import TAILSCALE_RANGES, needs_tailscale
 
 CLIENTS: Final = (*TAILSCALE_RANGES, ip_network("127.0.0.0/8"), ip_network("::1/128"))
@@ -20,10 +19,10 @@ def applies(join: JoinConfig) -> bool:
 def broker_hosts(config: Config, tailscale_addresses: Sequence[str]) -> tuple[str, ...]:
     """Return the addresses on which the broker listens, or () for all. The second argument has this machine's.
 
-    Home Assistant and listed nodes may use any address. The broker could not start on an address that is missing.
+    Home Assistant and listed nodes may use any address. The broker could not start on an address that is missing, so
+    it gets only loopback while Tailscale is down.
     """
     join = config.join
     if join is None or not applies(join) or config.home_assistant.enabled or config.nodes:
         return ()
-    own = [each for each in tailscale_addresses if each == join.address or not names.is_address(join.address)]
-    return ("127.0.0.1", min(own, key=lambda each: ":" in each)) if own else ()
+    return "127.0.0.1", *sorted(tailscale_addresses, key=lambda each: (each != join.address, ":" in each))[:1]

@@ -16,7 +16,8 @@ from pathlib import Path
 from typing import Final
 from urllib.parse import quote
 
-from msgspec.structs import replace
+from msgspec import Struct
+from msgspec.structs import asdict, replace
 
 from vagus_controller.accounts.files import SESSIONS_FILE
 from vagus_controller.config import Config
@@ -139,16 +140,24 @@ def _read_consistently(settings: Path, config: Config) -> dict[str, bytes]:
     raise Refused("the controller's files keep changing: try again")
 
 
+def named_files(config: Config) -> dict[str, str]:
+    """Return the path of each file that the settings name, by the setting's key."""
+    tables: dict[str, Struct | None] = {
+        "": config,
+        "mqtt.": config.mqtt,
+        "http.": config.http,
+        "http.oidc.": config.http.oidc,
+    }
+    tables |= {"heartbeat.": config.heartbeat, "join.": config.join}
+    tables |= {f'notify.channel "{channel.name}".': channel for channel in config.notify.channel}
+    values = ((prefix + key, path) for prefix, table in tables.items() if table for key, path in asdict(table).items())
+    return {key: os.path.normpath(path) for key, path in values if key.endswith("_file") and path}
+
+
 def _backup_paths(settings: Path, config: Config) -> Iterator[Path]:
-    mqtt, http = config.mqtt, config.http
-    named = [config.fleet_key_file, mqtt.password_file, mqtt.ca_file, mqtt.cert_file, mqtt.key_file]
-    named += [http.token_file, http.password_file, *(channel.url_file for channel in config.notify.channel)]
-    named += [http.oidc.client_secret_file, http.oidc.ca_file] if http.oidc else []
-    named += [config.heartbeat.url_file] if config.heartbeat else []
-    named += [config.join.certificate_file] if config.join else []
     yield settings
     yield issued_keys.path(config.fleet_key_file)
-    yield from map(Path, filter(None, named))
+    yield from map(Path, named_files(config).values())
     for folder in ("broker", "controller"):
         yield from (settings.parent / folder).glob("[!.]*")
     for unit in ("vagus-broker", "vagus-controller"):

@@ -6,6 +6,7 @@ The modules that implement the commands are imported only when a command runs, b
 from __future__ import annotations
 
 import argparse
+import os
 import sys
 from pathlib import Path
 from typing import Any, Final
@@ -21,11 +22,15 @@ def add_commands(commands: Any, shared: argparse.ArgumentParser) -> None:
 
     restore = commands.add_parser("restore", help="make this machine the controller of a backup")
     restore.add_argument("file", type=Path, metavar="FILE", help="what `backup` or `standby add` wrote")
-    restore.add_argument("--address", default="", help="where nodes reach this machine, if that has changed")
+    scope = restore.add_mutually_exclusive_group()
+    scope.add_argument("--address", default="", help="where nodes reach this machine, if that has changed")
     restore.add_argument(
         "--release", type=Path, default=Path(), metavar="DIR", help="the release for nodes (default: this folder)"
     )
     restore.add_argument("--force", action="store_true", help="replace another fleet's controller, or other keys")
+    scope.add_argument(
+        "--only", nargs="+", metavar="ENTRY", help="bring back just these settings, checks or profiles: 'check NAS'"
+    )
 
     keys = commands.add_parser("rotate-keys", parents=[shared], help="change all keys, on every node too")
     ssh_group = keys.add_mutually_exclusive_group()
@@ -68,8 +73,12 @@ def add_commands(commands: Any, shared: argparse.ArgumentParser) -> None:
 
 def run(options: argparse.Namespace) -> bool:
     """Run a maintenance command and return whether it succeeded. Raises `Refused`, `ConfigError` and `OSError`."""
-    from vagus_controller.maintenance import backup, bug_report, keys, machine, reporting, restore, standby
+    from vagus_controller.maintenance import backup, bring_back, bug_report, keys, machine, reporting, restore, standby
 
+    if options.command == "restore" and options.only:
+        with machine.maintenance_lock(), machine.outlasting_terminal(_echo) as echo:
+            bring_back.bring_back(options.file, options.only, echo)
+        return True
     if options.command == "restore":
         with machine.maintenance_lock():
             return restore.restore(
@@ -82,20 +91,20 @@ def run(options: argparse.Namespace) -> bool:
     if options.command == "report" and not (changes := _report_changes(options)):
         reporting.show(settings, _echo)
         return True
-    with machine.maintenance_lock():
+    with machine.maintenance_lock(), machine.outlasting_terminal(_echo) as echo:
         if options.command == "backup":
-            backup.back_up(settings, options.file.absolute(), _echo)
+            backup.back_up(settings, options.file.absolute(), echo)
         elif options.command == "report":
-            reporting.change(settings, changes, _echo)
+            reporting.change(settings, changes, echo)
         elif options.command == "standby" and options.action == "add":
-            standby.add(settings, options.address, options.file.absolute(), _echo)
+            standby.add(settings, options.address, options.file.absolute(), echo)
         elif options.command == "standby":
-            standby.remove(settings, options.address, _echo)
+            standby.remove(settings, options.address, echo)
         elif options.receive:
             keys.receive(settings, sys.stdin.buffer.read())
         else:
             user = None if options.no_ssh else options.ssh_user
-            return keys.rotate(settings, _echo, user=user, skip=options.skip, force=options.force)
+            return keys.rotate(settings, echo, user=user, skip=options.skip, force=options.force)
     return True
 
 
@@ -105,5 +114,10 @@ def _report_changes(options: argparse.Namespace) -> dict[str, object]:
 
 
 def _echo(text: str) -> None:
-    sys.stdout.write(text + "\n")
-    sys.stdout.flush()
+    try:
+        sys.stdout.write(text + "\n")
+        sys.stdout.flush()
+    except OSError:
+        # The programs that a command starts later would fail on this output too.
+        os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
+        raise

@@ -13,6 +13,7 @@ import os
 import secrets
 import shlex
 import shutil
+import signal
 import tempfile
 import tomllib
 from collections.abc import Callable, Collection, Mapping
@@ -99,7 +100,8 @@ def rotate(settings: Path, echo: Printer, *, user: str | None, skip: Collection[
         echo("2/4  Making new keys")
         keys = _load_or_create_keys(config, pending)
         echo("3/4  Installing them, and restarting all agents at once")
-        failed = _distribute_keys(settings, config, keys, nodes, standbys)
+        with machine.ignoring(signal.SIGINT, signal.SIGTERM):
+            failed = _distribute_keys(settings, config, keys, nodes, standbys)
     if failed:
         lines = "".join(f"{name}: {reason}\n" for name, reason in failed.items())
         raise Refused(f"{lines}the others have their new keys. Run this again, with --skip for what stays out of reach")
@@ -273,18 +275,19 @@ def _distribute_keys(
         if isinstance(roster, Roster):
             shell.run(f"runuser -u vagus-agent -- tee {file} >/dev/null", seal_roster(roster, node_key(new_key, name)))
 
-    machine.stop(CONTROLLER)
     try:
+        machine.stop(CONTROLLER)
         failed = _run_parallel(standbys, to_standby)
         _install(settings, config, keys)
         failed |= _run_parallel(nodes, to_node)
         ready = nodes.keys() - failed.keys()
         failed |= _run_parallel(ready, lambda name: nodes[name].shell.run("systemctl restart vagus-agent"))
     finally:
-        machine.systemctl("start", BROKER, CONTROLLER)
-        restarted = _run_parallel(
-            standbys, lambda address: standbys[address].run(f"systemctl start {BROKER} {CONTROLLER}")
-        )
+        try:
+            machine.systemctl("start", BROKER, CONTROLLER)
+        finally:
+            start = f"systemctl start {BROKER} {CONTROLLER}"
+            restarted = _run_parallel(standbys, lambda address: standbys[address].run(start))
     return restarted | failed
 
 

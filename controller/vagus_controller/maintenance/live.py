@@ -43,7 +43,7 @@ def join_this_machine(config: Config, node: str, endpoint: str, *, yes: bool = F
     except (CtlError, ConfigError) as error:
         raise Refused(str(error)) from None
     # This process is root already, and a minimal Debian has no sudo.
-    command = line.removesuffix("sudo sh") + "sh -s -- --quiet" + " --yes" * yes
+    command = line.removesuffix("sudo sh") + "sh -s -- --quiet" + (" --yes" if yes else "")
     if config.join is not None and config.join.host == "0.0.0.0":
         # Behind a router, a machine often cannot reach its own public address.
         command = command.replace("curl ", "curl --connect-to ::127.0.0.1: ", 1) + " --loopback"

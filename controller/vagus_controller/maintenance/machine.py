@@ -5,15 +5,17 @@ from __future__ import annotations
 import fcntl
 import os
 import pwd
+import signal
 import stat
 import tempfile
 from collections.abc import Iterator
-from contextlib import AbstractContextManager, contextmanager, suppress
+from contextlib import AbstractContextManager, ExitStack, contextmanager, suppress
 from pathlib import Path
 from typing import Final
 
 from vagus_controller.config import Config, JoinConfig
 from vagus_controller.joining import endpoints
+from vagus_controller.joining.provision import Printer
 from vagus_controller.models.records import Refused
 from vagus_controller.settings.loader import ConfigError, load
 from vagus_install import authority, names
@@ -39,6 +41,36 @@ def maintenance_lock() -> Iterator[None]:
         except BlockingIOError:
             raise Refused("another backup, restore or key change is running here: wait until it ends") from None
         yield
+
+
+@contextmanager
+def ignoring(*signals: signal.Signals) -> Iterator[None]:
+    """Ignore `signals` for the length of a block. The programs that the block starts inherit that."""
+    with ExitStack() as undo:
+        for number in signals:
+            undo.callback(signal.signal, number, signal.signal(number, signal.SIG_IGN))
+        yield
+
+
+@contextmanager
+def outlasting_terminal(echo: Printer) -> Iterator[Printer]:
+    """Let a block run to its end although the SSH session drops. Yield an `echo` that cannot fail."""
+
+    def try_echo(text: str) -> None:
+        with suppress(OSError):
+            echo(text)
+
+    with ignoring(signal.SIGHUP):
+        yield try_echo
+
+
+def require_writable(folder: Path) -> None:
+    """Call this before stopping the controller, which may hold removals that it cannot save. Raises `Refused`."""
+    try:
+        with suppress(FileNotFoundError), as_owner_of(folder), tempfile.TemporaryFile("wb", 0, dir=folder) as probe:
+            probe.write(b"\n")
+    except OSError as error:
+        raise Refused(f"{folder} cannot be written: {error.strerror}. Free some space, or check the disk") from None
 
 
 def as_owner_of(folder: Path) -> AbstractContextManager[None]:

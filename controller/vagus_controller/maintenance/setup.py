@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import filecmp
 import os
+import re
 import shutil
 from collections.abc import Iterable, Mapping, Sequence
 from pathlib import Path
+from typing import Final
 
 from vagus_controller.config import Config
 from vagus_controller.joining import tailnet_only
@@ -19,12 +21,17 @@ from vagus_install.machine import (
     BROKER,
     CONTROLLER,
     CONTROLLER_TOML,
+    ETC,
     BrokerSpec,
     ControllerSpec,
     HostFacts,
     InstallError,
 )
 from vagus_install.system import LocalSystem
+
+_LOOPBACK_ONLY: Final = ("127.0.0.1",)
+_NO_TAILSCALE: Final = "this machine has no Tailscale address, so the broker can listen only on 127.0.0.1"
+_RUN_AGAIN: Final = "Run `sudo tailscale up`, and then run setup again"
 
 
 def create_settings(run: InstallRun, text: str, settings: Path) -> None:
@@ -60,7 +67,8 @@ def set_up(
     for user in (BROKER, CONTROLLER):
         run.add_user(user)
     port = join.broker_port if join is not None else config.mqtt.brokers[0].port
-    hosts = tailnet_only.broker_hosts(config, survey.addresses(system).get(survey.TAILSCALE_INTERFACE, ()))
+    if (hosts := _broker_hosts(system, config)) == _LOOPBACK_ONLY:
+        echo(f"To do: {_NO_TAILSCALE}. {_RUN_AGAIN}")
     broker = plans.broker_plan(
         BrokerSpec(settings=mosquitto.settings(port=port, hosts=hosts), unit=shipped[f"{BROKER}.service"])
     )
@@ -119,6 +127,20 @@ def check_machine(system: LocalSystem, settings: Path) -> None:
         raise InstallError("not installed: mosquitto; sudo apt-get install -y mosquitto")
     if is_managed_by_ansible(settings.parent):
         raise InstallError("nothing was changed: Ansible set this machine up: change the inventory and run site.yml")
+
+
+def check_listeners(system: LocalSystem, config: Config) -> None:
+    """Refuse to take the Tailscale address from a broker, because its nodes would not return with Tailscale."""
+    current = system.read(f"{ETC}/broker/mosquitto.conf") or ""
+    if re.search(r"^listener \d+ (?!127)", current, re.MULTILINE) and _broker_hosts(system, config) == _LOOPBACK_ONLY:
+        raise InstallError(f"nothing was changed: {_NO_TAILSCALE}. {_RUN_AGAIN}")
+
+
+def _broker_hosts(system: LocalSystem, config: Config) -> tuple[str, ...]:
+    # Tailscale's interface can have another name. The address at which the nodes join then identifies it.
+    found, own = survey.addresses(system), config.join.address if config.join is not None else ""
+    default = found.get(survey.TAILSCALE_INTERFACE, [])
+    return tailnet_only.broker_hosts(config, next((each for each in found.values() if own in each), default))
 
 
 def check_release(release: Path) -> None:

@@ -57,6 +57,7 @@ def run(answers: SetupAnswers, brokers: Sequence[str], release: Path, settings: 
     system, ask = LocalSystem(), consent.make_ask(yes=answers.yes)
     setup.check_machine(system, settings)
     plan = make_plan(system, answers, settings, os.uname().nodename, ask)
+    setup.check_listeners(system, plan.after)
     is_new = plan.before is None
     if is_new or answers.fleet:
         setup.check_release(release)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from vagus_protocol.machine.check_names import CHECK_PREFIX, check_name
+from vagus_faults.check_names import CHECK_PREFIX, check_name
 
 _ESCAPES: Final = (("%", "%25"), ("/", "%2F"), ("--", "%2D%2D"))
 

@@ -8,6 +8,7 @@ from vagus_protocol.labels import node_label as node_label
 from vagus_protocol.labels import node_labels as node_labels
 from vagus_protocol.labels import split_sentences as split_sentences
 from vagus_protocol.labels import use_labels as use_labels
+from vagus_protocol.path_names import path_name
 
 # A home without a site name is called this, followed by the name of one of its nodes.
 UNNAMED_HOME: Final = "home of "
@@ -30,7 +31,6 @@ def scope_label(scope: str, target: str) -> str:
 
 
 def subject_label(subject: str) -> str:
-    """Return a subject such as "a", "a--b" or "a--b/path", with labels if any of its nodes has one."""
-    pair, slash, path = subject.partition("/")
-    nodes = pair.split("--")
-    return subject if node_labels(nodes) == nodes else " ↔ ".join(node_labels(nodes)) + slash + path
+    """Return the words for a subject such as "a", "a--b" or "a--b/path"."""
+    pair, _, path = subject.partition("/")
+    return " ↔ ".join(node_labels(pair.split("--"))) + (path and f" over {path_name(path)}")

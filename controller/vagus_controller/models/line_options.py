@@ -2,5 +2,5 @@
 
 
 def with_options(line: str, *, allow_upgrades: bool, frugal: bool) -> str:
-    options = " --allow-upgrades" * allow_upgrades + " --frugal" * frugal
+    options = (" --allow-upgrades" if allow_upgrades else "") + (" --frugal" if frugal else "")
     return f"{line} -s --{options}" if options else line

@@ -17,12 +17,16 @@ from vagus_protocol.phrases import join_and as join_and
 from vagus_protocol.phrases import join_limited as join_limited
 from vagus_protocol.phrases import join_names as join_names
 from vagus_protocol.phrases import printable as printable
+from vagus_protocol.phrases import size as size
 
 # These labels are shown for a relay whose name is unknown.
 UNNAMED_RELAY: Final = {Relay.DERP: "DERP", Relay.PEER_RELAY: "peer relay"}
 # An ordinary word at the start of a text. Settings, addresses and pairs such as "a--b" do not match.
 _FIRST_WORD: Final = re.compile(r"([a-z]+(?:-[a-z]+)*)(?:'s)?(?:[ ,:;]|$)")
 _LOWER_CASE_NAMES: Final = ("etcd", "vagus", "vagusctl", "tailscaled")
+
+# Introduces a command for which the page has a button. The page leaves such a sentence out.
+IN_TERMINAL: Final = "In a terminal, run"
 
 
 def format_ms(value: float) -> str:

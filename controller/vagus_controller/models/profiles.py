@@ -20,7 +20,7 @@ class NodeProfile(Struct, frozen=True, kw_only=True, omit_defaults=True):
     frugal: bool | None = None
     # A hash of the serial number that the machine gave.
     board: str = ""
-    # When the profile last changed, in Unix milliseconds. Between controllers, the later change wins.
+    # When the profile last changed, in Unix milliseconds. This is all that release 0.10 knows of the stamps.
     changed_ms: int = 0
 
 

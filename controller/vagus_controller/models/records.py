@@ -19,6 +19,7 @@ from typing import Final, Literal
 from msgspec import Struct
 
 from vagus_controller.models.row_facts import SettingsFacts
+from vagus_controller.models.spans import Span
 from vagus_protocol.severity import Severity as Severity
 
 # Limits on operators' requests: the duration of a pause in seconds, and the length of a reason.
@@ -288,13 +289,30 @@ class NoteView(View, frozen=True, kw_only=True):
     text: str
 
 
+class PhaseView(View, frozen=True, kw_only=True):
+    """A part of an occurrence with one state. `label` names that state in a few words, such as "at risk"."""
+
+    label: str
+    lasted_s: float
+    severity: Severity
+    ongoing: bool = False
+
+
 class OccurrenceView(View, frozen=True, kw_only=True):
-    """One time that an incident's cause occurred. `at` is the Unix time at which it began."""
+    """One time that an incident's cause occurred. `at` is the Unix time at which it began.
+
+    `title`, `did` and `acknowledged_by` are the incident's at that time, and "" if the occurrence was too brief to be
+    shown. `phases` is empty if the state never changed. The records of releases before 0.11 have none of these.
+    """
 
     at: float
     lasted_s: float
     severity: Severity
     ongoing: bool = False
+    title: str = ""
+    did: str = ""
+    acknowledged_by: str = ""
+    phases: tuple[PhaseView, ...] = ()
 
 
 class IncidentBrief(View, frozen=True, kw_only=True):
@@ -328,7 +346,11 @@ class IncidentView(View, frozen=True, kw_only=True):
 
     `subject` names what is affected, such as a node or a link. `state` is "open", "over" (all problems cleared),
     "resolved" (by an operator, with the reason in `resolution`) or "merged" (into the incident `merged_into`). A closed
-    incident changes only by a note, or by reopening.
+    incident takes only a note, or a repeat of the same fault.
+
+    `spans` holds the latest 100 periods in which something was wrong, oldest first. A span that has ended never
+    changes, and the incident's times and occurrences are read from them. Its `reason` is the title at that time. The
+    records of releases before 0.11 have no spans.
 
     `at` is the start: when the cause first began, which can be minutes before vagus was sure of it. `ended_at` is when
     the last problem ended, and `duration_s` is the time from the start to the end, or to now. `began_at` equals `at`,
@@ -387,6 +409,7 @@ class IncidentView(View, frozen=True, kw_only=True):
     recurring: bool = False
     advice: str = ""
     occurrences: tuple[OccurrenceView, ...] = ()
+    spans: tuple[Span, ...] = ()
     timeline: tuple[IncidentStep, ...] = ()
     notes: tuple[NoteView, ...] = ()
 

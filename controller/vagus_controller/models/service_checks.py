@@ -37,7 +37,7 @@ class StoredCheck(Struct, frozen=True, kw_only=True, omit_defaults=True):
     muted_until: float = 0.0
     # The controller whose settings file has the check, or "" if it was added on the page or with vagusctl.
     declared_by: str = ""
-    # When the check last changed, in Unix milliseconds. Between controllers, the later change wins.
+    # When the check last changed, in Unix milliseconds. This is all that release 0.10 knows of the stamps.
     changed_ms: int = 0
 
     def order(self, name: str) -> CheckOrder:
@@ -61,12 +61,17 @@ class UptimeSlot(View, frozen=True, kw_only=True):
 
 
 class CheckOutage(View, frozen=True, kw_only=True):
-    """A period in which a check was down. `lasted_s` is null if vagus did not see its end."""
+    """A period in which a check was down. `lasted_s` is null if vagus did not see its end.
+
+    vagus saw it down for `down_s` seconds. `unseen_s` is the length of the gaps in between, such as a restart.
+    """
 
     at: float
     lasted_s: float | None
     ongoing: bool
     reason: str
+    down_s: float = 0.0
+    unseen_s: float = 0.0
 
 
 class ServiceCheckView(View, frozen=True, kw_only=True):

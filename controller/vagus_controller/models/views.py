@@ -29,8 +29,9 @@ from vagus_controller.models.records import (
 )
 from vagus_controller.models.row_facts import EventFacts
 from vagus_controller.models.survival import KubernetesView, RebootView, SurvivalView
-from vagus_protocol.machine.check_names import CHECK_PREFIX
-from vagus_protocol.messages import ActiveServices, Etcd, Link, Mute, Report, Verification, Workload
+from vagus_faults.check_names import CHECK_PREFIX
+from vagus_protocol.messages import ActiveServices, Etcd, Link, Mute, Report, Usage, Verification, Workload
+from vagus_protocol.path_names import OVERLAY, path_label
 
 Pair = tuple[str, str]
 
@@ -120,7 +121,7 @@ class NodeView(View, frozen=True, kw_only=True):
     # Maps each peer to the path that the node's kernel currently uses.
     observed: dict[str, str]
     drift: tuple[str, ...]
-    # The node's latest report, unmodified, or None before the first one.
+    # The node's latest report without its `usage`, or None before the first one.
     report: Report | None
     # The verdict on a problem with the machine, such as a full disk or a high temperature. None if there is no problem.
     machine: VerdictView | None = None
@@ -308,7 +309,6 @@ class CopiesView(View, frozen=True, kw_only=True):
     ends: tuple[CopyEnd, CopyEnd]
 
 
-# Do not add values here or to `FaultKind`: the vagusctl of release 0.9 rejects a response with an unknown one.
 PairState = Literal[
     "ok",
     "unprotected",
@@ -374,6 +374,8 @@ class PairView(View, frozen=True, kw_only=True):
     network_severity: Severity = Severity.UNKNOWN
     copies: CopiesView | None = None
     summary: SummaryView
+    # The `id` of each of the fleet's faults that explains the pair's state, the most severe first.
+    fault_ids: tuple[str, ...] = ()
     drawn_s: float = 0.0
 
     @property
@@ -506,6 +508,10 @@ class HeartbeatView(View, frozen=True, kw_only=True):
     in_file: bool = False
 
 
+# The longest wait for a test notification's result, in seconds. Browsers give up on a request after 300 s.
+NOTIFICATION_TEST_S: Final = 280.0
+
+
 class NotificationTest(View, frozen=True, kw_only=True):
     """The result of sending a test notification. `detail` holds the service's response, or reports a timeout."""
 
@@ -535,7 +541,7 @@ FaultKind = Literal[
 class FaultView(View, frozen=True, kw_only=True):
     """One current problem of the fleet: a cause together with all the symptoms that it explains.
 
-    `title` names the cause. `text` adds how vagus responded, and the state of etcd. `advice` is what the operator
+    `title` names the cause. `text` adds how vagus responded, and the consequences. `advice` is what the operator
     should do, or "" if nothing is needed. `targets` lists up to 200 nodes, sites or pairs, depending on `scope`.
     `nodes` lists the nodes that are responsible for the fault, and `label` describes their state in a word or two.
 
@@ -562,6 +568,8 @@ class FaultView(View, frozen=True, kw_only=True):
     since_s: float | None = None
     incident: int | None = None
     advice_by_node: dict[str, str] = field(default_factory=dict)
+    # The labels of the nodes whose state differs from `label`.
+    label_by_node: dict[str, str] = field(default_factory=dict)
     dormant: bool = False
     health_ids: tuple[str, ...] = ()
     id: str = ""
@@ -784,7 +792,8 @@ class Operator(Protocol):
     def agent(self, node: str) -> AgentView: ...
     def explain(self, pair: str) -> tuple[CheckView, ...]: ...
     async def survival(self) -> SurvivalView: ...
-    async def may_reboot(self, node: str) -> RebootView: ...
+    async def may_reboot(self, node: str, *, confirm: bool = True) -> RebootView: ...
+    def usage(self, node: str) -> Usage | None: ...
     def kubernetes(self) -> KubernetesView: ...
     def switchover(self, pair: str, path: str, *, who: str, reason: str, force: bool = False) -> LedgerEntry: ...
     def failback(self, pair: str, *, who: str, reason: str) -> LedgerEntry: ...
@@ -867,13 +876,17 @@ class Enrolment(Protocol):
     def remove(self, name: str, *, who: str) -> None: ...
 
 
+SEARCHED_FIELDS: Final = ("subject", "kind", "text", "action", "reason", "title")
+
+
 class HistoryQuery(NamedTuple):
     """A query for history entries, newest first.
 
     The query selects at most `limit` entries. Each entry must have an ID below `before`, and must be relevant to
     `subject` (see `is_about`). `since` (inclusive) and `until` (exclusive) are Unix timestamps. If `accounts` is false,
     entries with an action in `ACCOUNT_ACTIONS` are left out. With `overlapping`, an incident that began before `since`
-    also matches if it had not ended by then.
+    also matches if it had not ended by then. With `text`, one of an entry's `SEARCHED_FIELDS` must contain it,
+    or an incident must have a problem of that kind, which its title may no longer name.
     """
 
     limit: int
@@ -887,15 +900,25 @@ class HistoryQuery(NamedTuple):
     action: str | None = None
     # Whether a fleet-wide incident matches `subject` even if none of its listed problems does.
     fleet_wide: bool = True
+    text: str | None = None
+
+    @property
+    def terms(self) -> tuple[str, ...]:
+        """`text`, and the code under which the history stores the same thing."""
+        text = (self.text or "").strip()
+        return text, {"etcd": "quorum", path_label(OVERLAY).lower(): f"/{OVERLAY}"}.get(text.lower(), text)
 
     def matches(self, entry: EventEntry | LedgerEntry | IncidentView) -> bool:
         """Return whether `entry` matches this query, ignoring `limit`."""
         last_at = entry.at
         if self.overlapping and isinstance(entry, IncidentView):
             last_at = math.inf if entry.state == "open" else max(entry.at, entry.ended_at or 0.0)
+        fields = [getattr(entry, name, "").lower() for name in SEARCHED_FIELDS]
+        fields += (each.kind for each in getattr(entry, "troubles", ()) if each.kind in self.terms)
         return (
             (self.before is None or entry.id < self.before)
             and (self.subject is None or is_about(entry, self.subject, fleet_wide=self.fleet_wide))
+            and (not self.text or any(term.lower() in field for field in fields for term in self.terms))
             and (self.since is None or last_at >= self.since)
             and (self.until is None or entry.at < self.until)
             and (self.accounts or not is_about_accounts(entry))

@@ -24,14 +24,13 @@ from collections.abc import Callable
 from time import monotonic
 from typing import Any, Final
 
-import paho.mqtt.client as mqtt
 from paho.mqtt.enums import MQTTErrorCode
 from paho.mqtt.reasoncodes import ReasonCode
 
 from vagus_controller import config
 from vagus_protocol.brokers import PING_AFTER_S, RETURN_SOON_S, Rotation
 from vagus_runtime import threads
-from vagus_runtime.mqtt import BrokerUnreachable, MqttConnection
+from vagus_runtime.mqtt import BrokerUnreachable, MqttConnection, mqtt
 from vagus_runtime.rate_limit import LogRateLimiter
 
 log = logging.getLogger(__name__)

@@ -7,6 +7,9 @@ A channel's queue holds only the newest notification of each incident. For examp
 the channel is down. The channel later gets a single notification, which reports the incident as resolved. So an
 alert is not tried again while it is out of date: when its incident is ending, or the controller's line is just back.
 
+Once a notification has reached some of the channel's targets, or may have, it has a `progress` (see `attempt.py`). Its
+retries then go only to the other targets, come after all other notifications, and end after a day.
+
 A notification stays in the controller's saved state until the channel has accepted it. If the controller is killed
 while sending, it may send the notification twice, but it never loses the notification.
 """
@@ -24,6 +27,7 @@ from time import monotonic
 from typing import Final
 
 from msgspec import UNSET
+from msgspec.structs import replace
 
 from vagus_controller.config import Channel
 from vagus_controller.core.notifications.notification import Notification
@@ -32,6 +36,7 @@ from vagus_controller.core.notifications.wait import DEFAULT_WAIT_S
 from vagus_controller.models.records import Severity
 from vagus_controller.models.views import ChannelView, NotificationTest
 from vagus_controller.notify import resolver
+from vagus_controller.notify.attempt import DeliveryAttempt
 from vagus_controller.notify.delivery_record import DeliveryRecord
 from vagus_controller.notify.sender import TIMEOUT_S, AppriseSender
 from vagus_protocol.durations import seconds
@@ -48,6 +53,8 @@ _LATE_S: Final = 60.0
 # Notifications are sent in order, until one has been failing for this many seconds. Newer ones are then sent first, so
 # that a message that is always rejected (as spam, for example) cannot block the queue.
 _IN_ORDER_S: Final = 30.0
+# Seconds for which a notification with a `progress` is retried.
+_KEEP_PARTIAL_S: Final = 86400.0
 _STOP_WAIT_S: Final = 2.0
 
 
@@ -78,7 +85,7 @@ class Dispatcher:
         """Continue from the results of an earlier run. Call this before `start`."""
         self._restored = dict(records)
         for name, worker in self._workers.items():
-            worker.record = self._restored.pop(name, worker.record)
+            worker.restore(self._restored.pop(name, worker.record))
 
     def records(self) -> dict[str, DeliveryRecord]:
         return self._restored | {name: worker.record for name, worker in self._workers.items()}
@@ -179,6 +186,8 @@ class _ChannelWorker:
         self._stopping = False
         self._needs_set_up = True
         self._retry_at = 0.0
+        # When the channel last gave a reason to retry everything at once.
+        self._resumed_at = -inf
         # The service has asked for a pause until this time. Unlike `_retry_at`, it also delays new notifications.
         self._paused_until = 0.0
         self._failures = 0
@@ -192,13 +201,21 @@ class _ChannelWorker:
     def failure(self) -> str:
         return self._set_up_failure or self.record.failure
 
+    def restore(self, record: DeliveryRecord) -> None:
+        """Call this before the thread starts. If the channel was failing, its waiting alerts have had their attempt."""
+        self.record, now = record, monotonic()
+        if record.failure:
+            self._failed_between = {each.incident: (now, now) for each in self.unsent() if each.is_about_contact}
+
     def add(self, notification: Notification) -> list[Notification]:
         with self._lock:
             replaced = self._waiting.pop(notification.incident, None)
             self._waiting[notification.incident] = notification.replacing(replaced)
-            dropped = [self._waiting.pop(incident) for incident in list(self._waiting)[:-_MAX_WAITING]]
+            by_worth = sorted(self._waiting, key=lambda incident: self._waiting[incident].progress is None)
+            removed = [self._waiting.pop(incident) for incident in by_worth[:-_MAX_WAITING]]
+            dropped = [each for each in removed if each.progress is None]
             self._dropped += len(dropped)
-            for each in (notification, *dropped):
+            for each in (notification, *removed):
                 self._failed_between.pop(each.incident, None)
             # The channel may work again, so a new notification does not wait for the next retry.
             self._retry_at = 0.0
@@ -210,7 +227,7 @@ class _ChannelWorker:
             return
         with self._lock:
             if self._is_line_down and not is_down:
-                self._retry_at, self._failures = 0.0, 0
+                self._resume()
             self._is_line_down, self._holds_alerts = is_down, holds_alerts
             self._wake.notify()
 
@@ -231,8 +248,11 @@ class _ChannelWorker:
         """Apply new channel settings, which also reloads the URL and resets the retry delay."""
         with self._lock:
             self.channel, self._needs_set_up = channel, True
-            self._retry_at, self._failures = 0.0, 0
+            self._resume()
             self._wake.notify()
+
+    def _resume(self) -> None:
+        self._retry_at, self._failures, self._resumed_at = 0.0, 0, monotonic()
 
     def unsent(self) -> list[Notification]:
         with self._lock:
@@ -283,7 +303,7 @@ class _ChannelWorker:
                 if self._stopping:
                     return
                 tests, self._tests = self._tests, []
-                due = self._next_notification() if not tests and self._is_due() else None
+                due = None if tests else self._next_notification()
                 needs_set_up, self._needs_set_up = self._needs_set_up, False
             if needs_set_up:
                 self._set_up()
@@ -305,27 +325,31 @@ class _ChannelWorker:
         if not self._set_up_failure:
             self.record = self.record.for_url(self._sender.url)
 
-    def _next_notification(self) -> Notification:
-        """Return the oldest notification, skipping those that have been failing for `_IN_ORDER_S`.
+    def _next_notification(self) -> Notification | None:
+        """Return the oldest notification that is due, skipping those that have been failing for `_IN_ORDER_S`.
 
         If only such notifications are left, return the one whose last attempt was longest ago.
         """
         now = monotonic()
         stuck = {each: last for each, (first, last) in self._failed_between.items() if now - first >= _IN_ORDER_S}
-        return self._waiting[min(self._sendable(), key=lambda incident: stuck.get(incident, -inf))]
+        due = (each for each in self._sendable() if self._due_at(each) <= now)
+        return min(due, key=lambda each: (each.progress is not None, stuck.get(each.incident, -inf)), default=None)
 
-    def _sendable(self) -> list[int]:
-        """Return the incidents whose notifications may be sent. Each notification gets a first attempt."""
+    def _sendable(self) -> list[Notification]:
+        """Return the notifications that may be sent. Each notification gets a first attempt."""
         about_line = (number for number, each in self._waiting.items() if self._holds_alerts and each.is_about_contact)
         held = self._receding.union(about_line).intersection(self._failed_between)
-        return [number for number in self._waiting if number not in held]
+        return [each for number, each in self._waiting.items() if number not in held]
 
-    def _is_due(self) -> bool:
-        return bool(self._sendable()) and monotonic() >= max(self._retry_at, self._paused_until)
+    def _due_at(self, notification: Notification) -> float:
+        first, last = self._failed_between.get(notification.incident, (0.0, -inf))
+        if notification.progress is None or last < self._resumed_at:
+            return max(self._retry_at, self._paused_until)
+        # Each such notification has its own backoff. Together, they settle at one attempt in `_MAX_RETRY_S`.
+        return max(last + min(last - first + _RETRY_S, _MAX_RETRY_S * len(self._waiting)), self._paused_until)
 
     def _wait_s(self) -> float:
-        retry_s = max(max(self._retry_at, self._paused_until) - monotonic(), 0.0)
-        return min(retry_s, resolver.RETRY_S) if self._sendable() else resolver.RETRY_S
+        return max(min([resolver.RETRY_S, *(self._due_at(each) - monotonic() for each in self._sendable())]), 0.0)
 
     def _send_test(self) -> NotificationTest:
         title = "vagus: test notification"
@@ -337,45 +361,60 @@ class _ChannelWorker:
             title=title,
             text=f"If you can read this, {self.channel.name} works.",
         )
-        started_at = monotonic()
-        failure = self._sender.send(self.channel, notification)
-        self._record_result(failure)
+        started_at, attempt = monotonic(), DeliveryAttempt(now=self._clock())
+        failure = self._sender.send(self.channel, notification, attempt)
+        self._record_result(failure, attempt if attempt.progress.reached else None)
         detail = failure or f"delivered in {seconds(monotonic() - started_at)}"
         return NotificationTest(channel=self.channel.name, delivered=not failure, detail=detail)
 
     def _deliver(self, notification: Notification) -> None:
-        if not self._failures:
+        if not (self._failures or notification.progress):
             # Save the state before sending. The controller could restart right after the delivery. It must then still
             # know about this notification, in order to report the incident's recovery later.
             self._persist()
         waited = 0.0 if notification.at is None else self._clock() - notification.at
         delay_note = (f"\n(Delivery was delayed by {seconds(waited)}.)") if waited >= _LATE_S else ""
-        failure = self._sender.send(self.channel, notification, delay_note)
+        worked_at = -inf if self.record.failure else self.record.sent_at or -inf
+        attempt = DeliveryAttempt(notification.progress, self._clock(), worked_at)
+        is_expired = self._clock() - attempt.progress.since > _KEEP_PARTIAL_S
+        failure = "" if is_expired else self._sender.send(self.channel, notification, attempt, delay_note)
+        is_finished = not (failure or attempt.is_postponed)
+        progress = attempt.progress if attempt.progress.reached or attempt.progress.unanswered else None
+        is_first_arrival = bool(attempt.progress.reached) and not notification.has_arrived
+        # A retry that skipped its targets says nothing about the channel.
+        if failure or (is_finished and (notification.progress is None or progress != notification.progress)):
+            self._record_result(failure, attempt if is_first_arrival else None)
         with self._lock:
-            if failure:
+            if failure and progress is None:
                 self._retry_at = monotonic() + min(_RETRY_S * 2**self._failures, _MAX_RETRY_S)
                 self._failures = min(self._failures + 1, 10)
+            elif is_first_arrival:
+                self._retry_at, self._failures = 0.0, 0
             if self._waiting.get(notification.incident) is notification:
                 first, _ = self._failed_between.pop(notification.incident, (monotonic(), 0.0))
-                if failure:
-                    self._failed_between[notification.incident] = first, monotonic()
-                else:
+                if is_finished:
                     del self._waiting[notification.incident]
-        self._record_result(failure)
-        if not failure:
+                else:
+                    self._waiting[notification.incident] = replace(notification, progress=progress)
+                    self._failed_between[notification.incident] = first, monotonic()
+        if is_first_arrival:
             self._on_sent(notification)
+        if is_finished or progress != notification.progress:
             self._persist()
 
-    def _record_result(self, failure: str) -> None:
+    def _record_result(self, failure: str, arrived: DeliveryAttempt | None = None) -> None:
+        """`arrived` is the attempt if it was the first to reach a target. That counts as sent, even with a failure."""
         with self._lock:
             previous, self._set_up_failure = self.failure, ""
             record = self.record.for_url(self._sender.url) if self._sender.url else self.record
+            if failure and arrived:
+                record = record.after("", arrived.now)
             self.record = record.after(failure, self._clock())
             self._paused_until = monotonic() + min(self._sender.retry_after_s, _MAX_RETRY_AFTER_S)
             if failure:
                 self.failed += 1
             else:
-                self._retry_at, self._failures = 0.0, 0
+                self._resume()
         if failure and not previous:
             log.warning("%s", self.problem())
         elif previous and not failure:

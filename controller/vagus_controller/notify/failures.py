@@ -7,7 +7,8 @@ import re
 import smtplib
 import socket
 import ssl
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
+from traceback import walk_tb
 from typing import Final
 
 from vagus_controller.notify.redirects import RedirectRefused
@@ -15,6 +16,9 @@ from vagus_controller.notify.resolver import RESOLVER
 
 # How Apprise's plugins report an HTTP error, such as "Failed to send JSON POST notification: Not found., error=404."
 _HTTP_ERROR: Final = re.compile(r"(?:.*?: (?P<why>.*?)|.*?)[.,:; ]*error=(?P<status>\d{3})\b.*", re.DOTALL)
+# The functions of http.client, urllib3 and smtplib that wait for the answer to a request that has been sent. An
+# exception's class does not show this: `requests` also reports a stalled TLS handshake as `ReadTimeout`.
+_AWAITING_ANSWER: Final = {"getresponse", "_error_catcher", "data"}
 
 
 def service_failure(warning: str) -> str:
@@ -24,16 +28,28 @@ def service_failure(warning: str) -> str:
     return f"the service answered HTTP {match['status']}" + (f" ({match['why']})" if match["why"] else "")
 
 
+def is_unanswered(error: BaseException | None) -> bool:
+    """Return whether `error` is a timeout after the request was sent, so that the service may have acted on it."""
+    causes = list(_causes(error))
+    functions = {frame.f_code.co_name for each in causes for frame, _ in walk_tb(each.__traceback__)}
+    return any(isinstance(each, TimeoutError) for each in causes) and not functions.isdisjoint(_AWAITING_ANSWER)
+
+
 def network_failure(
     error: BaseException | None, timeout_s: float, hosts: Iterable[str], *, is_mail: bool = False
 ) -> str:
     """Return the reason for a failed connection to one of `hosts`, or "" if `error` has another cause."""
-    while error is not None:
-        if reason := _reason(error, timeout_s, is_mail=is_mail):
+    for cause in _causes(error):
+        if reason := _reason(cause, timeout_s, is_mail=is_mail):
             stale = any(map(RESOLVER.is_stale, hosts))
             return f"{reason} (DNS is failing, so vagus used the last known address)" if stale else reason
-        error = error.exceptions[0] if isinstance(error, ExceptionGroup) else error.__cause__ or error.__context__
     return ""
+
+
+def _causes(error: BaseException | None) -> Iterator[BaseException]:
+    while error is not None:
+        yield error
+        error = error.exceptions[0] if isinstance(error, ExceptionGroup) else error.__cause__ or error.__context__
 
 
 def _reason(error: BaseException, timeout_s: float, *, is_mail: bool) -> str:
@@ -43,7 +59,9 @@ def _reason(error: BaseException, timeout_s: float, *, is_mail: bool) -> str:
         case TimeoutError():
             return f"no response within {timeout_s:g} s"
         case ssl.SSLCertVerificationError():
-            remedy = ": use the name in the certificate, or add verify=no to the URL to skip the check" * is_mail
+            remedy = (
+                ": use the name in the certificate, or add verify=no to the URL to skip the check" if is_mail else ""
+            )
             return (
                 f"the service's certificate is expired, issued for another name, or not trusted by this machine{remedy}"
             )

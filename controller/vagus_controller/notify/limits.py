@@ -27,11 +27,13 @@ _REFERENCE: Final = re.compile(r"https?://\S+|Incident \d+")
 _CUT: Final = "..."
 
 
-def fit_message(service: Any, title: str, body: str) -> dict[str, Any]:
+def fit_message(service: Any, title: str, body: str, note: str = "") -> dict[str, Any]:
     """Return the arguments for the service's `notify` method. The title, the first lines and the link are kept."""
-    lines = body.splitlines()
+    lines = (body + note).splitlines()
     if service.overflow_mode == "split":
-        return format_message(service, title, body)
+        # A retry sends only the missing parts. The note changes over time, so it must not affect where they begin.
+        message = format_message(service, title, body + note)
+        return message if _fits(service, **message) else format_message(service, title, body)
     if not _title_fits(service, title):
         lines.insert(0, title)
         title = next(short for short in _shorter(title, len(_CUT)) if _title_fits(service, short))

@@ -1,7 +1,8 @@
-"""Corrects two faults in how `smtplib` sends email. Neither it nor Apprise has options for them.
+"""Corrects three faults in how `smtplib` sends email. Neither it nor Apprise has options for them.
 
 - `smtplib` cannot send a login or password that is not ASCII.
 - `smtplib` looks up this machine's own name for its greeting, and so waits for DNS on every connection.
+- Apprise counts a mail as failed for all its addresses if the server refuses one, such as a `cc`.
 """
 
 from __future__ import annotations
@@ -9,7 +10,10 @@ from __future__ import annotations
 import smtplib
 import threading
 from base64 import b64encode
+from contextvars import ContextVar
 from typing import Any, Final
+
+from vagus_controller.notify.attempt import DeliveryAttempt
 
 _OWN_NAME_WAIT_S: Final = 1.0
 _CONTINUE: Final = 334
@@ -17,12 +21,36 @@ _ACCEPTED: Final = 235
 
 _smtp_init: Final = smtplib.SMTP.__init__
 _smtp_login: Final = smtplib.SMTP.login
+_smtp_sendmail: Final = smtplib.SMTP.sendmail
+
+# This thread's attempt, and the seconds for which it waits for the server to accept a mail.
+_delivery: Final[ContextVar[tuple[DeliveryAttempt, float]]] = ContextVar("delivery")
 
 
 def apply_corrections() -> None:
     """Patch `smtplib`. Repeated calls change nothing."""
     smtplib.SMTP.__init__ = _init  # type: ignore[method-assign]
     smtplib.SMTP.login = _login  # type: ignore[method-assign]
+    smtplib.SMTP.sendmail = _sendmail  # type: ignore[method-assign,assignment]
+
+
+def follow(service: Any, attempt: DeliveryAttempt) -> None:
+    """Let `attempt` follow each address of the envelope instead of Apprise's mails."""
+    del service.is_delivered, service.mark_delivered
+    _delivery.set((attempt, service.socket_read_timeout))
+
+
+def _sendmail(self: smtplib.SMTP, sender: str, addresses: list[str], message: str) -> dict[str, Any]:
+    attempt, timeout_s = _delivery.get()
+    if lacking := [address for address in addresses if not attempt.is_delivered(address)]:
+        if self.sock is not None:
+            self.sock.settimeout(timeout_s)
+        refused = _smtp_sendmail(self, sender, lacking, message)
+        for address in set(lacking) - set(refused):
+            attempt.mark_delivered(address)
+        if refused:
+            raise smtplib.SMTPRecipientsRefused(refused)
+    return {}
 
 
 def _init(

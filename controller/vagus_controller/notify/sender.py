@@ -16,13 +16,15 @@ from vagus_controller.config import Channel
 from vagus_controller.core.notifications.notification import Notification
 from vagus_controller.models.records import Severity
 from vagus_controller.notify import apprise_tls, encryption, mail, redirects
-from vagus_controller.notify.failures import network_failure, service_failure
+from vagus_controller.notify.attempt import DeliveryAttempt
+from vagus_controller.notify.failures import is_unanswered, network_failure, service_failure
 from vagus_controller.notify.hosts import service_hosts
 from vagus_controller.notify.limits import fit_message
 from vagus_controller.notify.resolver import RESOLVER
 from vagus_runtime.settings import ConfigError, read_line
 
-TIMEOUT_S: Final = 10.0
+# The default wait for a service's answer. The default wait for a connection is half as long.
+TIMEOUT_S: Final = 30.0
 _MAX_ERROR_LENGTH: Final = 200
 # `redact` removes the parts of a channel's URL from error messages. It keeps parts that are shorter than this, because
 # such parts are ordinary words rather than secrets.
@@ -105,8 +107,10 @@ class AppriseSender:
         self.name = str(service.service_name)
         return ""
 
-    def send(self, channel: Channel, notification: Notification, delay_note: str = "") -> str:
-        """Send a notification. Return an error message with secrets removed, or "" on success."""
+    def send(
+        self, channel: Channel, notification: Notification, attempt: DeliveryAttempt | None = None, note: str = ""
+    ) -> str:
+        """Send to the targets that `attempt` chooses. Return an error message without secrets, or "" on success."""
         self.retry_after_s = _captured.retry_after_s = 0.0
         if self._channel is not channel and (failure := self.set_up(channel)):
             return failure
@@ -114,22 +118,33 @@ class AppriseSender:
         text = notification.text or f"Incident {notification.incident}"
         hosts: set[str] = set()
         _captured.warning, _captured.error = "the service rejected the notification", None
+        _captured.attempt = attempt = attempt or DeliveryAttempt()
+        attempt.follow(self._service, self.url)
+        if is_mail := hasattr(self._service, "smtp_host"):
+            mail.follow(self._service, attempt)
         with RESOLVER.handling(hosts.add), redirects.guarding(self._service):
             try:
                 self._prepare_service(notification)
-                content = fit_message(self._service, notification.title, text + delay_note)
+                content = fit_message(self._service, notification.title, text, note)
                 accepted = self._service.notify(**content, notify_type=_NOTIFY_TYPES[notification.severity])
             except Exception as error:
                 # A plugin may raise any exception. Its message may contain the URL, so it is redacted below.
                 _captured.warning, _captured.error = f"{type(error).__name__}: {error}", error
+                attempt.on_failure(is_unanswered=is_unanswered(error))
                 accepted = False
         self.hosts |= hosts
         if accepted:
             return ""
         self.retry_after_s = _captured.retry_after_s
-        is_mail = hasattr(self._service, "smtp_host")
-        failure = network_failure(_captured.error, self._timeout_s, hosts, is_mail=is_mail)
-        return failure or service_failure(redact(_captured.warning, self.url))
+        connect_s, read_s = self._service.request_timeout
+        if is_unanswered(_captured.error):
+            remedy = f"to wait longer, add rto={2 * read_s:g} to the URL"
+            failure = f"no response within {read_s:g} s, so the message may or may not have arrived: {remedy}"
+        else:
+            failure = network_failure(_captured.error, connect_s, hosts, is_mail=is_mail)
+        failure = failure or service_failure(redact(_captured.warning, self.url))
+        names = attempt.lacking_names() if attempt.progress.reached else []
+        return f"{failure} (affects {', '.join(names)}; the others got the message)" if names else failure
 
     def _prepare_service(self, notification: Notification) -> None:
         plugin = type(self._service).__name__
@@ -150,9 +165,14 @@ class _LogCapture(threading.local):
     warning = ""
     error: BaseException | None = None
     retry_after_s = 0.0
+    attempt: DeliveryAttempt | None = None
 
     def filter(self, record: logging.LogRecord) -> bool:
-        self.error = sys.exception() or self.error
+        if self.attempt and (sys.exception() or record.levelno >= logging.WARNING):
+            self.attempt.on_failure(is_unanswered=is_unanswered(sys.exception()))
+        # After a timeout, a mail's further addresses fail only because the connection is closed.
+        if not is_unanswered(self.error):
+            self.error = sys.exception() or self.error
         if record.levelno >= logging.WARNING:
             self.warning = record.getMessage()
         elif str(record.msg).startswith("Response Details") and (match := _RETRY_AFTER.search(record.getMessage())):
@@ -195,7 +215,9 @@ def create_service(url: str, timeout_s: float = TIMEOUT_S) -> Any:
     if service is None:
         templates = [template.replace("{schema}", scheme) for template in manager[scheme.lower()].templates[:3]]
         raise ConfigError([f"is not a complete {scheme} URL: expected {' or '.join(templates)}"])
-    service.socket_connect_timeout = service.socket_read_timeout = timeout_s
+    # Apprise sets these attributes on the instance only if the URL has a valid `cto` or `rto`.
+    connect_s = vars(service).setdefault("socket_connect_timeout", timeout_s / 2)
+    vars(service).setdefault("socket_read_timeout", max(timeout_s, connect_s))
     encryption.require_tls(service, arguments)
     return service
 

@@ -14,12 +14,11 @@ from vagus_controller.config import NotifyConfig
 from vagus_controller.core.notifications.manager import IncidentManager
 from vagus_controller.core.notifications.notification import Notification
 from vagus_controller.history.event_log import EventLog
-from vagus_controller.models.views import ChannelView, NotificationTest
+from vagus_controller.models.views import NOTIFICATION_TEST_S, ChannelView, NotificationTest
 from vagus_controller.notify.dispatcher import Dispatcher
 
 # Before sending, a channel waits for the incident state to reach the disk. After this many seconds, it sends anyway.
 _PERSIST_TIMEOUT_S: Final = 5.0
-_TEST_TIMEOUT_S: Final = 30.0
 
 
 class NotificationService:
@@ -56,19 +55,18 @@ class NotificationService:
         )
 
     def _undelivered(self, channel: str) -> tuple[int, ...]:
-        queued = (each for each in self.dispatcher.unsent() if each.channel == channel)
+        queued = (each for each in self.dispatcher.unsent() if each.channel == channel and not each.has_arrived)
         return tuple(sorted({number for each in queued for number in (each.incident, *each.other_incidents)} - {0}))
 
     async def test(self, channel: str, who: str) -> NotificationTest:
         """Send a test notification and return the result. Raise `KeyError` for an unknown channel."""
         future = asyncio.wrap_future(self.dispatcher.test(channel))
         try:
-            async with asyncio.timeout(_TEST_TIMEOUT_S):
+            async with asyncio.timeout(NOTIFICATION_TEST_S):
                 result = await future
         except TimeoutError:
-            result = NotificationTest(
-                channel=channel, delivered=False, detail=f"no response within {_TEST_TIMEOUT_S:.0f} s"
-            )
+            detail = f"no result within {NOTIFICATION_TEST_S:.0f} s, so the message may or may not arrive"
+            result = NotificationTest(channel=channel, delivered=False, detail=detail)
         outcome = "delivered" if result.delivered else f"failed: {result.detail}"
         self._event_log.decision(who, "test", channel, "a test notification", outcome=outcome)
         return result

@@ -19,11 +19,9 @@ from vagus_controller.config import Config
 from vagus_controller.core.checks.status import CheckOptions
 from vagus_controller.core.engine import Engine
 from vagus_controller.history.event_log import EventLog
-from vagus_controller.joining import kept_nodes, registry_file
 from vagus_controller.joining.joiner import FleetHooks, Joiner
 from vagus_controller.joining.profile_store import Profiles, ProfileStore
 from vagus_controller.joining.shared_joiner import LINES_FILE, SharedJoiner
-from vagus_controller.models.views import HistoryReader
 from vagus_controller.notify import resolver
 from vagus_controller.settings import files as settings
 from vagus_controller.settings import table as settings_table
@@ -44,7 +42,6 @@ class TableContext(NamedTuple):
     fleet_key: bytes
     clock: Callable[[], float]
     log: EventLog
-    history: HistoryReader
     engine: Callable[[], Engine]
     hooks: FleetHooks
     apply_config: Callable[[Config], None]
@@ -69,7 +66,7 @@ class Table(Generic[S]):
     open: Callable[[TableContext, dict[Table[Any], Any]], S]
     # Merges the backup's copy with this machine's. Raises `ConfigError` if this machine's is unusable.
     keep_newer: Callable[[Restoring], Restored]
-    # The field of `NodeList` in which release 0.9 expects the table. A table without one is encrypted.
+    # The field of `NodeList` in which the table travels. A table without one is encrypted.
     field: str = ""
     needs_join: bool = False
 
@@ -88,20 +85,18 @@ SETTINGS: Final = Table(
     ),
     settings_table.keep_newer,
 )
-ACCOUNTS: Final = Table(
-    accounts.accounts_file, lambda c, _: AccountsTable(c.open_access, c.history), accounts_table.keep_newer
-)
+ACCOUNTS: Final = Table(accounts.accounts_file, lambda c, _: AccountsTable(c.open_access), accounts_table.keep_newer)
 NODES: Final = Table(
-    registry_file.state_file,
+    Joiner.FILE.state_file,
     lambda c, _: Joiner(c.config, c.fleet_key, c.hooks, c.clock, c.log.decision),
-    kept_nodes.keep_newer_nodes,
+    Joiner.keep_newer,
     field="content",
     needs_join=True,
 )
 LINES: Final = Table(
     LINES_FILE.state_file,
     lambda c, stores: SharedJoiner(c.config, c.fleet_key, stores[NODES], c.hooks, c.clock, c.log.decision, c.log.event),
-    kept_nodes.keep_newer_lines,
+    SharedJoiner.keep_newer,
     field="lines",
     needs_join=True,
 )

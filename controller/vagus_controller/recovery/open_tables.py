@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
-from typing import Any, TypeVar, cast
+from typing import Any, Final, TypeVar, cast
 
 from vagus_controller.joining.replica import Replica
 from vagus_controller.recovery.catalog import TABLES, Table, TableContext
@@ -12,6 +12,9 @@ from vagus_controller.storage.tables import TableStatus, TableStore
 from vagus_runtime import threads
 
 S = TypeVar("S", bound=TableStore)
+
+# Seconds between two writes in the background, so that many first boots share one, and a full disk is not hammered.
+_SAVE_INTERVAL_S: Final = 5.0
 
 
 class OpenTables:
@@ -23,6 +26,7 @@ class OpenTables:
         for table in TABLES:
             self._stores[table] = table.open(context, self._stores)
         self._used = {table.name: store for table, store in self._stores.items() if table.is_used(config)}
+        self._saving: dict[str, asyncio.Task[None]] = {}
         fields = {table.name: table.field for table in TABLES if table.is_used(config)}
         self.replica = Replica(
             config, context.fleet_key, fields, publish, lambda text: context.log.warn(config.name, text)
@@ -38,7 +42,13 @@ class OpenTables:
     def tick(self) -> None:
         for name, store in self._used.items():
             store.exchange(self.replica.mailboxes[name])
+            if not store.is_saved and (name not in self._saving or self._saving[name].done()):
+                self._saving[name] = asyncio.create_task(_save_and_wait(store))
         self.replica.publish()
+
+    @property
+    def are_saved(self) -> bool:
+        return all(store.is_saved for store in self._used.values())
 
     def statuses(self) -> dict[str, TableStatus]:
         """Return each table's status by the name of its file."""
@@ -51,3 +61,8 @@ class OpenTables:
 async def _read(name: str, store: TableStore) -> None:
     await threads.run(name, store.read)
     store.on_read()
+
+
+async def _save_and_wait(store: TableStore) -> None:
+    await store.flush()
+    await asyncio.sleep(_SAVE_INTERVAL_S)

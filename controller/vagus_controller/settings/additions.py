@@ -10,7 +10,6 @@ restore can be undone.
 from __future__ import annotations
 
 from collections.abc import Callable
-from contextlib import suppress
 from typing import Final
 
 from msgspec import Struct
@@ -18,13 +17,12 @@ from msgspec.structs import replace
 
 from vagus_controller.config import Channel, Config, HealthRule, HeartbeatConfig, NotifyConfig, Threshold, Window
 from vagus_controller.core.failover.windows_text import covered
-from vagus_controller.models.hours import parse
 from vagus_controller.models.labels import scope_label
 from vagus_controller.models.names import name_key
 from vagus_controller.models.records import Refused
 from vagus_controller.models.row_facts import SettingsFacts
 from vagus_controller.storage.stamps import Stamps
-from vagus_protocol.messages import Mute, WindowOrder
+from vagus_protocol.messages import Mute
 
 _MAX_VERSIONS: Final = 50
 _MAX_WINDOWS: Final = 200
@@ -71,7 +69,7 @@ class SettingsHistory(Struct, frozen=True, kw_only=True):
     mutes: tuple[Mute, ...] = ()
     # The facts of each version's `what`, by number. Release 0.7 would warn about a new field within a version.
     facts: dict[int, SettingsFacts] = {}
-    # When each setting last changed. Release 0.9 drops this field when it rewrites the file.
+    # When each setting last changed, or None in a file from release 0.9.
     stamps: Stamps | None = None
 
     @property
@@ -144,27 +142,6 @@ def add_window(window: Window, file_config: Config) -> SettingsChange:
         return replace(current, windows=current.windows | {window_id: window})
 
     return change
-
-
-def as_orders(windows: dict[int, Window]) -> tuple[WindowOrder, ...]:
-    """Convert maintenance windows to the messages that the leader publishes for the standby controllers."""
-    return tuple(
-        WindowOrder(id=key, at=window.at, reason=window.reason, scope=window.scope, target=window.target)
-        for key, window in windows.items()
-    )
-
-
-def adopt_windows(orders: tuple[WindowOrder, ...]) -> SettingsChange:
-    """Return a change that replaces this controller's maintenance windows with those that another leader published.
-
-    A window is skipped if this release cannot parse its days and hours.
-    """
-    windows = {}
-    for order in orders:
-        with suppress(ValueError):
-            parse(order.at)
-            windows[order.id] = Window(at=order.at, reason=order.reason, scope=order.scope, target=order.target)
-    return lambda current, _number: replace(current, windows=windows)
 
 
 def remove_window(window_id: int) -> SettingsChange:

@@ -8,7 +8,7 @@ from __future__ import annotations
 import re
 from collections.abc import Iterable, Mapping
 from pathlib import Path
-from typing import Final, TypeVar
+from typing import Final
 
 import msgspec
 from msgspec.structs import replace
@@ -17,11 +17,9 @@ from vagus_controller.config import Channel, HealthRule, Threshold, Window
 from vagus_controller.models.hours import parse
 from vagus_controller.models.names import name_key
 from vagus_controller.settings.additions import Additions, SettingsHistory
-from vagus_controller.storage.stamps import Entries, Entry, Part, Stamps, TableCopy, part, restamp
+from vagus_controller.storage.stamps import Entries, Entry, Part, Stamps, TableCopy, part, restamp, values
 from vagus_protocol.messages import Mute
 from vagus_protocol.schemas import prepared
-
-T = TypeVar("T")
 
 _URL_FILE: Final = re.compile(r"[^./\0][^/\0]*")
 _PARTS: Final = ({"channel", "url"}, {"threshold"}, {"rule"}, {"window"}, {"mute"})
@@ -80,11 +78,11 @@ def from_entries(entries: Entries, own: Additions, urls_folder: Path) -> tuple[A
     """Return `own` with these entries, and the mutes."""
     windows: dict[int, Window] = {}
     numbers = {window: number for number, window in own.windows.items()}
-    listed = _values(entries, "window", tuple[int, Window])
+    listed = values(entries, "window", tuple[int, Window])
     for number, window in sorted(listed, key=lambda each: each[1] not in numbers):
         number = numbers.get(window, number)
         windows[max(windows) + 1 if number in windows else number] = window
-    channels = zip(_values(entries, "channel", Channel), _values(entries, "url", tuple[str, str]), strict=True)
+    channels = zip(values(entries, "channel", Channel), values(entries, "url", tuple[str, str]), strict=True)
     additions = replace(
         own,
         windows=windows,
@@ -92,15 +90,15 @@ def from_entries(entries: Entries, own: Additions, urls_folder: Path) -> tuple[A
             replace(channel, url_file=str(urls_folder / name)) if name else replace(channel, url=url, url_file="")
             for channel, (name, url) in channels
         ),
-        thresholds=_values(entries, "threshold", Threshold),
-        health=_values(entries, "rule", HealthRule),
+        thresholds=values(entries, "threshold", Threshold),
+        health=values(entries, "rule", HealthRule),
     )
-    return additions, _values(entries, "mute", Mute)
+    return additions, values(entries, "mute", Mute)
 
 
 def urls_of(entries: Entries) -> dict[str, str]:
     """Return the known URLs by the names of their files."""
-    return {name: url for name, url in _values(entries, "url", tuple[str, str]) if name and url}
+    return {name: url for name, url in values(entries, "url", tuple[str, str]) if name and url}
 
 
 def _is_usable(entry: Entry) -> bool:
@@ -115,12 +113,8 @@ def _is_usable(entry: Entry) -> bool:
             parse(hours)
     except (msgspec.ValidationError, ValueError):
         return False
-    urls = _values({"": entry}, "url", tuple[str, str])
+    urls = values({"": entry}, "url", tuple[str, str])
     return all(url and (not name or _URL_FILE.fullmatch(name)) for name, url in urls)
-
-
-def _values(entries: Entries, name: str, kind: type[T]) -> tuple[T, ...]:
-    return tuple(msgspec.convert(entry[name].value, prepared(kind)) for entry in entries.values() if name in entry)
 
 
 def _whole(value: Channel | Threshold | HealthRule) -> Part:

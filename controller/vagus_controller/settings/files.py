@@ -19,7 +19,7 @@ SETTINGS_FILE: Final = "settings.json"
 URLS_DIRECTORY: Final = "channels"
 # The format version of settings.json, which stores some of the tables that `config.py` defines. After a rollback, the
 # previous release must still read this file. So do not raise the version, and add nothing that the previous release
-# rejects: put new data into a new file. See "Stored formats and protocols" in docs/contributing/architecture.md.
+# rejects: put new data into a new file. See docs/contributing/formats.md.
 VERSION: Final = 1
 
 

@@ -49,9 +49,9 @@ from vagus_controller.models.names import fold, name_key
 from vagus_controller.notify.heartbeat import heartbeat_url
 from vagus_controller.notify.sender import channel_url, create_service
 from vagus_controller.settings.check_definition import as_stored, clean_name, stays_on_node
+from vagus_faults.specs import SPECS
 from vagus_protocol.checks import MAX_CHECKS, MAX_CHECKS_PER_NODE, validate
 from vagus_protocol.codec import Rejected
-from vagus_protocol.machine.specs import SPECS
 from vagus_protocol.metrics import LIMITS
 from vagus_protocol.signing import parse_key
 from vagus_protocol.tailscale import TAILSCALE_NETWORKS

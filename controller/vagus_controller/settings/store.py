@@ -1,8 +1,7 @@
 """Stores the settings that operators make on the web page or with vagusctl.
 
 These "stored settings" are kept in `settings.json`, in the same directory as the user accounts. They are combined with
-the "settings file", which is the controller's TOML file. Each change is written to disk as a new version before it
-takes effect.
+the "settings file", which is the controller's TOML file. Each change is written to disk as a new version.
 
 The URLs of notification channels and of the heartbeat are secrets. Each URL is therefore kept in its own file in the
 `channels` directory. At startup, the URL files that are no longer used are deleted.
@@ -15,6 +14,7 @@ import logging
 import math
 import secrets
 from collections.abc import Callable, Collection
+from contextlib import suppress
 from pathlib import Path
 from typing import Final, Literal, Protocol, TypeVar
 
@@ -37,8 +37,6 @@ from vagus_controller.settings.additions import (
     SettingsVersion,
     add_channel,
     add_window,
-    adopt_windows,
-    as_orders,
     change_channel,
     change_limits,
     is_for_node,
@@ -69,14 +67,16 @@ from vagus_controller.settings.toml_export import as_toml
 from vagus_controller.storage import formats, stamps
 from vagus_controller.storage.stamps import Stamps, TableCopy
 from vagus_controller.storage.state_file import DamagedFile, FileCondition, SaveError, StateFile
+from vagus_controller.storage.tables import UNSAVED
 from vagus_protocol.durations import seconds
-from vagus_protocol.messages import Mute, WindowOrder
+from vagus_protocol.messages import Mute
 from vagus_runtime.settings import ConfigError
 
 log = logging.getLogger("vagus")
 
 _NO_FACTS: Final = SettingsFacts()
 _MAX_MUTES: Final = 200
+_MAKE_ROOM: Final = "Free some space, or check the disk"
 _OMISSION_REMEDY: Final = "If a newer release wrote it, upgrade again. Otherwise set it again"
 
 Scope = Literal["fleet", "site", "node"]
@@ -118,6 +118,9 @@ class SettingsStore:
         self._loaded = DecodedSettings()
         # Whether `channels` has URLs whose channels may be in a part of settings.json that could not be loaded.
         self._has_orphaned_urls = False
+        # Why a change that has taken effect is not on disk, and the URLs of other controllers that it needs.
+        self.save_error = ""
+        self._unsaved_urls: dict[str, str] = {}
         self._load_error = (
             f"{self._file.path}: the disk is not responding. Until it recovers, only the settings file applies"
         )
@@ -175,7 +178,9 @@ class SettingsStore:
     @property
     def config(self) -> Config:
         """The effective configuration: the settings file combined with the stored settings."""
-        return merge(self.file_config, self._versions.current)
+        current, urls = self._versions.current, self._unsaved_urls
+        channels = (replace(each, url=urls.get(Path(each.url_file).name, each.url)) for each in current.channels)
+        return merge(self.file_config, replace(current, channels=tuple(channels)))
 
     def reload(self, file_config: Config) -> None:
         """Apply the content of a reloaded settings file."""
@@ -243,17 +248,46 @@ class SettingsStore:
         if self._load_error:
             raise SaveError(self._load_error)
 
-    async def _save(self, versions: SettingsHistory, earlier: Stamps | None = None) -> None:
-        versions = entries.with_stamps(
-            versions, earlier or entries.stamps_of(self._versions), int(self._clock() * 1000)
-        )
-        await self._write(self._file, self._loaded.encode(versions))
+    async def _save(self, versions: SettingsHistory, adopted: Stamps | None = None) -> None:
+        """Raises `SaveError` only if the owner's own change adds an entry. Any other change takes effect anyway."""
+        before = entries.as_copy(self._versions, {})
+        versions = entries.with_stamps(versions, adopted or before.stamps, int(self._clock() * 1000))
+        has_additions = not entries.as_entries(versions.current, versions.mutes).keys() <= before.entries.keys()
+        if (has_additions and not adopted) or (versions.current.heartbeat and not self._versions.current.heartbeat):
+            await self._write(self._file, self._loaded.encode(versions))
+        else:
+            await self._try_to_write(versions)
+            UNSAVED.set(self.save_error)
         if versions.number != self._versions.number:
             self._loaded = replace(self._loaded, omissions=())
         if versions.current.channels:
             self._has_orphaned_urls = False
         self._versions = versions
         self._apply(self.config)
+
+    async def flush(self) -> None:
+        async with self._change_lock:
+            if self.save_error:
+                await self._try_to_write(self._versions)
+                if not self.save_error:
+                    self._apply(self.config)
+
+    async def _try_to_write(self, versions: SettingsHistory) -> None:
+        for name, url in [*self._unsaved_urls.items()]:
+            with suppress(SaveError):
+                await self._write_url(name, url)
+                del self._unsaved_urls[name]
+        # If the disk is full, the earlier versions make room. They stay in memory until the next write.
+        for each in (versions, replace(versions, kept=versions.kept[-1:], facts={})):
+            try:
+                await asyncio.to_thread(self._file.write, self._loaded.encode(each), is_urgent=True)
+            except OSError as error:
+                self.save_error = f"{self._file.path} cannot be written: {error.strerror}. {_MAKE_ROOM}"
+            else:
+                self.save_error = (
+                    f"{self._urls_directory} cannot be written. {_MAKE_ROOM}" if self._unsaved_urls else ""
+                )
+                break
 
     async def _write(self, file: StateFile, data: bytes) -> None:
         try:
@@ -274,18 +308,17 @@ class SettingsStore:
         return entries.usable(entries.as_copy(history, urls))
 
     async def adopt(self, controller: str, remote: TableCopy) -> list[str]:
-        """Merge another controller's settings, and return the keys that were held back. Raises `SaveError`."""
+        """Merge another controller's settings, and return the keys that were held back."""
         async with self._change_lock:
             before, what = self._versions, f"settings adopted from {controller}"
             local = entries.as_copy(before, {})
             merged, held_back = stamps.merge(local, entries.usable(remote))
             additions, mutes = entries.from_entries(merged.entries, before.current, self._urls_directory)
-            for name, url in entries.urls_of(merged.entries).items():
-                await self._write_url(name, url)
+            self._unsaved_urls |= entries.urls_of(merged.entries)
             after = replace(before, mutes=mutes)
             if is_changed := entries.as_entries(additions) != entries.as_entries(before.current):
                 after = after.with_version(additions, at=self._clock(), who=controller, what=what, facts=_NO_FACTS)
-            if merged.stamps != local.stamps:
+            if merged.stamps != local.stamps or self._unsaved_urls:
                 await self._save(after, merged.stamps)
         if is_changed:
             self._audit(controller, "settings", "fleet", what, facts=_NO_FACTS)
@@ -499,15 +532,6 @@ class SettingsStore:
             await self._save_mutes(others)
         self._audit(who, "settings", mute.target or "fleet", f"{covered(mute)} unmuted")
 
-    async def follow_mutes(self, mutes: tuple[Mute, ...]) -> None:
-        """Adopt the mutes of a leader that does not share its settings, so that they outlast a takeover."""
-        try:
-            async with self._change_lock:
-                if mutes != self.mutes:
-                    await self._save_mutes(mutes)
-        except SaveError as error:
-            log.error("%s", error)
-
     def _find_mute(self, scope: Scope, target: str) -> tuple[Mute | None, tuple[Mute, ...]]:
         """Return the target's mute and all other mutes, without those that have ended."""
         mutes = {(mute.scope, name_key(mute.target)): mute for mute in self.mutes if mute.until > self._clock()}
@@ -518,23 +542,6 @@ class SettingsStore:
         await self._save(replace(self._versions, mutes=mutes))
 
     # --- maintenance windows -------------------------------------------------------------------------------------
-
-    @property
-    def window_orders(self) -> tuple[WindowOrder, ...]:
-        return as_orders(self._versions.current.windows)
-
-    async def follow(self, controller: str, orders: tuple[WindowOrder, ...]) -> None:
-        """Adopt the maintenance windows of `controller`, the current or most recent leader."""
-        # After a restart, this controller may receive the windows that it published itself earlier. In that case, keep
-        # the settings on disk if there are any, because they may be newer.
-        if orders == self.window_orders or (controller == self.file_config.name and self._versions.kept):
-            return
-        try:
-            await self._commit(
-                adopt_windows(orders), f"maintenance windows adopted from {controller}", "fleet", controller
-            )
-        except SaveError as error:
-            log.error("%s", error)
 
     def _require_leader(self) -> None:
         if reason := self._standby_reason():

@@ -4,21 +4,13 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable
-from typing import Final
 
 from vagus_controller.storage.stamps import TableCopy
-from vagus_controller.storage.state_file import SaveError
 from vagus_controller.storage.tables import Mailbox
-
-# Seconds between attempts to save another controller's changes while the disk refuses writes.
-_RETRY_S: Final = 5.0
 
 
 class StampedExchange:
-    """`adopt(sender, copy)` merges and saves a copy, and returns the keys that it held back. `export` returns ours.
-
-    Both may raise `SaveError`.
-    """
+    """`adopt(sender, copy)` merges a copy, and returns the keys that it held back. `export` returns ours."""
 
     def __init__(
         self, adopt: Callable[[str, TableCopy], Awaitable[list[str]]], export: Callable[[], Awaitable[TableCopy]]
@@ -28,7 +20,6 @@ class StampedExchange:
         self._task: asyncio.Task[None] | None = None
         self._exported: object = None
         self._held_back: dict[str, list[str]] = {}
-        self.problem = ""
 
     @property
     def notes(self) -> list[str]:
@@ -48,14 +39,7 @@ class StampedExchange:
             self._task = asyncio.create_task(self._run(mailbox, revision))
 
     async def _run(self, mailbox: Mailbox, revision: object) -> None:
-        unread = dict(mailbox.received)
-        try:
-            for sender, copy in mailbox.pop(TableCopy).items():
-                self._held_back[sender] = await self._adopt(sender, copy)
-            mailbox.send(await self._export())
-        except SaveError as error:
-            mailbox.received = unread | mailbox.received
-            self.problem = f"the changes of another controller cannot be saved: {error}"
-            await asyncio.sleep(_RETRY_S)
-        else:
-            self._exported, self.problem = revision, ""
+        for sender, copy in mailbox.pop(TableCopy).items():
+            self._held_back[sender] = await self._adopt(sender, copy)
+        mailbox.send(await self._export())
+        self._exported = revision

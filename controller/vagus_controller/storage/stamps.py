@@ -1,6 +1,7 @@
 """Records when each entry of a table was added, changed and removed, and merges two copies of a table. Does no I/O.
 
-An entry has a key and one or more parts, such as a user's role and password. The rules of a merge:
+Every table merges by these rules, whether the other copy comes from another controller or from a backup. An entry has
+a stable key and one or more parts, such as a user's role and password.
 
 - A removal beats every change to the removed entry, whatever the clocks say. Only adding the entry again undoes it.
 - Of two changes to the same part, the later one wins. Changes to different parts both stay.
@@ -8,7 +9,7 @@ An entry has a key and one or more parts, such as a user's role and password. Th
 
 The order of merges does not matter, and merging an old copy again changes nothing.
 
-Release 0.9 writes no stamps, so those of its entries are inferred. If another controller has such an entry and this
+The stamps of accounts and settings from release 0.9 are inferred. If another controller has such an entry and this
 one does not, this one may have removed it. The entry is then held back: it is neither copied nor removed.
 """
 
@@ -16,18 +17,25 @@ from __future__ import annotations
 
 import hashlib
 from collections.abc import Iterator, Mapping
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple, TypeVar
 
 import msgspec
 from msgspec import Struct
-from msgspec.structs import replace
+from msgspec.structs import asdict, replace
+
+from vagus_protocol.schemas import prepared
+
+T = TypeVar("T")
 
 # The number of removals that a table remembers. They then take about a tenth of the largest MQTT message.
 _MAX_REMOVALS: Final = 2000
 
 
 class Part(Struct, frozen=True, array_like=True):
-    """A JSON value, and a hash that changes whenever the value changes in a way that matters."""
+    """A JSON value, and a hash that changes whenever the value changes in a way that matters.
+
+    The mark is "" for a value that nobody has chosen. A new entry with such a part does not override another copy's.
+    """
 
     mark: str
     value: Any
@@ -52,7 +60,7 @@ class Stamp(Struct, frozen=True, kw_only=True, omit_defaults=True):
 
 class Stamps(Struct, frozen=True, kw_only=True, omit_defaults=True):
     keys: dict[str, Stamp] = {}
-    # Until this time, release 0.9 may have removed entries without a trace.
+    # When a release that keeps no stamps last wrote the table, or 0. Earlier removals may have no stamp.
     unrecorded_ms: int = 0
     # The time of the latest removal that was dropped to save space.
     forgotten_ms: int = 0
@@ -80,6 +88,21 @@ def part(value: object, identity: object = None) -> Part:
     return Part(hashlib.sha256(marked).hexdigest()[:12], msgspec.to_builtins(value))
 
 
+def by_field(value: Struct) -> Entry:
+    """Return an entry with one part for each field of `value`, apart from its own time."""
+    return {name: part(each) for name, each in asdict(value).items() if name != "changed_ms"}
+
+
+def from_fields(copy: TableCopy, key: str, kind: type[T]) -> T:
+    fields = {name: each.value for name, each in copy.entries[key].items()}
+    return msgspec.convert(fields | {"changed_ms": copy.stamps.keys[key].latest_ms}, prepared(kind))
+
+
+def values(entries: Entries, name: str, kind: type[T]) -> tuple[T, ...]:
+    """Return the part `name` of each entry that has it."""
+    return tuple(msgspec.convert(entry[name].value, prepared(kind)) for entry in entries.values() if name in entry)
+
+
 def marks(entries: Entries) -> dict[str, dict[str, str]]:
     return {key: {name: each.mark for name, each in entry.items()} for key, entry in entries.items()}
 
@@ -93,9 +116,28 @@ def restamp(stamps: Stamps, entries: Entries, now_ms: int) -> Stamps:
         old = keys.get(key, Stamp())
         same = {name: each for name, each in old.parts.items() if entry.get(name) == each[1]}
         if len(same) < len(entry):
-            parts = {name: same.get(name, (at, mark)) for name, mark in entry.items()}
+            parts = {name: same.get(name, (at if mark or old.parts else 0, mark)) for name, mark in entry.items()}
             keys[key] = Stamp(added_ms=old.added_ms if old.parts else at, removed_ms=old.removed_ms, parts=parts)
     return _with_keys(stamps, keys)
+
+
+def dated(stamps: Stamps, entries: Entries, times: Mapping[str, int]) -> TableCopy:
+    """Return a copy without any new time, so that a difference from `stamps`, such as an expiry, overrides nothing.
+
+    `times` has the time of the last change or removal for the keys that `stamps` lack.
+    """
+    keys = {key: Stamp(removed_ms=at) for key, at in times.items()}
+    keys |= {key: Stamp(removed_ms=stamp.removed_ms) for key, stamp in stamps.keys.items() if stamp.removed_ms}
+    for key, entry in marks(entries).items():
+        at = times.get(key, 0)
+        old = stamp if (stamp := stamps.keys.get(key)) and stamp.parts else Stamp(added_ms=at)
+        parts = {name: (old.parts.get(name, (at, ""))[0], mark) for name, mark in entry.items()}
+        keys[key] = replace(old, parts=parts)
+    return TableCopy(stamps=replace(stamps, keys=keys), entries=entries)
+
+
+def with_entries(copy: TableCopy, entries: Entries, now_ms: int) -> TableCopy:
+    return TableCopy(stamps=restamp(copy.stamps, entries, now_ms), entries=entries)
 
 
 def merge(local: TableCopy, remote: TableCopy) -> Merged:
@@ -139,7 +181,7 @@ def _alive(key: str, removed_ms: int, *copies: TableCopy) -> Iterator[TableCopy]
 
 
 def _latest(key: str, name: str, copies: list[TableCopy]) -> tuple[int, Part]:
-    """Return a part's latest change. If the inferred times are equal, prefer the file that release 0.9 wrote last."""
+    """Return a part's latest change. If the inferred times are equal, prefer the file that was written last."""
     at, _, _, newest = max(
         (stamped[0], copy.stamps.unrecorded_ms, stamped[1], number)
         for number, copy in enumerate(copies)

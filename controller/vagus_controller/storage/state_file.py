@@ -11,6 +11,7 @@ Reading changes nothing and takes no lock, so it also works for root's programs,
 
 from __future__ import annotations
 
+import errno
 import fcntl
 import os
 import re
@@ -22,13 +23,17 @@ from enum import Enum, auto
 from pathlib import Path
 from typing import NamedTuple
 
+import msgspec
+
+from vagus_controller.models.records import Refused
 from vagus_controller.storage.comparison import FileHistory, differs_by_one_bit, is_damaged_form
 from vagus_controller.storage.copies import SecondCopies, checksum, size_limit
+from vagus_controller.storage.in_place import replace_through_copy
 from vagus_runtime import durable, text
 from vagus_runtime.settings import ConfigError, require_private
 
 
-class SaveError(Exception):
+class SaveError(Refused):
     """A change could not be written to disk, so it was not applied."""
 
 
@@ -125,13 +130,26 @@ class StateFile:
             raise DamagedFile(self.path, found.reason, found.content)
         return found.content if found.condition is FileCondition.RECOVERABLE else None
 
-    def write(self, data: bytes) -> None:
-        """Replace the content, and sync it to disk. Raises OSError, but not if only the copy finds no room."""
-        with self.locked():
-            self.write_locked(data)
+    def write(self, data: bytes, *, is_urgent: bool = False) -> None:
+        """Replace the content, and sync it to disk. Raises OSError, but not if only the copy finds no room.
 
-    def write_locked(self, data: bytes) -> None:
+        On a full disk, an urgent JSON document takes the space of the second copy.
+        """
+        with self.locked():
+            self.write_locked(data, is_urgent=is_urgent)
+
+    def write_locked(self, data: bytes, *, is_urgent: bool = False) -> None:
         """Like `write`, for a caller that holds the lock."""
+        try:
+            self._replace(data)
+        except OSError as error:
+            may_overwrite = is_urgent and error.errno in (errno.ENOSPC, errno.EDQUOT)
+            if not (
+                may_overwrite and replace_through_copy(self.path, self.copies, msgspec.json.format(data, indent=-1))
+            ):
+                raise
+
+    def _replace(self, data: bytes) -> None:
         if not os.path.lexists(self.path):
             # Write the file first, because a copy without its file would be reported as a loss.
             durable.write(self.path, data)

@@ -9,9 +9,10 @@ import logging
 import os
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
+from contextvars import ContextVar
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import NamedTuple, TypeVar
+from typing import Final, NamedTuple, TypeVar
 
 import msgspec
 
@@ -21,6 +22,9 @@ from vagus_controller.storage.state_file import StateFile
 log = logging.getLogger("vagus")
 
 T = TypeVar("T")
+
+# Why the present request's change, which has taken effect, is not on disk. The API reports this when the request ends.
+UNSAVED: Final = ContextVar("unsaved", default="")
 
 
 @dataclass
@@ -33,21 +37,16 @@ class Mailbox:
     content: bytes = b""
     received: dict[str, bytes] = field(default_factory=dict)
 
-    def peek(self, kind: type[T], version: int = 1) -> dict[str, T]:
+    def pop(self, kind: type[T], version: int = 1) -> dict[str, T]:
         """Return the unread copies. Discard any that this release cannot use."""
         copies = {}
-        for sender, data in list(self.received.items()):
+        for sender, data in self.received.items():
             try:
                 if formats.is_newer(data, version):
                     raise ValueError("a newer release wrote it")
                 copies[sender] = formats.parse(data, kind)
             except ValueError as error:
                 log.warning("%s of controller %s is refused: %s", self.name, sender, error)
-                del self.received[sender]
-        return copies
-
-    def pop(self, kind: type[T], version: int = 1) -> dict[str, T]:
-        copies = self.peek(kind, version)
         self.received.clear()
         return copies
 
@@ -63,13 +62,21 @@ class TableStatus(NamedTuple):
 
 
 class TableStore:
-    """Holds a table while the controller runs."""
+    """Holds a table while the controller runs.
+
+    The owner's change is refused if it adds an entry and cannot be saved. Any other change may take access away, so it
+    takes effect even then, and so does every change from another controller. `flush` saves it later.
+    """
 
     is_loaded: bool
     problem: str
 
     def status(self) -> TableStatus:
         return TableStatus(self.is_loaded, self.problem)
+
+    @property
+    def is_saved(self) -> bool:
+        raise NotImplementedError
 
     def read(self) -> None:
         """Load the table, unless the constructor has done so. This call blocks."""
@@ -78,11 +85,12 @@ class TableStore:
         """Apply the table after `read`, in the event loop."""
 
     def exchange(self, mailbox: Mailbox) -> None:
-        """Merge the other controllers' copies, offer this controller's copy, and do any write that is due."""
+        """Merge the other controllers' copies, and offer this controller's copy."""
         raise NotImplementedError
 
     async def flush(self) -> None:
-        """Finish any pending write before the controller stops."""
+        """Try to save the changes that are not on disk yet."""
+        raise NotImplementedError
 
 
 class Restoring(NamedTuple):
@@ -92,8 +100,12 @@ class Restoring(NamedTuple):
     contents: Mapping[str, bytes]
     made_ms: int
     now_ms: int
-    # Whether the owner wants earlier settings back. The file of `standby add` only passes its settings on.
+    # Whether the owner may ask for entries as they were. The file of `standby add` only passes its entries on.
     undoes_changes: bool = True
+    # The backup itself.
+    file: Path = Path()
+    # The names of the entries that the owner has asked for. A final * stands for any text.
+    wanted: Sequence[str] = ()
 
     def backed_up(self, file: StateFile) -> bytes | None:
         """Return the backup's content of `file`, or None if that is missing or damaged."""
@@ -102,18 +114,27 @@ class Restoring(NamedTuple):
             return data
         return None
 
+    def wants(self, name: str) -> bool:
+        return self.undoes_changes and any(
+            name.startswith(each[:-1]) if each.endswith("*") else name == each for each in self.wanted
+        )
+
 
 class Restored(NamedTuple):
-    """The files that take the place of the backup's. The other fields name the entries that differ from the backup."""
+    """The files that take the place of the backup's. Entries have the names that the owner knows."""
 
     files: Mapping[Path, bytes] = {}
-    removed: Sequence[str] = ()
+    # The entries that were added or changed since the backup.
     newer: Sequence[str] = ()
-    # The channels that were removed since the backup, and that get notifications again.
-    revived: Sequence[str] = ()
+    # The backup's entries that were removed or changed since. An entry that gives access has the arguments of the
+    # `vagusctl` command that creates it anew. The others have none, because the owner can ask the restore for them.
+    left_out: Mapping[str, Sequence[str]] = {}
+    # The backup's entries of which this machine had no record, so that it cannot know of later changes to them.
+    recovered: Sequence[str] = ()
+    # The entries that the owner has asked for.
+    brought_back: Sequence[str] = ()
 
 
-def restored(files: Mapping[Path, bytes], backup: Mapping[str, object], result: Mapping[str, object]) -> Restored:
-    """Compare the entries of the backup and of the result, which are given by the names that the owner knows."""
-    newer = [name for name, entry in result.items() if name not in backup or entry != backup[name]]
-    return Restored(files, sorted(backup.keys() - result.keys()), sorted(newer))
+def differing(first: Mapping[str, object], second: Mapping[str, object]) -> list[str]:
+    """Return the names of the entries in `first` that `second` lacks, or has with another value."""
+    return sorted(name for name, entry in first.items() if name not in second or entry != second[name])

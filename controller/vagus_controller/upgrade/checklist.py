@@ -8,8 +8,8 @@ from typing import Final
 import msgspec
 from msgspec.structs import replace
 
-from vagus_controller.core.engine import Engine
 from vagus_controller.core.fleet.node import NodeState
+from vagus_controller.core.state import ControllerState
 from vagus_controller.models.records import Refused
 from vagus_controller.models.upgrades import UpgradeStepsView
 from vagus_controller.upgrade.steps import StepFleet, StepNode, remaining_steps
@@ -31,7 +31,7 @@ class Checklist:
 
     def __init__(
         self,
-        engine: Engine,
+        engine: ControllerState,
         save: Callable[[bytes], None],
         *,
         is_settled: Callable[[], bool],

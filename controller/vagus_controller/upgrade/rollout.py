@@ -123,7 +123,7 @@ class RolloutProcess:
 
     async def _run_saved(self, rollout: _SavedRollout, delay_s: float) -> int:
         await asyncio.sleep(delay_s)
-        code = await self._run(*["--rollback"] * rollout.rollback, f"--force={rollout.force}")
+        code = await self._run(*(["--rollback"] if rollout.rollback else []), f"--force={rollout.force}")
         # systemd stops a unit by sending SIGTERM to all of its processes, so the command may end before `suspend`.
         if code != -signal.SIGTERM:
             self._save(b"")

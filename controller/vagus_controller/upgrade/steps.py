@@ -53,7 +53,6 @@ def _node_steps(fleet: StepFleet, node: StepNode) -> Iterator[UpgradeStepCode]:
         yield UpgradeStepCode.UPGRADE_NODES if fleet.offers_release else UpgradeStepCode.REINSTALL_NODES
     if fleet.first_version == fleet.version:
         return
-    if node.report is not None and UpgradeStepCode.REPAIR_FIREWALL in node.report.steps:
-        yield UpgradeStepCode.REPAIR_FIREWALL
-    if node.report is not None and UpgradeStepCode.WATCH_CONTAINERS in node.report.steps:
-        yield UpgradeStepCode.WATCH_CONTAINERS
+    if node.report is not None:
+        by_version = (UpgradeStepCode.UPGRADE_NODES, UpgradeStepCode.REINSTALL_NODES)
+        yield from (code for code in UpgradeStepCode if code in node.report.steps and code not in by_version)

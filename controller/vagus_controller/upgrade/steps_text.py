@@ -19,6 +19,8 @@ _TEXTS: Final = {
     UpgradeStepCode.REINSTALL_NODES: "Upgrade {nodes} to {version}. Copy the release {there_to}, and run this in its "
     "folder:",
     UpgradeStepCode.WATCH_CONTAINERS: "Let vagus watch the containers on {nodes}. Run this {there}:",
+    UpgradeStepCode.WATCH_DISKS: "Let vagus watch the health of the disks on {nodes}. Run this {there}:",
+    UpgradeStepCode.COUNT_UPDATES: "Let vagus count the pending updates on {nodes}. Run this {there}:",
 }
 _REMOTE_UPGRADE: Final = "For nodes that allow remote upgrades, you can run `sudo vagusctl upgrade` on the controller."
 

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from typing import Final
 
-from vagus_controller.core.engine import Engine
 from vagus_controller.core.fleet import monitoring
 from vagus_controller.core.fleet.fleet import Fleet, Pair
 from vagus_controller.core.fleet.sight import Sight
+from vagus_controller.core.state import ControllerState
 from vagus_controller.models.views import CopiesView, CopyEnd
 from vagus_controller.views import copies_text as text
 from vagus_protocol.messages import CopyState, CopySupport
@@ -29,7 +29,7 @@ STATES: Final = (
 _PEER_STATES: Final = frozenset(state.value for state in CopyState)
 
 
-def copies_view(engine: Engine, pair: Pair, now: float, wall: float) -> CopiesView:
+def copies_view(engine: ControllerState, pair: Pair, now: float, wall: float) -> CopiesView:
     """Return the view of the pair's copies. `wall` is the Unix time, which is needed to find maintenance windows."""
     a, b = pair
     ends = (_end(engine.fleet, a, b, now), _end(engine.fleet, b, a, now))
@@ -69,7 +69,7 @@ def _end(fleet: Fleet, name: str, peer: str, now: float) -> CopyEnd:
     return CopyEnd(node=name, state=state, sent=entry.sent, sent_bytes=entry.sent_bytes, rescued=entry.rescued)
 
 
-def _why_not_allowed(engine: Engine, pair: Pair, wall: float) -> str:
+def _why_not_allowed(engine: ControllerState, pair: Pair, wall: float) -> str:
     if engine.config.failover.mode != "auto":
         return text.RECOMMEND_MODE
     fleet = engine.fleet

@@ -3,10 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
+from typing import Final
 
-from vagus_controller.models.phrases import count
+from vagus_controller.models.phrases import IN_TERMINAL, count
 from vagus_controller.models.records import Severity
 from vagus_controller.models.views import ChannelView, FaultView, HeartbeatView
+
+_RETEST: Final = "Fix the cause, then test it under Settings."
 
 
 def delivery_faults(
@@ -19,18 +22,18 @@ def delivery_faults(
         faults.append(_fault("The controller has lost its notification channels", reason, advice))
     for channel in channels:
         if channel.failure:
-            advice = f"Fix the cause, then run `sudo vagusctl notify test {channel.name}`."
+            advice = f"{_RETEST} {IN_TERMINAL} `sudo vagusctl notify test {channel.name}`."
             if channel.waiting:
                 advice += f" vagus keeps retrying {count(channel.waiting, 'undelivered notification')}."
             faults.append(_fault(f"Notification channel {channel.name} is failing", channel.failure, advice))
     if heartbeat.state == "fails":
-        advice = "Fix the cause, then run `sudo vagusctl heartbeat test`."
+        advice = f"{_RETEST} {IN_TERMINAL} `sudo vagusctl heartbeat test`."
         faults.append(_fault("The heartbeat is failing", heartbeat.failure, advice))
     return tuple(faults)
 
 
 def _fault(title: str, reason: str, advice: str) -> FaultView:
-    # "incident" is the kind without special handling. An older vagusctl would reject a new kind.
+    # "incident" is the kind without special handling.
     text = f"{title}: {reason.rstrip('.')}"
     return FaultView(kind="incident", severity=Severity.WARNING, title=title, text=text, advice=advice)
 

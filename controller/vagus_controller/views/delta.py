@@ -299,7 +299,7 @@ def _pair_state_changed(sent: PairView, view: PairView, elapsed_s: float) -> boo
         or (sent.network_severity, sent.unreachable) != (view.network_severity, view.unreachable)
         or sent.assigned != view.assigned
         or sent.observed != view.observed
-        or sent.origin != view.origin
+        or (sent.origin, sent.fault_ids) != (view.origin, view.fault_ids)
         or (sent.summary and sent.summary.state) != (view.summary and view.summary.state)
         or sent.drill != view.drill
         or sent.move_warnings != view.move_warnings

@@ -11,7 +11,6 @@ from typing import Final
 
 from vagus_controller.core.detect.link.status import LinkStatus
 from vagus_controller.core.detect.link.text import describe, headline, impairments, reading
-from vagus_controller.core.engine import Engine
 from vagus_controller.core.failover.decision import Candidate, Situation
 from vagus_controller.core.failover.early_return import drops_on
 from vagus_controller.core.failover.guards import (
@@ -29,6 +28,7 @@ from vagus_controller.core.fleet import monitoring
 from vagus_controller.core.fleet.fleet import Fleet, Pair
 from vagus_controller.core.fleet.node import LinkSeen
 from vagus_controller.core.fleet.pair import parse_pair
+from vagus_controller.core.state import ControllerState
 from vagus_controller.models.labels import node_label
 from vagus_controller.models.phrases import format_ms, path_name
 from vagus_controller.models.views import CheckView
@@ -42,7 +42,7 @@ _CHOSEN_BY: Final = {
 }
 
 
-def explain_pair(engine: Engine, name: str, now: float) -> tuple[CheckView, ...]:
+def explain_pair(engine: ControllerState, name: str, now: float) -> tuple[CheckView, ...]:
     """Return the failover policy's checks for the pair named "a--b". Raises KeyError for an unknown pair."""
     pair = parse_pair(name)
     if pair is None or not engine.fleet.has(pair):

@@ -11,8 +11,8 @@ from typing import Final
 import msgspec
 from msgspec.structs import replace
 
-from vagus_controller.core.engine import Engine
 from vagus_controller.core.fleet import monitoring
+from vagus_controller.core.state import ControllerState
 from vagus_controller.models.guide import GuideStep, GuideView, StepCode
 from vagus_controller.models.views import ChannelView, HeartbeatView
 from vagus_controller.views.guide_text import STEPS
@@ -48,7 +48,7 @@ class Guide:
         except msgspec.MsgspecError:
             self.close()
 
-    def observe(self, engine: Engine, channels: Iterable[ChannelView], heartbeat: HeartbeatView) -> None:
+    def observe(self, engine: ControllerState, channels: Iterable[ChannelView], heartbeat: HeartbeatView) -> None:
         """Mark the steps that the fleet's current state shows to be done."""
         if self._progress.closed:
             return

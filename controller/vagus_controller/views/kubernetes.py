@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Final, Literal
 
 from vagus_controller.core.detect.kubernetes import text
-from vagus_controller.core.engine import Engine
+from vagus_controller.core.state import ControllerState
 from vagus_controller.models.records import SEVERITY_ORDER, Severity
 from vagus_controller.models.survival import KubernetesNodeView, KubernetesView, RiskView
 
@@ -16,7 +16,7 @@ _STATUS: Final[dict[bool | None, Literal["Ready", "NotReady", "Unknown"]]] = {
 }
 
 
-def kubernetes_view(engine: Engine) -> KubernetesView:
+def kubernetes_view(engine: ControllerState) -> KubernetesView:
     cluster = engine.cluster
     nodes = tuple(_node(engine, name) for name in cluster.nodes)
     errors = tuple(f"{name}: {error}" for name, error in cluster.errors.items())
@@ -30,7 +30,7 @@ def kubernetes_view(engine: Engine) -> KubernetesView:
     return KubernetesView(summary=summary, severity=severity, current=cluster.current, nodes=nodes, errors=errors)
 
 
-def _node(engine: Engine, name: str) -> KubernetesNodeView:
+def _node(engine: ControllerState, name: str) -> KubernetesNodeView:
     node, verdict = engine.cluster.nodes[name], engine.liveness.verdicts.get(name)
     liveness = verdict.state if verdict is not None else ""
     differences = tuple(

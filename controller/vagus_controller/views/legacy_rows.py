@@ -6,9 +6,9 @@ The patterns match the wording of those releases, so they never change.
 from __future__ import annotations
 
 import re
-from typing import Final, get_args
+from typing import Final
 
-from vagus_controller.core.detect.verdict import VerdictKind
+from vagus_controller.core.assessment.kinds import KIND_ORDER
 from vagus_controller.models.row_facts import EventFacts, SettingsFacts
 from vagus_controller.models.views import EventEntry
 from vagus_protocol.messages import EventDetails
@@ -26,7 +26,7 @@ _REMOVED_RULE: Final = re.compile(r"rule about (\S+) (removed) for (.+)")
 
 def event_facts(row: EventEntry) -> EventFacts:
     if row.source == "controller":
-        found = _VERDICT.fullmatch(row.text) if row.kind in get_args(VerdictKind) else None
+        found = _VERDICT.fullmatch(row.text) if row.kind in KIND_ORDER else None
         return EventFacts(state=found[1], reason=found[2]) if found else EventFacts()
     if row.kind == "tailscale" and (found := _TAILSCALE.fullmatch(row.text)):
         details = EventDetails(tailscale_state=found[1] or "", tailscale_error=found[2] or "")

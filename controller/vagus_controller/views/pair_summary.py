@@ -1,29 +1,35 @@
 """Summarises a pair for the operator: what is happening, whether to act, and what vagus does next.
 
-The summary depends only on the present state, so it never describes a fault that has cleared.
+The summary depends only on the present state, so it never describes a fault that has cleared. The advice on how to
+fix a fault comes from the account.
 """
 
 from __future__ import annotations
 
-from vagus_controller.core.detect.link import tailnet, tailnet_text
+from collections.abc import Sequence
+
+from vagus_controller.core.detect.link import tailnet_text
 from vagus_controller.core.detect.link.status import UNUSABLE, Condition, LinkStatus
-from vagus_controller.core.engine import Engine
 from vagus_controller.core.failover.decision import Candidate, Intent, Situation
 from vagus_controller.core.failover.early_return import drops_on
 from vagus_controller.core.failover.policy import Paths, preferred_paths
 from vagus_controller.core.fleet import monitoring
 from vagus_controller.core.fleet.access import locking_ends
 from vagus_controller.core.fleet.fleet import Fleet, Pair
-from vagus_controller.models.phrases import sentence
+from vagus_controller.core.incidents.entries import Entry
+from vagus_controller.core.state import ControllerState
 from vagus_controller.models.records import Severity
 from vagus_controller.models.views import SummaryView
 from vagus_controller.views import pair_summary_text as text
-from vagus_protocol.messages import LinkState, Report
+from vagus_protocol.messages import Report
 
 
-def summarize(engine: Engine, situation: Situation, pair: Pair, paths: Paths, now: float) -> SummaryView:
-    """Return the summary of `pair`. `paths` is the result of `FailoverPolicy.candidates`."""
-    intent = engine.failover.intent(engine.fleet, pair)
+def summarize(
+    engine: ControllerState, situation: Situation, pair: Pair, paths: Paths, faults: Sequence[Entry], now: float
+) -> SummaryView:
+    """`paths` is the result of `FailoverPolicy.candidates`. `faults` are the account's entries for the pair."""
+    fleet = engine.fleet
+    intent = engine.failover.intent(fleet, pair)
     current = paths.get(intent.path)
     if engine.observer.state == "blind":
         return text.blind(pair)
@@ -34,11 +40,12 @@ def summarize(engine: Engine, situation: Situation, pair: Pair, paths: Paths, no
         return text.unreported(pair)
     if intent.trial_from:
         return text.moving(pair, intent)
-    if next(iter(paths.values())).link.condition is Condition.HIDDEN:
-        return text.hidden(current.link, tailnet_text.connect_pair(engine.fleet, pair))
     primary = next(iter(paths.values())).link
-    if primary.outage is not None and locking_ends(engine.fleet, pair):
-        return text.locked_out(pair, _advice(engine.fleet, primary))
+    if primary.condition is Condition.HIDDEN:
+        return text.hidden(current.link, tailnet_text.connect_pair(fleet, pair))
+    faults = [each for each in faults if each.kind != "move"]
+    if faults and primary.outage is not None and locking_ends(fleet, pair):
+        return text.explained(pair, faults[0], flows=False)
     others = [candidate for candidate in paths.values() if candidate is not current]
     waiting = engine.failover.waiting(pair)
     if waiting is not None and waiting.kind == "recommend":
@@ -46,21 +53,20 @@ def summarize(engine: Engine, situation: Situation, pair: Pair, paths: Paths, no
     if waiting is not None and waiting.guard:
         return text.blocked(current.link, waiting)
     is_down = current.link.unusable or current.link.condition in UNUSABLE
-    if is_down and silent and not any(candidate.proven for candidate in others):
+    if faults and is_down and silent and not any(candidate.proven for candidate in others):
         ends = (end for candidate in paths.values() for end in candidate.link.ends if end is not None)
-        if any(end.link.current and end.link.pinged_s is not None for end in ends):
-            return text.without_agent(silent[0], is_monitored=monitoring.covers_pair(engine.fleet, pair))
-        return text.unreachable(pair, silent[0])
-    if current.link.unusable and monitoring.covers_pair(engine.fleet, pair):
-        is_idle = monitoring.has_traffic(engine.fleet, pair) is False
-        return text.monitored_down(current.link, _advice(engine.fleet, current.link), is_idle=is_idle)
+        answers_pings = any(end.link.current and end.link.pinged_s is not None for end in ends)
+        fault = next((each for each in faults if each.kind == "liveness"), faults[0])
+        return text.explained(pair, fault, flows=answers_pings)
+    if current.link.unusable and monitoring.covers_pair(fleet, pair) and monitoring.has_traffic(fleet, pair) is False:
+        return text.idle(current.link, _advice(faults, current.link.path))
     if current.link.unusable:
-        return text.cut_off(current.link, others, _advice(engine.fleet, current.link), held=intent.origin == "operator")
+        return text.cut_off(current.link, others, _advice(faults, current.link.path), held=intent.origin == "operator")
     if intent.path != next(iter(paths)):
-        return _off_primary(engine, situation, paths, current, intent, now)
-    if provisional := _provisional_path(engine.fleet, current.link):
+        return _off_primary(engine, situation, paths, current, intent, _advice(faults, primary.path), now)
+    if provisional := _provisional_path(fleet, current.link):
         return text.provisional(current.link, provisional)
-    return _on_primary(engine.fleet, current, others)
+    return _on_primary(fleet, current, others, _advice(faults, current.link.path))
 
 
 def _provisional_path(fleet: Fleet, primary: LinkStatus) -> str:
@@ -72,25 +78,23 @@ def _provisional_path(fleet: Fleet, primary: LinkStatus) -> str:
     return ""
 
 
-def _on_primary(fleet: Fleet, current: Candidate, others: list[Candidate]) -> SummaryView:
+def _on_primary(fleet: Fleet, current: Candidate, others: list[Candidate], advice: str) -> SummaryView:
     if not _is_working(current):
-        return text.unconfirmed(current.link, _node_to_check(fleet, current.link))
+        return text.unconfirmed(current.link)
     standby = next(filter(_is_working, others), None)
     if current.link.severity in (Severity.WARNING, Severity.CRITICAL):
-        return text.degraded(
-            current.link, standby, _advice(fleet, current.link) if standby is None else "", has_others=bool(others)
-        )
+        return text.degraded(current.link, standby, advice if standby is None else "", has_others=bool(others))
     if monitoring.covers_pair(fleet, current.link.pair):
         return text.monitored(current.link)
     if standby is None:
-        return text.unprotected(current.link, others, _advice(fleet, others[0].link) if others else "")
+        return text.unprotected(current.link, others, advice)
     return text.healthy(current.link, standby.link, _probe_rule(fleet, current.link))
 
 
 def _probe_rule(fleet: Fleet, link: LinkStatus) -> str:
     """Return advice on the access rule that the pair's probes lack, or "". No rule helps while the shields are up."""
     refusing = [node for node, end in zip(link.pair, link.ends, strict=True) if end and end.link.refuses_probes]
-    refusing = [node for node in refusing if not _has_shields_up(_report(fleet, node))]
+    refusing = [node for node in refusing if not _has_shields_up(fleet.nodes[node].report)]
     return tailnet_text.admit_probes(fleet, link.pair, refusing) if refusing else ""
 
 
@@ -98,35 +102,9 @@ def _has_shields_up(report: Report | None) -> bool:
     return report is not None and report.access is not None and report.access.shields_up
 
 
-def _node_to_check(fleet: Fleet, link: LinkStatus) -> str:
-    """Return the end that has diagnosed a cause, or else the end that has more links down on the same path."""
-
-    def suspicion(node: str) -> tuple[bool, int]:
-        end, report = link.ends[link.pair.index(node)], _report(fleet, node)
-        links = report.links if report is not None else ()
-        down = sum(each.path == link.path and each.state is LinkState.DOWN for each in links)
-        return end is not None and bool(end.link.obstacle), down
-
-    return max(link.pair, key=suspicion)
-
-
-def _report(fleet: Fleet, node: str) -> Report | None:
-    state = fleet.nodes.get(node)
-    return None if state is None else state.report
-
-
-def _advice(fleet: Fleet, link: LinkStatus) -> str:
-    if lockouts := tailnet.lockouts(fleet, link):
-        return " ".join(sentence(tailnet_text.lockout_remedy(fleet, each), link.pair) for each in lockouts)
-    hung, forgetful = tailnet.hung_ends(fleet, link), tailnet.forgetful_ends(fleet, link)
-    if restart := tailnet_text.restart_tailscaled(fleet, hung, forgetful, tailnet.trafficless_ends(fleet, link)):
-        return f"{restart}."
-    if link.outage is not None and (unlisted := tailnet_text.unlisted_remedy(fleet, link.pair)):
-        return f"{unlisted}."
-    node = _node_to_check(fleet, link)
-    report = _report(fleet, node)
-    is_tailscale = report is not None and report.tailscale is not None and link.path == fleet.paths_of(link.pair)[0]
-    return text.diagnose(node, tailscale=is_tailscale and link.dead)
+def _advice(faults: Sequence[Entry], path: str) -> str:
+    """Return the advice for the fault of `path`, or else for the pair's most severe fault."""
+    return min(faults, key=lambda each: each.path not in ("", path)).advice if faults else ""
 
 
 def _is_working(candidate: Candidate) -> bool:
@@ -135,7 +113,13 @@ def _is_working(candidate: Candidate) -> bool:
 
 
 def _off_primary(
-    engine: Engine, situation: Situation, paths: Paths, current: Candidate, intent: Intent, now: float
+    engine: ControllerState,
+    situation: Situation,
+    paths: Paths,
+    current: Candidate,
+    intent: Intent,
+    advice: str,
+    now: float,
 ) -> SummaryView:
     failover, pair = engine.failover, current.link.pair
     if intent.origin == "operator":
@@ -151,5 +135,5 @@ def _off_primary(
         left_s = 0.0 if is_early else max(hold_s - good_s, failover.damping.flaps(pair, now).left_s)
         return text.recovering(current.link, target.link, left_s, terms)
     primary = preferred[0]
-    advice = _advice(engine.fleet, primary.link) if primary.link.unusable else ""
+    advice = advice if primary.link.unusable else ""
     return text.failed_over(current.link, primary, failover.failback_blocker(primary, current.link), terms, advice)

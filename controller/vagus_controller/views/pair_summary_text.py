@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final, NamedTuple
 
-from vagus_controller.core.assessment import advice_text
 from vagus_controller.core.detect.link.status import Condition, LinkStatus
 from vagus_controller.core.detect.link.text import headline
 from vagus_controller.core.failover import guards_text
@@ -13,11 +12,12 @@ from vagus_controller.core.failover.decision import Candidate, Decision, Failbac
 from vagus_controller.core.failover.guards import Guard, GuardName
 from vagus_controller.core.fleet.fleet import Pair
 from vagus_controller.models.labels import node_label, node_labels
-from vagus_controller.models.phrases import join_and, path_name, sentence
-from vagus_controller.models.views import SummaryView
+from vagus_controller.models.phrases import IN_TERMINAL, join_and, path_name, sentence
+from vagus_controller.models.views import FaultView, SummaryView
 from vagus_protocol.durations import seconds
 from vagus_protocol.usability import Usability
 
+_IF_IT_LASTS: Final = "If this lasts for more than a minute, run `sudo vagus-agent doctor` on both nodes."
 # For each check that can block a move: a phrase for tables, and when the move can go ahead.
 _BLOCKS: Final[dict[str, tuple[str, str]]] = {
     GuardName.CONTROLLER: ("no contact with the fleet", "when the controller has contact with the fleet again"),
@@ -67,11 +67,11 @@ def unreported(pair: Pair) -> SummaryView:
     )
 
 
-def unconfirmed(link: LinkStatus, node: str) -> SummaryView:
+def unconfirmed(link: LinkStatus) -> SummaryView:
     return SummaryView(
         state="unknown",
         text=f"{_is_on(link)}, but the two nodes have not both confirmed that it works.",
-        advice=f"If this lasts for more than a minute, run `sudo vagus-agent doctor` on {node_label(node)}.",
+        advice=_IF_IT_LASTS,
         brief=f"{path_name(link.path)} is not proven",
     )
 
@@ -103,7 +103,7 @@ def needs_approval(current: LinkStatus, waiting: Decision) -> SummaryView:
     return SummaryView(
         state="approval",
         text=f"{_situation(current)} vagus recommends moving it to {path_name(waiting.path)}.",
-        advice=f"Approve the move with `sudo vagusctl approve {'--'.join(current.pair)}`.",
+        advice=f"Approve the move. {IN_TERMINAL} `sudo vagusctl approve {'--'.join(current.pair)}`.",
         next="Nothing moves without your approval.",
         brief="waiting for approval",
     )
@@ -117,31 +117,19 @@ def blocked(current: LinkStatus, waiting: Decision) -> SummaryView:
     return SummaryView(
         state="blocked",
         text=f"{_situation(current)} It cannot move to {target}, because {waiting.brief}.",
-        advice=f"To move it now, run `sudo vagusctl {command}`." if must_act else "",
+        advice=f"You can move it yourself now. {IN_TERMINAL} `sudo vagusctl {command}`." if must_act else "",
         next=f"Traffic moves to {target} {when}.",
         brief=brief,
     )
 
 
-def unreachable(pair: Pair, node: str) -> SummaryView:
-    node, peer = node_labels(pair if node == pair[0] else pair[::-1])
+def explained(pair: Pair, fault: FaultView, *, flows: bool) -> SummaryView:
+    """Summarise a pair whose own links say little, because a node is away or locked out."""
     return SummaryView(
-        state="cut-off",
-        text=f"{node} is unreachable from {peer}, and is not reporting.",
-        advice=f"Check the power, the internet connection and the agent of {node}.",
-        next="Traffic will resume as soon as any path works again.",
-        brief=f"{node} is unreachable",
-    )
-
-
-def without_agent(node: str, *, is_monitored: bool) -> SummaryView:
-    node = node_label(node)
-    effect = "vagus cannot check more" if is_monitored else "It cannot fail over"
-    return SummaryView(
-        state="unprotected",
-        text=f"{node} answers pings, so traffic flows. {effect}, because its agent does not answer.",
-        advice=f"On {node}, run `sudo systemctl restart vagus-agent`, unless you stopped it on purpose.",
-        brief=f"{node} has no agent",
+        state="unprotected" if flows else "cut-off",
+        text=f"Traffic {_between(pair)} {'still flows' if flows else 'is interrupted'}. {fault.title}.",
+        advice=fault.advice,
+        brief=fault.label.lower(),
     )
 
 
@@ -155,19 +143,9 @@ def cut_off(current: LinkStatus, others: Sequence[Candidate], advice: str, *, he
     elif target is not None:
         rest, advice, following = "", "", f"Traffic is about to move to {path_name(target.path)}."
     else:
-        rest = f" It cannot move, because {_no_standby(others)}."
+        rest = f" It cannot move, because {_no_standby(others)}." if others else ""
     return SummaryView(
         state="cut-off", text=_situation(current) + rest, advice=advice, next=following, brief=headline(current)
-    )
-
-
-def locked_out(pair: Pair, advice: str) -> SummaryView:
-    a, b = node_labels(pair)
-    return SummaryView(
-        state="cut-off",
-        text=f"No traffic passes between {a} and {b}, because Tailscale has locked one of them out.",
-        advice=advice,
-        brief="locked out",
     )
 
 
@@ -192,18 +170,16 @@ def monitored(current: LinkStatus) -> SummaryView:
     return SummaryView(state="ok", text=f"Traffic {_between(current.pair)} flows. vagus only monitors this pair.")
 
 
-def monitored_down(current: LinkStatus, advice: str, *, is_idle: bool) -> SummaryView:
-    idle = f"Probes {_between(current.pair)} fail, because {headline(current)}. vagus has seen no other traffic there."
-    return SummaryView(
-        state="cut-off", text=idle if is_idle else _situation(current), advice=advice, brief=headline(current)
-    )
+def idle(current: LinkStatus, advice: str) -> SummaryView:
+    text = f"Probes {_between(current.pair)} fail, because {headline(current)}. vagus has seen no other traffic there."
+    return SummaryView(state="cut-off", text=text, advice=advice, brief=headline(current))
 
 
 def unprotected(current: LinkStatus, others: Sequence[Candidate], advice: str) -> SummaryView:
     return SummaryView(
         state="unprotected",
         text=f"{_is_on(current)}. It would not be able to fail over, because {_no_standby(others)}.",
-        advice=advice if others else "Set up a backup network for both nodes.",
+        advice=(advice or _IF_IT_LASTS) if others else "Set up a backup network for both nodes.",
         brief=_why_not(others[0]) if others else "no backup path",
     )
 
@@ -219,7 +195,7 @@ def held(current: LinkStatus) -> SummaryView:
     return SummaryView(
         state="held",
         text=f"{_is_on(current)}, because an operator moved it there.",
-        advice=f"When you are done, move it back with `sudo vagusctl failback {'--'.join(current.pair)}`.",
+        advice=f"When you are done, move it back. {IN_TERMINAL} `sudo vagusctl failback {'--'.join(current.pair)}`.",
         next="Traffic does not move back on its own while this path works.",
         brief="held by an operator",
     )
@@ -254,11 +230,6 @@ def recovering(current: LinkStatus, target: LinkStatus, left_s: float, terms: Fa
         next=_moves_back(when, terms),
         brief=f"moves back {when}" if is_automatic else f"{name} has recovered",
     )
-
-
-def diagnose(node: str, *, tailscale: bool) -> str:
-    """Return the commands to run on `node` to diagnose a failing link, in the same words as the fleet's headline."""
-    return advice_text.link([(node, node)], tailscale=tailscale)
 
 
 def _moves_back(when: str, terms: Failback) -> str:

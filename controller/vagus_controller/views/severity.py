@@ -30,7 +30,7 @@ from vagus_controller.models.views import (
     QuorumView,
     VerdictView,
 )
-from vagus_protocol.machine.specs.hardware import HEAT
+from vagus_faults.specs.hardware import HEAT
 from vagus_protocol.messages import LinkState
 
 _GONE: Final = (LivenessState.DOWN, LivenessState.OFFLINE)
@@ -167,7 +167,7 @@ def _node_problems(node: NodeView, faults: Sequence[FaultView], *, stale: bool) 
     outdated = _BASED_ON_FIGURES if stale else ()
     faults = [fault for fault in faults if fault.kind not in outdated]
     for fault in faults:
-        yield fault.severity, fault.label or "Incident"
+        yield fault.severity, fault.label_by_node.get(node.name, fault.label) or "Incident"
     # Also include the node's problems that are too minor or too recent to be listed among the fleet's faults.
     for verdict in node.verdicts:
         explained = bool(faults) and verdict.severity is Severity.UNKNOWN

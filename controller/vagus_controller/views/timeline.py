@@ -133,7 +133,7 @@ def _is_plan_done(row: Row) -> bool:
 
 
 def _continues(episode: list[Row], row: Row, repeats: Container[int]) -> bool:
-    if row.at - episode[0].at > MAX_EPISODE_S:
+    if row.at - episode[0].at > MAX_EPISODE_S or (_is_bad_news(row) and all(map(_is_good_news, episode))):
         return False
     if _is_result(row):
         return not any(map(_is_result, episode))
@@ -149,6 +149,16 @@ def _continues(episode: list[Row], row: Row, repeats: Container[int]) -> bool:
     if row.severity is not Severity.CRITICAL:
         return False
     return earlier.severity is Severity.CRITICAL or (is_close and earlier.severity is not Severity.OK)
+
+
+def _is_bad_news(row: Row) -> bool:
+    if isinstance(row, LedgerEntry):
+        return row.action in ("failover", "adopt")
+    return row.kind in ("link", "reflex") and row.severity is not Severity.OK
+
+
+def _is_good_news(row: Row) -> bool:
+    return isinstance(row, EventEntry) and row.severity is Severity.OK
 
 
 def _is_same_link_report(earlier: EventEntry, row: EventEntry) -> bool:

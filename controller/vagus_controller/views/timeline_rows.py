@@ -24,7 +24,7 @@ from vagus_controller.models.records import LedgerEntry, Severity
 from vagus_controller.models.row_facts import EventFacts, SettingsFacts
 from vagus_controller.models.views import EventEntry, TimelineEntry
 from vagus_controller.views import legacy_rows
-from vagus_protocol.machine.check_names import CHECK_PREFIX
+from vagus_faults.check_names import CHECK_PREFIX
 from vagus_protocol.messages import EventDetails
 from vagus_protocol.metrics import LIMITS, SENSORS
 

@@ -1,15 +1,12 @@
-"""Named faults with string arguments, for the demo's command line and `Lab.fault`."""
+"""Named faults with string arguments, for the demo's command line and the tests."""
 
 from __future__ import annotations
 
 import dataclasses
 from collections.abc import Callable, Mapping
-from typing import TYPE_CHECKING
 
+from vagus_lab.harness.lab import Lab
 from vagus_lab.harness.namespaces import LabError
-
-if TYPE_CHECKING:
-    from vagus_lab.harness.lab import Lab
 
 
 @dataclasses.dataclass(frozen=True)

@@ -21,7 +21,6 @@ from vagus_controller.config import JoinConfig
 from vagus_controller.joining import settings as joining
 from vagus_controller.joining.registry import RegistryEntry
 from vagus_lab.harness import hosts, services, tailscale_rules
-from vagus_lab.harness.faults import FAULTS, ROUTER_FAULTS, inject_fault
 from vagus_lab.harness.hosts import HERE, INTERFACE, NETWORKS, PORT, HostSpec, LabHost, PathName
 from vagus_lab.harness.lab import Lab
 from vagus_lab.harness.namespaces import LabError, LabProcess, set_cpu_weight
@@ -66,9 +65,6 @@ class HomesLab(Lab):
         if site not in self.routers:
             raise LabError(f"no home {site!r}; there are {', '.join(self.routers)}")
         return self.routers[site]
-
-    def fault(self, name: str, *args: str) -> object:
-        return inject_fault(self, name, *args, available={**FAULTS, **ROUTER_FAULTS})
 
     def renumber(self, site: str) -> None:
         """Give the home a new public address, and point the overlay tunnels to that address.

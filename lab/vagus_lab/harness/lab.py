@@ -32,7 +32,7 @@ from typing import Any, Self
 
 from vagus_demo import forward
 from vagus_lab.api_client import call_api
-from vagus_lab.harness import faults, hosts, services, tailscale_rules
+from vagus_lab.harness import hosts, services, tailscale_rules
 from vagus_lab.harness.hosts import HERE, INTERFACE, NETWORKS, PORT, HostSpec, LabHost, PathName
 from vagus_lab.harness.internet import MAX_HOSTS, Internet, PathFlow, relay_port, relay_script
 from vagus_lab.harness.namespaces import LabError, LabProcess, cpu_cgroups, remove_cgroup, set_cpu_weight, start_time
@@ -270,10 +270,6 @@ class Lab:
         return [_pair(a, b)]
 
     # --- network faults ----------------------------------------------------------------------------------------------
-
-    def fault(self, name: str, *args: str) -> object:
-        """Inject a fault by name, with command-line arguments. `faults.FAULTS` lists the faults."""
-        return faults.inject_fault(self, name, *args)
 
     def cut(self, path: PathName, a: str | None = None, b: str | None = None, *, one_way: bool = False) -> float:
         """Silently drop all packets of `path` for one pair, for all pairs of `a`, or for every pair.

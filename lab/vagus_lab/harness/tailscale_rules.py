@@ -9,10 +9,7 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Literal
-
-if TYPE_CHECKING:
-    from vagus_lab.harness.hosts import LabHost
+from typing import Literal
 
 EndMode = Literal["stopped", "killed", "logged out"]
 
@@ -72,11 +69,3 @@ def log_out_script(ipv6: bool) -> str:
     for ip in ("ip -4", "ip -6")[: 2 if ipv6 else 1]:
         lines += [f"{ip} addr flush dev tailscale0", f"{ip} route flush table 52"]
     return "\n".join(lines)
-
-
-def remaining_state(host: LabHost) -> tuple[bool, bool, bool]:
-    """Return whether the host has the tailscale0 interface, Tailscale's ip rules, and the chain ts-input."""
-    device = host.run(["ip", "link", "show", "tailscale0"], check=False).returncode == 0
-    rules = "lookup 52" in host.run(["ip", "rule"]).stdout
-    chain = host.run(["nft", "list", "chain", "ip", "filter", "ts-input"], check=False).returncode == 0
-    return device, rules, chain

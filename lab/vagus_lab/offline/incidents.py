@@ -23,7 +23,7 @@ from vagus_controller.core.fleet.fleet import Pair
 from vagus_controller.core.incidents.lifecycle import Incidents
 from vagus_controller.models.records import IncidentView, LedgerEntry, Severity
 from vagus_lab.offline import messages as build
-from vagus_protocol.messages import Link, PeerOffer, Stalls, Throttling, Unprotected, Unwritten
+from vagus_protocol.messages import Etcd, Link, PeerOffer, Stalls, Throttling, Unprotected, Unwritten
 
 TICK_S = 0.5
 REPORT_INTERVAL_S = 2.0
@@ -122,7 +122,7 @@ class IncidentHarness:
         return Incidents(
             self.fleet,
             self.failover,
-            lambda: self.quorum.members(self.fleet),
+            self.quorum.members,
             self.new_id,
             self.quorum.missing,
         )
@@ -208,6 +208,8 @@ class IncidentHarness:
         mode = self.etcd.get(name, "reads")
         if mode == "reads":
             return _member(name, *others, term=self.term, alarms=self.alarms)
+        if mode == "stopped":
+            return Etcd(answering=False, absence="gone", fault="refused")
         return _member(name, *others, read_s=None, read_error="timed out", leader_id="", term=self.term)
 
     # --- time ------------------------------------------------------------------------------------------------------
@@ -257,7 +259,7 @@ class IncidentHarness:
             controller=self.liveness.controller(self.fleet, self.now),
             quorum=self.quorum._verdict or next(iter(self.verdicts.values())),
             quorum_lost_since=None,
-            members=self.quorum.members(self.fleet),
+            members=self.quorum.members(),
             paused=lambda _: None,
         )
         pairs = dict.fromkeys((*self.links.checked, *self.failover.due(self.fleet)))

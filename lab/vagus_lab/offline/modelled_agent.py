@@ -16,11 +16,11 @@ from typing import Final, Protocol
 
 from msgspec.structs import replace
 
+from vagus_agent.base.settings.paths import offers_relay
 from vagus_agent.config import Config
 from vagus_agent.links import pace
 from vagus_agent.uplink import batching, report, roster
 from vagus_agent.uplink.batching import ReportBatcher, ReportTiming
-from vagus_agent.wireguard.peers import offers_relay
 from vagus_protocol import __version__, compression, topics
 from vagus_protocol import messages as m
 from vagus_protocol.codec import decode, encode

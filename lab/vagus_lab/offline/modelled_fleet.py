@@ -16,8 +16,8 @@ from typing import Any, Final
 
 from msgspec.structs import replace
 
+from vagus_agent.base.settings.loader import load as load_agent
 from vagus_agent.config import Config
-from vagus_agent.settings.loader import load as load_agent
 from vagus_controller.core.detect.verdict import Verdict
 from vagus_controller.core.engine import TICK_S, Engine
 from vagus_controller.core.fleet.facts import JoinRecord

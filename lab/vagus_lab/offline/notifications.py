@@ -7,6 +7,7 @@ from typing import Any
 import msgspec
 
 from vagus_controller.config import Channel, NotifyConfig, Window
+from vagus_controller.core.detect.subject import parse_key
 from vagus_controller.core.detect.verdict import Facts, Verdict
 from vagus_controller.core.failover.windows import Windows
 from vagus_controller.core.notifications.notification import Notification
@@ -109,7 +110,9 @@ class VerdictFeedHarness(NotificationHarness):
         self, kind: Any, subject: str, state: str, severity: Severity = Severity.WARNING, facts: Facts | None = None
     ) -> None:
         self.incident_harness.feed(
-            Verdict(kind, subject, state, severity, "", (), self.incident_harness.now, facts or Facts())
+            Verdict(
+                kind, parse_key(kind, subject)[1], state, severity, "", (), self.incident_harness.now, facts or Facts()
+            )
         )
 
     def restart(self) -> None:

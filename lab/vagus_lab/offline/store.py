@@ -30,5 +30,8 @@ class SimStore:
         value, split = self._disk[key]
         return split(value)[1] if split else {}
 
+    def report_damage(self, message: str) -> None:
+        raise AssertionError(f"A simulated disk is never damaged, but the controller says: {message}")
+
     def open_entries(self, _outcomes: object) -> list[Any]:
         return []

@@ -210,9 +210,7 @@ def _subject(text: str, sites: Mapping[str, str]) -> _Subject:
     text = text.lower()
     paths = frozenset(path for path, words in _PATH_WORDS.items() if re.search(words, text))
     node = rf"\b({'|'.join(map(re.escape, sites))})\b"
-    # A title lists the part of a wide fault that remains after "now only".
-    places = re.sub(r".*\(now only", "", text)
-    places = re.sub(rf"the home of {node}", lambda match: sites[match[1]], places)
+    places = re.sub(rf"the home of {node}", lambda match: sites[match[1]], text)
     for site in set(sites.values()):
         places = re.sub(rf"\b{re.escape(site)}\b", ", ".join(name for name in sites if sites[name] == site), places)
     group = re.compile(rf"{node} ↔ {node}|between (sites )?({node}, )*{node} and {node}(, {node}(?=,| is| has))*")
@@ -348,8 +346,7 @@ def _unrecovered_links(record: RunRecord, sent: SentNotification, subject: _Subj
 
 
 def _false_blame(record: RunRecord, sent: SentNotification, state: TrueState) -> Iterator[str]:
-    # After "now only", a title names the pairs itself.
-    if state.culprits is None or not sent.is_alert or "(now only" in sent.title:
+    if state.culprits is None or not sent.is_alert:
         return
     for words, place in _BLAMED_PATH.findall(sent.title):
         subject = _subject(f"{words} {place}", record.sites)

@@ -9,8 +9,8 @@ from concurrent.futures import ThreadPoolExecutor
 from itertools import cycle
 from typing import Final, NamedTuple
 
-from vagus_agent.access.saved import PolicyFile
 from vagus_agent.overlay.policy import TailnetPolicy, parse_rule
+from vagus_agent.overlay.saved_policy import PolicyFile
 from vagus_lab.fleet import until
 from vagus_lab.harness.hosts import LabHost
 from vagus_lab.tailscale.fleet import HERE, TailscaleLab

@@ -17,14 +17,16 @@ from unittest import mock
 
 from typer.main import get_command
 
-from accounts_under_test import make_access
 from browser.fake_charts import FakeCharts
 from browser.gallery.fleet import GalleryFleet
 from contract.ctl_clients import closing_clients
-from vagus_controller.api.app import create_app, serve
+from support.accounts_under_test import make_access
+from support.partial_app import create_app
+from vagus_controller.api.app import serve
 from vagus_controller.api.operator import LiveOperator
 from vagus_controller.api.stream import ChangeFeed
 from vagus_controller.config import Config
+from vagus_controller.core.commands import Commands
 from vagus_controller.ctl import main as vagusctl
 from vagus_controller.notify.service import NotificationService
 from vagus_controller.settings.store import SettingsStore
@@ -74,7 +76,9 @@ class GallerySite:
             fleet.config.notify, controller.engine.incidents, controller.event_log, lambda _timeout_s: None
         )
         self.session = SimpleNamespace(broker="127.0.0.1:8883")
-        self.operator = LiveOperator(controller.engine, notifications, self.session, lambda: fleet.at)
+        self.operator = LiveOperator(
+            controller.engine, Commands(controller.engine), notifications, self.session, lambda: fleet.at
+        )
         self.settings = SettingsStore(
             directory, fleet.config, self._apply_config, controller.event_log.decision, lambda: fleet.at, str
         )

@@ -12,9 +12,9 @@ from pathlib import Path
 
 import pytest
 
-import wording
 from contract.netns import Netns
 from contract.systemd import NotifySocket
+from support import wording
 from vagus_lab.polling import DEFAULT_TIMEOUT_S, until
 
 # How long to watch the links after a reload, in seconds. If the reload interrupted probing, they would be marked as

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 import shlex
+import socket
 import subprocess
 import sys
 from contextlib import closing
@@ -11,18 +12,19 @@ from ipaddress import ip_address, ip_network
 
 import pytest
 
-from access_samples import VPS, filter_rule, policy, settings
 from contract.netns import Netns
 from install_release import saved_firewall_problems
-from vagus_agent.access import table as access_table
-from vagus_agent.access.plan import plan_access
-from vagus_agent.cluster import containers, firewall, snat
-from vagus_agent.cluster.plan import INPUT, Admission, SnatRule
-from vagus_agent.copies import table as copies_table
-from vagus_agent.copies.plan import CopyRoute, TableLayout
+from support.access_samples import VPS, filter_rule, policy, settings
 from vagus_agent.diagnostics import saved_firewall
-from vagus_agent.netfilter.masquerade import Masquerade
-from vagus_agent.wireguard import endpoints, relay
+from vagus_agent.failover.access import table as access_table
+from vagus_agent.failover.access.plan import plan_access
+from vagus_agent.failover.cluster import containers, firewall, snat
+from vagus_agent.failover.cluster.plan import Admission, SnatRule
+from vagus_agent.failover.copies import table as copies_table
+from vagus_agent.failover.copies.plan import CopyRoute, TableLayout
+from vagus_agent.failover.netfilter.masquerade import Masquerade
+from vagus_agent.failover.wireguard import endpoints, relay
+from vagus_agent.overlay.chains import INPUT
 
 TUNNEL = "wg-vagus"
 ADD_TUNNEL = f"link add {TUNNEL} type veth peer tailscale0"
@@ -42,6 +44,21 @@ def install_copies(_):
 def install_access(_):
     rules = filter_rule(VPS.values(), first=22, last=80), filter_rule(first=443), filter_rule(protocols=[47, 132])
     access_table.install(plan_access(settings(), policy(*rules)))
+
+
+def install_lockout(_):
+    access_table.install(plan_access(settings(), policy(filter_rule()), ["vps"]))
+
+
+def install_used_access(netns):
+    """Install the access rules, and let them record a UDP flow of each IP version."""
+    install_access(netns)
+    for step in (f"link set {TUNNEL} up", "link set tailscale0 up", f"address add 10.9.0.1/24 dev {TUNNEL}"):
+        netns.ip(step)
+    netns.ip(f"address add fd09::1/64 dev {TUNNEL} nodad")
+    for family, address in ((socket.AF_INET, "10.9.0.2"), (socket.AF_INET6, "fd09::2")):
+        with socket.socket(family, socket.SOCK_DGRAM) as sender:
+            sender.sendto(b"x", (address, 53))
 
 
 def install_pods(_):
@@ -72,7 +89,16 @@ def listing(*installers):
 
 
 @pytest.mark.parametrize(
-    "install", [install_copies, install_access, install_pods, install_containers, install_admission, install_relay]
+    "install",
+    [
+        install_copies,
+        install_access,
+        install_lockout,
+        install_pods,
+        install_containers,
+        install_admission,
+        install_relay,
+    ],
 )
 def test_saved_rules_load_before_the_tunnels_exist(install, tmp_path):
     # Older kernels reject a hook on a missing interface, so attach the relay's hook to lo here. On a real host,
@@ -83,6 +109,14 @@ def test_saved_rules_load_before_the_tunnels_exist(install, tmp_path):
     with closing(Netns()) as rebooted:
         rebooted.run("nft", "-f", str(tmp_path / "saved"))
         assert rebooted.run("nft", "list ruleset").splitlines() == saved.splitlines()
+
+
+def test_saved_rules_load_with_the_flows_that_they_had_recorded(tmp_path):
+    (tmp_path / "saved").write_text(saved := listing(install_used_access))
+    assert saved.count("elements = {") == 2
+    with closing(Netns()) as rebooted:
+        rebooted.run("nft", "-f", str(tmp_path / "saved"))
+        assert rebooted.run("nft", "list ruleset").count("elements = {") == 2
 
 
 @pytest.mark.parametrize("name", ["nftables.conf", "my rules/saved.nft"])

@@ -17,6 +17,9 @@ import pytest
 from contract.netns import Netns
 from contract.systemd import NotifySocket
 from vagus_lab.polling import DEFAULT_TIMEOUT_S
+from vagus_protocol import topics
+from vagus_protocol.messages import Roster
+from vagus_protocol.signing import seal_roster
 
 CONFIG = """
 fleet = "f"
@@ -54,6 +57,16 @@ from vagus_agent.__main__ import main
 sys.exit(main())
 """
 
+# Runs the agent, and lists the modules that it has loaded when it exits.
+LISTING_MODULES = """
+import sys
+from vagus_agent.__main__ import main
+code = main()
+print("modules:", *sys.modules, file=sys.stderr)
+sys.exit(code)
+"""
+MONITORED = 'steering.enabled = false\ntailscale.socket = "{directory}/tailscaled.sock"\n'
+
 
 class AgentProcess:
     """An agent process with a fake systemd that receives its status messages."""
@@ -82,6 +95,11 @@ class AgentProcess:
 
     def wait_for_log(self, text: str) -> None:
         self.until(lambda: text in self._log.read_text(), text)
+
+    def stop_and_list_modules(self) -> set[str]:
+        self.process.send_signal(signal.SIGTERM)
+        assert self.process.wait(DEFAULT_TIMEOUT_S) == 0
+        return set(self._log.read_text().partition("modules:")[2].split())
 
     def is_steering(self) -> bool:
         """Return whether the agent has installed its routing rule."""
@@ -176,6 +194,69 @@ def test_agent_removes_outdated_tables_that_a_firewall_reload_brings_back(
         for flush in ("flush ruleset; ", "flush ruleset; ", ""):
             host.run("nft", f"{flush}{saved}table inet host {{ }}")
             agent.until(is_repaired, "the removal of the outdated tables")
+
+
+def monitored_agent(host: Netns, directory: Path, settings: str = "") -> AgentProcess:
+    settings += MONITORED.format(directory=directory)
+    return AgentProcess(host, directory, sys.executable, "-c", LISTING_MODULES, settings=settings)
+
+
+def test_monitored_node_does_not_import_what_only_failover_needs(host: Netns, tmp_path: Path) -> None:
+    host.ip("address add 10.99.0.1 dev lo", "address add fd99::1 dev lo nodad")
+    with closing(monitored_agent(host, tmp_path)) as agent:
+        agent.wait_for_status("STATUS=0 of 1 links up")
+        loaded = agent.stop_and_list_modules()
+    assert "vagus_agent.links.prober" in loaded
+    assert [name for name in loaded if name.startswith("vagus_agent.failover")] == []
+    assert not loaded & {"vagus_agent.loop.shell.failover", "vagus_agent.collectors.etcd"}
+
+
+LEFTOVERS = {
+    "access rules": """nft 'table inet vagus-access { chain input { accept comment "outdated"; }; }'""",
+    "pods": """nft 'table inet vagus-pods { chain postrouting { accept comment "outdated"; }; }'""",
+    "containers": """nft 'table inet vagus-containers { chain postrouting { accept comment "outdated"; }; }'""",
+    "admission": """nft 'table ip filter { chain ts-input { return comment "vagus: backup"; }; }'""",
+    "rule": "ip rule add priority 5180 table 5180 protocol 118",
+    "route": "ip route add unreachable 10.99.0.2 table 5180 protocol 118",
+    "route in another table": "ip route add unreachable 10.99.0.2 table 7 protocol 118",
+}
+
+
+@pytest.mark.parametrize("command", LEFTOVERS.values(), ids=LEFTOVERS)
+def test_monitored_node_removes_what_failover_has_left(host: Netns, tmp_path: Path, command: str) -> None:
+    def has_leftovers() -> bool:
+        state = host.run("sh", "-c", "nft list ruleset; ip -d rule; ip route show table all")
+        return "vagus" in state or "proto 118" in state
+
+    host.ip("address add 10.99.0.1 dev lo", "address add fd99::1 dev lo nodad")
+    host.run("sh", "-c", command)
+    assert has_leftovers()
+    with closing(monitored_agent(host, tmp_path)) as agent:
+        agent.until(lambda: not has_leftovers(), "the cleanup")
+        assert "vagus_agent.loop.shell.failover" in agent.stop_and_list_modules()
+
+
+def test_monitored_node_follows_the_roster_to_frugality_and_asks_for_failover(host: Netns, tmp_path: Path) -> None:
+    host.ip("address add 10.99.0.1 dev lo", "address add fd99::1 dev lo nodad")
+    (tmp_path / "broker.conf").write_text("user root\nlistener 9 127.0.0.1\nallow_anonymous true\n")
+
+    def publish_roster(generation: int, **fields: bool) -> None:
+        roster = Roster(v=1, fleet="f", node="austin", epoch=1, generation=generation, members=(), **fields)
+        payload = seal_roster(roster, bytes.fromhex("1" * 64)).decode()
+        host.run("mosquitto_pub", "-h", "127.0.0.1", "-p", "9", "-r", "-t", topics.roster("f", "austin"), "-m", payload)
+
+    with subprocess.Popen(["nsenter", f"--net={host.path}", "mosquitto", "-c", tmp_path / "broker.conf"]) as broker:
+        try:
+            with closing(monitored_agent(host, tmp_path, 'roster.networks = ["10.99.0.0/24"]\n')) as agent:
+                agent.wait_for_log("connected to broker")
+                publish_roster(1, frugal=True)
+                agent.wait_for_log("this node is frugal")
+                publish_roster(2, failover=True)
+                agent.until((tmp_path / "failover-wanted").exists, "the file for which systemd waits")
+                agent.wait_for_log("this node is not frugal any more")
+                assert "vagus_agent.loop.shell.failover" not in agent.stop_and_list_modules()
+        finally:
+            broker.kill()
 
 
 def test_doctor_names_an_etcd_that_the_running_agent_does_not_watch(host: Netns, tmp_path: Path) -> None:

@@ -12,10 +12,10 @@ from typing import Any
 import msgspec
 import pytest
 
-import wording
 from browser import samples
 from contract.api_harness import TOKEN, ApiServer, MemoryOperator
-from sources import REPOSITORY
+from support import wording
+from support.sources import REPOSITORY
 from vagus_controller.models.records import CauseView, DrillView, IncidentBrief, PlanView, Severity
 from vagus_controller.models.views import FleetView, NodeView
 

@@ -13,13 +13,13 @@ from pathlib import Path
 import pytest
 from msgspec.structs import replace
 
-import previous_release
 from contract.controller_process import JOIN_SETTINGS, ControllerProcess, fetch_events
 from contract.rollback import usage
 from contract.rollback.api_recorder import ApiRecorder
 from contract.stored.record import sign_in
 from contract.webhook_receiver import WebhookReceiver
-from file_damage import DAMAGE, damage
+from support import previous_release
+from support.file_damage import DAMAGE, damage
 from vagus_controller.accounts.files import accounts_file
 from vagus_controller.checks.store import CheckStore
 from vagus_controller.core.detect.store.facts import FileFaultKind

@@ -8,15 +8,18 @@ import threading
 from collections.abc import Iterator
 from pathlib import Path
 
+import httpx2
 import pytest
 
-import wording
 from contract.controller_process import JOIN_SETTINGS, TOKEN, ControllerProcess
+from support import wording
+from support.settings_under_test import make_settings_store
 from unit.controller.history.archive_harness import START, ArchiveHarness, ChartDatabaseFile, _no_write_pauses
 from unit.controller.history.store_harness import DatabaseFile, StoreOpener, event, fill_disk, opened, save_state
+from vagus_controller.accounts.files import AccountsFile
 from vagus_controller.api.auth import load_token
 from vagus_controller.history import journals
-from vagus_controller.joining import registry_file
+from vagus_controller.joining import registry, registry_file
 from vagus_controller.joining.registry import JoinLine, Registry, RegistryEntry
 from vagus_controller.models.views import HistoryQuery
 from vagus_controller.storage.state_file import FileCondition
@@ -112,6 +115,8 @@ def test_chart_data_collected_while_the_disk_is_full_is_saved_later(
     site = ArchiveHarness(ChartDatabaseFile(small_disk / "vagus.db"))
     site.run(130)
     assert site.archive.problem == ""
+    # The archive would otherwise go on writing into the space of its write-ahead log.
+    site.database.query("PRAGMA wal_checkpoint(TRUNCATE)")
     fill_disk(small_disk / "ballast")
     with caplog.at_level(logging.ERROR, "vagus.history"):
         site.run(300)
@@ -130,6 +135,7 @@ def test_expired_install_command_is_removed_once_a_full_disk_has_space_again(sma
     registry_file.save(
         small_disk, Registry(nodes=(RegistryEntry(name="tokyo", line=JoinLine(secret="0" * 64, ends_at=1.0)),))
     )
+    registry_file.state_file(small_disk).copies.remove()
     (small_disk / "token").touch(0o600)
     (small_disk / "token").write_text(TOKEN)
     fill_disk(small_disk / "ballast")
@@ -158,7 +164,57 @@ def test_state_file_is_repaired_on_a_full_disk_and_saved_without_room_for_its_co
     assert file.repair() is FileCondition.INTACT
 
 
+def test_removals_of_nodes_are_saved_on_a_full_disk(small_disk: Path) -> None:
+    nodes = Registry(nodes=tuple(RegistryEntry(name=f"pi-{number}", joined_at=1.0) for number in range(40)))
+    registry_file.save(small_disk, nodes)
+    for number in range(40):
+        # Another program takes all space that becomes free.
+        fill_disk(small_disk / f"ballast-{number}")
+        with pytest.raises(OSError, match="No space left"):
+            registry_file.save(small_disk, registry.with_entry(nodes, RegistryEntry(name="new")))
+        nodes = registry.remove(nodes, f"pi-{number}")
+        registry_file.state_file(small_disk).write(registry_file.FILE.encode(nodes), is_urgent=True)
+        assert registry_file.read(small_disk) == nodes
+    file = registry_file.state_file(small_disk)
+    file.path.write_bytes(bytes(file.path.stat().st_size))
+    assert registry_file.read(small_disk) == nodes
+
+
 def test_first_start_on_a_full_disk_leaves_no_empty_token_file(small_disk: Path) -> None:
     fill_disk(small_disk / "ballast")
     assert load_token(str(small_disk / "token"))
     assert [file.name for file in small_disk.iterdir()] == ["ballast"]
+
+
+def test_removals_apply_on_a_read_only_disk_and_are_saved_when_it_recovers(small_disk: Path, tmp_path: Path) -> None:
+    registry_file.save(small_disk, Registry(nodes=(RegistryEntry(name="stolen", joined_at=1.0),)))
+    (small_disk / "token").touch(0o600)
+    (small_disk / "token").write_text(TOKEN)
+    with Mosquitto() as broker:
+        controller = ControllerProcess(broker, tmp_path, small_disk)
+        brokers = f'brokers = ["127.0.0.1", "127.0.0.2"]\nbroker_port = {free_port()}\n'
+        controller.write_settings(JOIN_SETTINGS.format(folder=tmp_path, port=free_port()) + brokers)
+        controller.start()
+        api = httpx2.Client(base_url=f"http://127.0.0.1:{controller.port}/api/v1", timeout=30)
+        api.headers["Authorization"] = f"Bearer {TOKEN}"
+        try:
+            until(controller.health, lambda: controller.log, every_s=0.1)
+            api.post("/users", json={"name": "lodger", "role": "viewer", "password": TOKEN}).raise_for_status()
+            api.post("/notifications", json={"name": "lodger", "url": "json://127.0.0.1:9"}).raise_for_status()
+            subprocess.run(["mount", "--bind", "-o", "ro", small_disk, small_disk], check=True, timeout=10)
+            try:
+                for path in ("/users/lodger", "/notifications/lodger", "/joining/stolen"):
+                    answer = api.delete(path)
+                    assert answer.status_code == 503
+                    assert "the change applies, but a restart" in answer.json()["detail"]
+                assert [user["name"] for user in api.get("/users").json()] == ["operator"]
+                assert (api.get("/notifications").json(), api.get("/joining").json()["nodes"]) == ([], [])
+            finally:
+                subprocess.run(["umount", "--lazy", small_disk], check=True, timeout=10)
+            until(lambda: controller.log.count("is running for fleet") == 2, lambda: controller.log, every_s=0.1)
+            assert registry_file.read(small_disk).nodes == ()
+            assert [user.name for user in AccountsFile(small_disk).read().users] == ["operator"]
+            assert make_settings_store(small_disk).config.notify.channel == ()
+        finally:
+            api.close()
+            controller.stop()

@@ -12,9 +12,9 @@ from typing import Any
 
 import pytest
 
-import wording
 from contract.controller_process import TOKEN, ControllerProcess
 from contract.systemd import NotifySocket
+from support import wording
 from vagus_lab.mosquitto import Mosquitto, MqttRecorder
 from vagus_lab.polling import DEFAULT_TIMEOUT_S, until
 from vagus_protocol import topics

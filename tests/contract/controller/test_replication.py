@@ -13,9 +13,10 @@ from typing import Any
 import httpx2
 import pytest
 
-import previous_release
 from contract.controller_process import JOIN_SETTINGS, TOKEN, ControllerProcess
 from contract.webhook_receiver import WebhookReceiver
+from support import previous_release
+from vagus_controller.joining import registry_file
 from vagus_lab.mosquitto import Mosquitto, MqttRecorder
 from vagus_lab.polling import until
 from vagus_lab.ports import free_port
@@ -159,7 +160,7 @@ def test_controller_that_lost_its_files_gets_them_back_and_removes_nothing(pair:
 
 
 def test_controllers_that_drifted_apart_under_0_9_keep_additions_and_apply_removals(
-    pair: tuple[Peer, Peer], old: dict[str, str]
+    pair: tuple[Peer, Peer], old: dict[str, str], tmp_path: Path
 ) -> None:
     first, second = pair
     first.run(old)
@@ -184,11 +185,13 @@ def test_controllers_that_drifted_apart_under_0_9_keep_additions_and_apply_remov
     second.api("POST", "/notifications", name="on-second", url=UNUSED_URL)
     # The ledger has no record of this revocation.
     first.console("revoke-token", tokens["unrecorded"]["token"]["id"], environ=old)
+    for environ in (previous_release.environment(previous_release.extract(tmp_path, "86002372c12d")), None):
+        for each in pair:
+            each.stop()
+            each.run(environ)
+        for each in pair:
+            each.wait_for("/users", "ann", "on-first", "on-second", "operator")
     for each in pair:
-        each.stop()
-        each.run()
-    for each in pair:
-        each.wait_for("/users", "ann", "on-first", "on-second", "operator")
         each.wait_for("/notifications", "on-first", "on-second")
         assert each.api("GET", "/users")[0]["role"] == "viewer"
         assert each.sign_in("ann", NEW_PASSWORD)
@@ -197,7 +200,7 @@ def test_controllers_that_drifted_apart_under_0_9_keep_additions_and_apply_remov
     until(lambda: "only controller second has token unrecorded" in first.log, lambda: first.log, every_s=0.1)
 
 
-def test_standby_of_0_9_exchanges_nodes_and_labels(pair: tuple[Peer, Peer], old: dict[str, str]) -> None:
+def test_standby_of_the_previous_release_exchanges_nodes_and_labels(pair: tuple[Peer, Peer], tmp_path: Path) -> None:
     for each in pair:
         # The second broker does not run, so that both controllers use the first.
         join = JOIN_SETTINGS.format(port=free_port(), folder=each.folder)
@@ -208,8 +211,25 @@ def test_standby_of_0_9_exchanges_nodes_and_labels(pair: tuple[Peer, Peer], old:
         profiles = {"nodes": {name + "-pi": {"label": name, "changed_ms": 1}}}
         (each.folder / "node-profiles.json").write_text(json.dumps(profiles))
     pair[0].run()
-    pair[1].run(old)
+    pair[1].run(previous_release.environment(previous_release.extract(tmp_path)))
     for each in pair:
         for file in (each.folder / "nodes.json", each.folder / "node-profiles.json"):
             until(lambda file=file: all(f"{name}-pi" in file.read_text() for name in ("first", "second")), file.name)
         assert "refused:" not in each.log
+
+
+@pytest.mark.parametrize("remover", [0, 1], ids=["this release", "the previous release"])
+def test_removal_of_a_node_reaches_a_controller_of_the_other_release(
+    pair: tuple[Peer, Peer], tmp_path: Path, remover: int
+) -> None:
+    for each in pair:
+        join = JOIN_SETTINGS.format(port=free_port(), folder=each.folder)
+        each.write_settings(f'{join}brokers = ["127.0.0.1", "127.0.0.2"]\nbroker_port = {free_port()}\n')
+        nodes = {"nodes": [{"name": "stolen", "joined_at": 1.0}], "changed": {"stolen": 1}}
+        (each.folder / "nodes.json").write_text(json.dumps(nodes))
+    pair[0].run()
+    pair[1].run(previous_release.environment(previous_release.extract(tmp_path)))
+    pair[remover].api("DELETE", "/joining/stolen")
+    for each in pair:
+        until(lambda each=each: registry_file.read(each.folder).removed == ("stolen",), lambda each=each: each.log)
+        assert registry_file.read(each.folder).nodes == ()

@@ -5,8 +5,8 @@ from __future__ import annotations
 import socket
 from pathlib import Path
 
-import wording
 from contract.controller_process import ControllerProcess, fetch_events
+from support import wording
 from vagus_lab.mosquitto import Mosquitto
 from vagus_lab.polling import DEFAULT_TIMEOUT_S, until
 

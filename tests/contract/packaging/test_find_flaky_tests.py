@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from sources import REPOSITORY
+from support.sources import REPOSITORY
 
 _TESTS = """
 from pathlib import Path
@@ -31,10 +31,11 @@ def test_flaky():
 
 @pytest.fixture
 def project(tmp_path: Path) -> Path:
-    shutil.copytree(REPOSITORY / "scripts", tmp_path / "scripts")
+    for name in ("scripts", "tests/support"):
+        shutil.copytree(REPOSITORY / name, tmp_path / name)
     (tmp_path / "tests/unit").mkdir(parents=True)
     (tmp_path / "tests/unit/test_it.py").write_text(_TESTS)
-    for name in ("pyproject.toml", "tests/conftest.py", "tests/run_summary.py", "tests/flaky_summary.py"):
+    for name in ("pyproject.toml", "tests/conftest.py"):
         shutil.copy(REPOSITORY / name, tmp_path / name)
     # Reuse the running environment instead of installing another.
     with (tmp_path / "scripts/lib").open("a") as lib:

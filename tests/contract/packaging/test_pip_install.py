@@ -16,7 +16,7 @@ from pathlib import Path
 
 import pytest
 
-from sources import REPOSITORY
+from support.sources import REPOSITORY, ROOTS
 from wheelhouse import Wheelhouse, default_cache
 
 LIBRARIES = Path(sysconfig.get_path("purelib"))
@@ -76,7 +76,7 @@ def run(folder: Path, program: str, *arguments: str) -> subprocess.CompletedProc
 
 def test_the_wheel_has_every_file_of_the_packages(wheel: Path) -> None:
     tracked = subprocess.run(
-        ["git", "ls-files", "protocol", "runtime", "agent", "controller", "install", "demo"],
+        ["git", "ls-files", *ROOTS],
         cwd=REPOSITORY,
         capture_output=True,
         text=True,

@@ -17,8 +17,8 @@ import pytest
 
 import install_release
 from build_release import build
-from git_commands import git
-from sources import REPOSITORY
+from support.git_commands import git
+from support.sources import REPOSITORY, ROOTS
 from vagus_controller.core.detect.quorum.detector import QuorumDetector
 from vagus_controller.models.records import Severity
 from vagus_lab.offline.messages import FleetHarness
@@ -38,11 +38,11 @@ def make_wheelhouse() -> Wheelhouse:
 def copy_source_tree(folder: Path, version: str, *, broken: bool = False) -> Path:
     """Copy the source tree and set its version. If `broken` is set, the agent fails on import."""
     ignore = shutil.ignore_patterns("__pycache__", "*.pyc")
-    for name in ("protocol", "runtime", "agent", "controller", "install", "demo", "packaging"):
+    for name in (*ROOTS, "packaging"):
         shutil.copytree(REPOSITORY / name, folder / name, ignore=ignore)
     for name in ("pyproject.toml", "LICENSE"):
         shutil.copy(REPOSITORY / name, folder / name)
-    version_file = folder / "protocol/vagus_protocol/__init__.py"
+    version_file = folder / "common/vagus_protocol/__init__.py"
     lines = version_file.read_text().splitlines()
     version_file.write_text(
         "\n".join([line for line in lines if "__version__" not in line] + [f'__version__ = "{version}"', ""])
@@ -413,6 +413,7 @@ def test_release_contains_systemd_units_and_example_settings(releases: dict[str,
             *("vagus-discover.service", "vagus-discover.timer", "vagus-nftables.service", "vagus-names.service"),
             *("vagus-netmap.socket", "vagus-netmap@.service", "vagus-access.service", "vagus-fallback.service"),
             *("vagus-repair.socket", "vagus-repair@.service", "vagus-workloads.socket", "vagus-workloads@.service"),
+            *("vagus-disks.socket", "vagus-disks@.service", "vagus-updates.socket", "vagus-updates@.service"),
         },
         "examples": {"agent.toml", "controller.toml", "mosquitto.conf", "mosquitto.acl", "wg-endpoints"},
     }

@@ -8,8 +8,8 @@ from pathlib import Path
 import pytest
 
 import install_release
-import previous_release
 from contract.controller_process import CtlController
+from support import previous_release
 from vagus_lab.mosquitto import Mosquitto, MqttRecorder
 from vagus_lab.offline import messages as build
 from vagus_lab.polling import until
@@ -45,10 +45,10 @@ def test_controller_is_not_upgraded_while_that_would_strand_a_node(
 
     try:
         controller.start(environment)
-        report(online=False, a=old, b="0.8.0", c="0.10.0")
-        with pytest.raises(install_release.Refused, match=r": b \(0\.8\.0\)\. Nothing was changed"):
-            install_release.check_upgrade(tree, "0.10.0")
+        report(online=False, a=old, b="0.9.0", c="0.11.0")
+        with pytest.raises(install_release.Refused, match=r": b \(0\.9\.0\)\. Nothing was changed"):
+            install_release.check_upgrade(tree, "0.11.0")
         report(online=True, b=f"{old}+g1a2b3c4")
-        install_release.check_upgrade(tree, "0.10.0")
+        install_release.check_upgrade(tree, "0.11.0")
     finally:
         controller.stop(crash=True)

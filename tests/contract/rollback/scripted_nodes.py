@@ -11,6 +11,7 @@ import time
 from typing import Any, Final
 
 import httpx2
+from msgspec.structs import replace
 
 from contract.controller_process import ControllerProcess
 from vagus_lab.mosquitto import MqttRecorder
@@ -31,11 +32,13 @@ _REPORT_S: Final = 0.5
 class ScriptedNodes:
     """Use it as a context manager.
 
-    `dead` holds the pairs whose overlay is down. `system` and `report` add fields to each node's reports.
+    `dead` holds the pairs whose overlay is down, and `failing` the names of the checks that fail. `system` and
+    `report` add fields to each node's reports.
     """
 
     def __init__(self, controller: ControllerProcess, mqtt: MqttRecorder, join_url: str) -> None:
         self.dead: set[str] = set()
+        self.failing: set[str] = set()
         self.system: dict[str, dict[str, Any]] = {node: {} for node in SITES}
         self.report: dict[str, dict[str, Any]] = {node: {} for node in SITES}
         self._trials: dict[str, tuple[m.Service, ...]] = dict.fromkeys(SITES, ())
@@ -106,13 +109,14 @@ class ScriptedNodes:
             for peer in sorted(SITES.keys() - {node})
             for path in build.PATHS
         )
+        results = tuple(replace(each, ok=each.name not in self.failing) for each in self._results[node])
         report = build.report(
             node,
             number,
             links=links,
             system=build.system(**self.system[node]),
             check_trials=self._trials[node],
-            **{"services": self._results[node]} | self.report[node],
+            **{"services": results} | self.report[node],
         )
         self._mqtt.send(topics.node(_FLEET, node, "report"), encode(report))
 

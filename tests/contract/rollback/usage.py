@@ -12,9 +12,9 @@ from contract.rollback.scripted_nodes import SITES, ScriptedNodes
 from contract.stored.record import sign_in
 from contract.webhook_receiver import WebhookReceiver
 from vagus_controller.api.auth import PAGE_HEADER, SESSION_COOKIE
+from vagus_faults.specs import SPECS
 from vagus_lab.polling import until
 from vagus_protocol import messages as m
-from vagus_protocol.machine.specs import SPECS
 from vagus_protocol.metrics import LIMITS
 
 USER: Final = ("ben", "the second password of ben")

@@ -12,12 +12,12 @@ from time import monotonic, sleep, time
 import pytest
 import sqlalchemy as sa
 
-import wording
 from contract.controller_process import TOKEN, ControllerProcess, fetch_events
 from contract.disks import HungNetworkDisk, SdCard, TmpfsDisk
-from vagus_agent.failover import saver
-from vagus_agent.failover.saver import StateSaver
-from vagus_agent.failover.state_file import SelectorState, StateFile
+from support import wording
+from vagus_agent.links.assigned import saver
+from vagus_agent.links.assigned.saver import StateSaver
+from vagus_agent.links.assigned.state_file import SelectorState, StateFile
 from vagus_controller.history import database
 from vagus_controller.history.store import HistoryStore
 from vagus_controller.models.records import Severity

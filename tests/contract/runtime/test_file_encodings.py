@@ -15,8 +15,8 @@ import pytest
 
 from contract.api_harness import ApiServer
 from contract.clients import anonymous_client, signed_in
-from vagus_agent.failover.selector import SelectorState
-from vagus_agent.failover.state_file import StateFile
+from vagus_agent.links.assigned.state import SelectorState
+from vagus_agent.links.assigned.state_file import StateFile
 from vagus_controller.accounts import passwords
 from vagus_controller.accounts.passwords import verify_password
 

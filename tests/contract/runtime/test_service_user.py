@@ -11,8 +11,8 @@ from pathlib import Path
 
 import pytest
 
-from sources import REPOSITORY
-from toml_text import set_key, to_toml
+from support.sources import REPOSITORY
+from support.toml_text import set_key, to_toml
 from vagus_agent import __main__ as agent
 from vagus_runtime.service_user import acting_as
 from vagus_runtime.settings import ConfigError, read_toml

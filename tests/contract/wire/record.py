@@ -22,7 +22,7 @@ from pathlib import Path
 from typing import Any
 
 from contract.wire import datagrams
-from unit.controller.core.engine_harness import KEY, NODES, ControllerHarness
+from sim.engine.engine_harness import KEY, NODES, ControllerHarness
 from vagus_lab.offline import messages as build
 from vagus_protocol import __version__, topics
 from vagus_protocol.codec import encode
@@ -30,7 +30,7 @@ from vagus_protocol.messages import Card, Member, Presence, Tunnel
 from vagus_protocol.signing import node_key, seal_card
 
 WIRE = Path(__file__).parent
-PROTOCOL = WIRE.parents[2] / "protocol"
+PROTOCOL = WIRE.parents[2] / "common"
 SAMPLE_KINDS = ("samples", "sealed", "packets", "topics")
 
 

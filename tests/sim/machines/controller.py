@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Iterable, Sequence
 from typing import Any, Final
 
+from sim.engine.engine_harness import KEY, MemoryOutbox
 from sim.machines.schedule import CHANNEL_DOWN, REQUIRED
-from unit.controller.core.engine_harness import KEY, MemoryOutbox
 from vagus_controller.config import Channel, HealthRule, NotifyConfig
 from vagus_controller.core.engine import Engine
 from vagus_controller.core.notifications.notification import Notification
@@ -29,7 +29,7 @@ _CONFIG: Final = build.config(
 
 
 class RestartingController(MemoryOutbox):
-    """The controller and its outbox. `now` is its monotonic clock, which `StatePersistence` must read too."""
+    """The controller and its outbox. `now` is its monotonic clock."""
 
     def __init__(self, deliver: Callable[[Notification], None]) -> None:
         super().__init__()
@@ -48,7 +48,7 @@ class RestartingController(MemoryOutbox):
         self.is_running = True
         self._engine = Engine(_CONFIG, KEY, f"s{self.runs}", self, self.now)
         store: Any = self._store
-        self._state = StatePersistence(store, self._engine, Availability())
+        self._state = StatePersistence(store, self._engine, Availability(), lambda: self.now)
         self._state.restore()
         self._engine.on_session(True, "", self.now)
         for presence in presences:
@@ -66,7 +66,7 @@ class RestartingController(MemoryOutbox):
         self.crash()
 
     def crash(self) -> None:
-        self.publish(*self._engine.presence(online=False))
+        self.publish(*self._engine.leader.presence(online=False))
         self._store.unsaved.clear()
         self._queue.clear()
         self.is_running = False

@@ -4,14 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from typing import Final
-from unittest.mock import patch
 
 from sim.machines.checks import Moment, fault_id, may_explain
 from sim.machines.controller import RestartingController
 from sim.machines.node import SimMachine
 from sim.machines.schedule import ACK, CHANNEL_DOWN, KINDS, NODES, OUTAGES, STEP_S
 from vagus_controller.core.notifications.notification import Notification
-from vagus_controller.history import saved_state
 from vagus_lab.offline.notifications import NOON
 from vagus_lab.soak.schedule import TimedFault
 
@@ -30,11 +28,10 @@ class MachineFleet:
 
     def play(self, faults: Sequence[TimedFault], until: int = 0) -> list[Moment]:
         end = until or max((fault.end for fault in faults), default=0) + _AFTERMATH_S
-        with patch.object(saved_state, "monotonic", lambda: self._controller.now):
-            return [
-                self._step(now, [fault for fault in faults if fault.start <= now < fault.end])
-                for now in range(0, end, STEP_S)
-            ]
+        return [
+            self._step(now, [fault for fault in faults if fault.start <= now < fault.end])
+            for now in range(0, end, STEP_S)
+        ]
 
     def _step(self, now: int, active: Sequence[TimedFault]) -> Moment:
         controller, machines = self._controller, self._machines.values()

@@ -18,9 +18,9 @@ from sim.machines.schedule import (
     UNKNOWN_STATE,
     USB,
 )
+from vagus_agent.base.schedule.periods import UNITS_S
 from vagus_agent.collectors.systemd_bus import ListedUnit
 from vagus_agent.collectors.units import UnitProbe
-from vagus_agent.schedule.periods import UNITS_S
 from vagus_lab.offline import messages as build
 from vagus_protocol.messages import (
     DegradedRaid,

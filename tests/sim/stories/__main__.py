@@ -17,7 +17,7 @@ def main() -> None:
         parser.error(f"no story matches. The stories are: {', '.join(names())}")
     for name in chosen:
         began, file = time.process_time(), transcript_file(name)
-        before, text = file.read_text("utf-8") if file.exists() else "", play(name)
+        before, text = file.read_text("utf-8") if file.exists() else "", play(name).transcript
         file.write_text(text, "utf-8")
         print(f"{time.process_time() - began:5.1f} s  {name}{'' if text == before else '  CHANGED'}", flush=True)
     for file in stray_transcripts():

@@ -2,14 +2,18 @@
 
 from __future__ import annotations
 
+import math
 from importlib import import_module
 from pathlib import Path
-from typing import Final, get_type_hints
+from typing import Final, NamedTuple, get_type_hints
 from unittest.mock import patch
 
 from sim.layouts import Layout
 from sim.stories.long_story import LongStory
 from sim.stories.network_story import NetworkStory
+from sim.stories.story import Moment
+from vagus_controller.core.notifications.notification import Notification
+from vagus_controller.models.records import IncidentView
 from vagus_protocol import path_names
 
 _ROOT: Final = Path(__file__).parent
@@ -31,6 +35,20 @@ LAYOUTS: Final = {
 }
 
 
+class Outcome(NamedTuple):
+    """A played story. Each message comes with the story's time of its delivery."""
+
+    transcript: str
+    incidents: list[IncidentView]
+    messages: list[tuple[float, Notification]]
+    moments: list[Moment]
+    waits: list[tuple[float, float]]
+
+
+# The seconds for which the controller is off in a restart.
+RESTART_S: Final = 3
+
+
 def names() -> list[str]:
     return [f"{folder}/{file.stem}" for folder in LAYOUTS for file in sorted((_ROOT / folder).glob("*.py"))]
 
@@ -43,8 +61,8 @@ def stray_transcripts() -> list[Path]:
     return sorted(set(_ROOT.glob("*/*.txt")) - set(map(transcript_file, names())))
 
 
-def play(name: str) -> str:
-    """Return the story's transcript. The annotation of the script's `play(story)` chooses the simulation."""
+def play(name: str, restart_at_s: float | None = None, until_s: float = math.inf) -> Outcome:
+    """Play a story. The annotation of the script's `play(story)` chooses the simulation."""
     folder, stem = name.split("/")
     script = import_module(f"sim.stories.{folder}.{stem}")
     kind: type[NetworkStory | LongStory] = get_type_hints(script.play)["story"]
@@ -52,5 +70,8 @@ def play(name: str) -> str:
         patch.object(path_names, "_overlay_is_tailscale", new=True),
         kind.started(getattr(script, "LAYOUT", LAYOUTS[folder])) as story,
     ):
+        if restart_at_s is not None:
+            story.plan_restart(restart_at_s, RESTART_S)
         script.play(story)
-        return story.finish(script.__doc__ or "")
+        transcript = story.finish(script.__doc__ or "", until_s)
+        return Outcome(transcript, story.final_incidents(), story.messages, story.moments, story.waits)

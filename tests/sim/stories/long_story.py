@@ -16,7 +16,6 @@ from vagus_agent.config import Config
 from vagus_agent.uplink.batching import ReportTiming
 from vagus_controller.core.engine import Engine
 from vagus_controller.core.notifications.notification import Notification
-from vagus_controller.history import saved_state
 from vagus_controller.models.records import IncidentView
 from vagus_lab.offline import modelled_fleet
 from vagus_lab.offline.days import schedule
@@ -28,6 +27,7 @@ from vagus_protocol.messages import Link, Report, System, Transport
 
 # The controller has this long to learn the usual load of the nodes.
 _WARM_UP_S = 2 * HOUR
+_LAST_REPORT_S = 1
 _KINDS = {*schedule.FAULTS, *schedule.PLANNED, *schedule.CONTROLLER_DOWN}
 
 
@@ -49,13 +49,14 @@ class LongStory(Story):
     def started(cls, layout: Layout) -> Iterator[LongStory]:
         with (
             TemporaryDirectory() as folder,
-            patch.object(saved_state, "monotonic"),
             patch.object(modelled_fleet, "HUB", layout.host),
         ):
             yield cls(layout, Path(folder))
 
-    def wait(self, seconds: float) -> None:
-        self.fleet.run(seconds)
+    def plan_restart(self, at_s: float, gap_s: int) -> None:
+        # Real agents report every few seconds, so the controller has heard of the time before its stop.
+        self._at(at_s - _LAST_REPORT_S, lambda: self.change(""))
+        super().plan_restart(at_s, gap_s)
 
     def change(self, text: str) -> None:
         """Call this before a change that is no kind of fault, so that time passes in short steps again."""
@@ -79,6 +80,12 @@ class LongStory(Story):
     def clocks(self) -> tuple[float, float]:
         return self.fleet.now, self.fleet.wall
 
+    def _run(self, seconds: float) -> None:
+        self.fleet.run(seconds)
+
+    def _at(self, elapsed_s: float, call: Callable[[], None]) -> None:
+        self.fleet.after(elapsed_s - self.elapsed_s, call)
+
     def _begin(self, fault: TimedFault) -> None:
         assert fault.kind in _KINDS, f"The kinds of fault are {sorted(_KINDS)}."
         self.fleet._wake(fault)
@@ -88,8 +95,8 @@ class LongStory(Story):
     def _end(self, fault: TimedFault) -> None:
         self.fleet._end(fault)
 
-    def _wait_for_next_day(self) -> None:
-        self.wait(DAY)
+    def _wait_for_next_day(self, until_s: float) -> None:
+        self._run(min(DAY, max(until_s - self.elapsed_s, HOUR)))
 
 
 class _StoryFleet(_ScheduledFleet):
@@ -112,7 +119,22 @@ class _StoryFleet(_ScheduledFleet):
     def _run_controller(self, period_s: float) -> None:
         super()._run_controller(period_s)
         if self.now > _WARM_UP_S:
-            self._story._read_page()
+            self._story._on_step()
+
+    def _restore(self, saved: bytes) -> None:
+        self._story._on_start(self.engine)
+        super()._restore(saved)
+        self._state.restore_evidence(self._boot)
+
+    @property
+    def _boot(self) -> str:
+        host = self.agents.get(self.layout.host)
+        return host.boot_id if host is not None and host.has_power else ""
+
+    def _stop_controller(self, *, is_clean: bool) -> None:
+        if is_clean:
+            self._state.save_evidence(self._boot)
+        super()._stop_controller(is_clean=is_clean)
 
     def notify(self, notifications: Sequence[Notification]) -> list[Notification]:
         for each in notifications:
@@ -120,7 +142,7 @@ class _StoryFleet(_ScheduledFleet):
         return super().notify(notifications)
 
     def incident(self, incident: IncidentView) -> None:
-        self._story.incidents[incident.id] = incident
+        self._story._read_record(incident)
         super().incident(incident)
 
 

@@ -40,7 +40,7 @@ _DNS_BACK_S, _COORDINATION_BACK_S = 10.0, 30.0
 _BOOT_S: Final = 15.0
 # The fleet runs on until all is well, but only for so long. The rest of the day is skipped.
 _AFTERMATH_S: Final = (MINUTE, 15 * MINUTE)
-_SKIP_S: Final = 5 * MINUTE
+SKIP_S: Final = 5 * MINUTE
 
 
 class NetworkStory(Story):
@@ -55,6 +55,7 @@ class NetworkStory(Story):
         self._kinds = _KINDS | {choice.kind for choice in layout.fault_choices()}
         self._skipped_s = 0.0
         fleet.controller._config = _config_from_setup(layout.host)
+        fleet.controller.on_start = self._on_start
         fleet.controller.set_clock(START - fleet.warm_up_s - fleet.controller.clocks[1])
         fleet._apply_faults()
         fleet.scheduler.run(fleet.warm_up_s)
@@ -65,12 +66,20 @@ class NetworkStory(Story):
     def started(cls, layout: Layout) -> Iterator[NetworkStory]:
         yield cls(layout)
 
-    def wait(self, seconds: float) -> None:
+    def _run(self, seconds: float) -> None:
         scheduler = self.fleet.scheduler
         until = scheduler.now + seconds
         while scheduler.now < until:
             scheduler.run(min(scheduler.now + 1, until))
-            self._read_page()
+            self._on_step()
+
+    def _at(self, elapsed_s: float, call: Callable[[], None]) -> None:
+        self.fleet.scheduler.at(self.fleet.warm_up_s + elapsed_s, call)
+
+    def acknowledge(self, incident: int) -> None:
+        assert self.engine is not None
+        self.tell(f"The owner acknowledges incident {incident}.")
+        self.engine.incidents.acknowledge(incident, *self.clocks, who="owner")
 
     def set_clock(self, text: str) -> None:
         """Correct the clocks of all machines that stood still without power."""
@@ -78,6 +87,11 @@ class NetworkStory(Story):
             self.tell(text)
         self.fleet.controller.correct_clock(self.fleet.clock_behind_s[self.layout.host])
         self.fleet.clock_behind_s.clear()
+
+    def read_events(self, subject: str) -> None:
+        """Write the subject's events since the story began into the transcript, except those about its verdicts."""
+        events = [each for each in self.fleet.controller.events if each.subject == subject and each.at >= START]
+        self._write("EVENTS", f"{subject} has {len(events)}:", *(f"{each.kind}: {each.text}" for each in events))
 
     @property
     def elapsed_s(self) -> float:
@@ -101,15 +115,17 @@ class NetworkStory(Story):
     def _end(self, fault: TimedFault) -> None:
         self.fleet._repair(_as_in_storms(fault))
 
-    def _wait_for_next_day(self) -> None:
+    def _wait_for_next_day(self, until_s: float) -> None:
         shortest_s, longest_s = _AFTERMATH_S
         until = self.elapsed_s + longest_s
-        self.wait(shortest_s)
+        self._run(shortest_s)
+        self._read_page()
         while self.elapsed_s < until and not self._headline.startswith("ok:"):
-            self.wait(10)
-        self.wait(MINUTE)
+            self._run(10)
+            self._read_page()
+        self._run(MINUTE)
         while self._skipped_s < DAY:
-            self._skipped_s += _SKIP_S
+            self._skipped_s += SKIP_S
             self.fleet.controller.advance_incidents(self._skipped_s)
 
 
@@ -118,6 +134,7 @@ class _StoryFleet(StormFleet):
         self._story = story
         self._booted_at = dict.fromkeys(layout.nodes, -9.0 * DAY)
         self.clock_behind_s: Counter[str] = Counter()
+        self.overloaded: set[str] = set()
         self._dns_back_at: dict[str, float] = {}
         self._coordination_back_at: dict[str, float] = {}
         super().__init__(0, layout, rng=_SteadyRandom())
@@ -126,6 +143,8 @@ class _StoryFleet(StormFleet):
 
     def _with_machine(self, complete: Callable[[Report], Report], report: Report) -> Report:
         system = build.system(uptime_s=self._now - self._booted_at[report.node])
+        if report.node in self.overloaded:
+            report = replace(report, lag_s=2.0)
         return replace(
             complete(report), system=system, clock=round(START + self._now) - self.clock_behind_s[report.node]
         )
@@ -152,7 +171,7 @@ class _StoryFleet(StormFleet):
         super()._repair(fault)
 
     def _record_incident(self, _: SimController, view: IncidentView) -> None:
-        self._story.incidents[view.id] = view
+        self._story._read_record(view)
 
     def _record_notification(self, _: SimController, sent: Notification, *, is_delivered: bool = True) -> None:
         if is_delivered:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Final
 
@@ -36,21 +36,24 @@ class Services:
         self.certificate_ends_s = 60.0 * DAY
         self._story = story
         self._names = list(targets)
+        # A node keeps its orders while the controller is off.
+        self._orders: dict[str, Sequence[CheckOrder] | None] = {}
         # The time of each check's next run and its last result, by the node and the check's name.
         self._runs: dict[tuple[str, str], tuple[float, Service | None]] = {}
         for agent in story.fleet.agents.values():
             agent.complete_report = partial(self._with_results, agent.complete_report)
-        assert story.engine is not None
         orders = [CheckOrder(name=name, target=target) for name, target in targets.items()]
-        story.engine.checks.set({node: orders}, {name: CheckOptions(name, pinned=False) for name in targets})
+        options = {name: CheckOptions(name, pinned=False) for name in targets}
+        story.configure(lambda engine: engine.checks.set({node: orders}, options))
         story.tell(f"The owner adds checks, which run on {node}: {', '.join(map(' at '.join, targets.items()))}")
         story.wait(2 * MINUTE)
 
     def _with_results(self, complete: Callable[[Report], Report], report: Report) -> Report:
         report, now = complete(report), self._story.elapsed_s
-        assert self._story.engine is not None
+        if self._story.engine is not None:
+            self._orders[report.node] = self._story.engine.checks.for_node(report.node).orders
         results = []
-        for order in self._story.engine.checks.for_node(report.node).orders or ():
+        for order in self._orders.get(report.node) or ():
             # A node spreads its checks over their interval.
             first_at = now + checks.INTERVAL_S * self._names.index(order.name) / len(self._names)
             due_at, result = self._runs.get((report.node, order.name), (first_at, None))

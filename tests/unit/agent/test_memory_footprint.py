@@ -10,8 +10,13 @@ import pytest
 
 from vagus_lab.harness.services import unit_environment
 
+pytestmark = pytest.mark.slow
+
 # These are the imports of `vagus-agent run`, without starting the daemon.
-IMPORTS = "import vagus_agent.__main__, vagus_agent.daemon, pyroute2.netlink.rtnl.fibmsg, sys"
+IMPORTS = (
+    "import vagus_agent.__main__, vagus_agent.daemon, vagus_agent.loop.shell.failover, "
+    "vagus_agent.failover.routing.restorer, pyroute2.netlink.rtnl.fibmsg, sys"
+)
 
 
 def run_python(program: str, **variables: str) -> str:
@@ -27,7 +32,13 @@ def test_agent_does_not_load_unused_standard_library_modules() -> None:
     unwanted = {"http.client", "email", "email.parser", "importlib.metadata", "tempfile", "pickle", "zipfile"}
     assert not loaded & unwanted
     assert not loaded & {"gettext", "typing_extensions"}, "argparse and msgspec would import these"
+    assert not loaded & {"dns", "w3lib"}, "only some checks need these"
     assert not loaded & {"_bz2", "_lzma"}, "the compression libraries must not be loaded"
+
+
+def test_controller_does_not_load_dnspython_for_paho() -> None:
+    loaded = run_python("import sys, vagus_controller.__main__, vagus_controller.daemon; print(*sys.modules)").split()
+    assert ("paho.mqtt.client" in loaded, "dns" in loaded) == (True, False)
 
 
 def test_lazily_imported_module_loads_on_first_use() -> None:

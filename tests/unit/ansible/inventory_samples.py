@@ -9,7 +9,7 @@ from typing import Any
 
 import yaml
 
-from sources import REPOSITORY
+from support.sources import REPOSITORY
 from vagus_inventory import fleet, variables
 
 SHIPPED = REPOSITORY / "ansible/inventory.example"

@@ -17,10 +17,10 @@ import yaml
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-import wording
-from seed_share import examples
+from support import wording
+from support.seed_share import examples
 from unit.ansible.inventory_samples import DECLARED_VARIABLES, REPOSITORY, load_example, read_fleet, valid_fleet
-from vagus_agent.settings.loader import load
+from vagus_agent.base.settings.loader import load
 from vagus_controller.ctl.nodes import as_inventory
 from vagus_controller.joining.registry import Registry, RegistryEntry
 from vagus_controller.models.views import AddedView
@@ -335,14 +335,14 @@ joined=
 """
 
 
-def _problems(stdout: str, version: str = "0.10.0", **more: Any) -> list[str]:
+def _problems(stdout: str, version: str = "0.11.0", **more: Any) -> list[str]:
     seen = {"tokyo": hosts.parse_facts({"stdout": stdout, **more})}
     return list(hosts.check_hosts(seen, valid_fleet(), version, ["aarch64-cp311", "armv7l-cp311"]))
 
 
 def test_supported_host_passes_preflight() -> None:
     assert _problems(SUPPORTED_HOST_FACTS) == []
-    assert _problems(SUPPORTED_HOST_FACTS.replace("active=", "active=0.10.0")) == []
+    assert _problems(SUPPORTED_HOST_FACTS.replace("active=", "active=0.11.0")) == []
 
 
 @pytest.mark.parametrize(
@@ -359,8 +359,8 @@ def test_supported_host_passes_preflight() -> None:
         ("user=0", "user=1000", "tokyo: Ansible is not root there"),
         ("systemd=yes", "systemd=", "tokyo: does not run systemd"),
         ("apt=/usr/bin/apt-get", "apt=", "tokyo: is not Debian, Raspberry Pi OS or Ubuntu"),
-        ("active=", "active=0.9.0", "tokyo: release 0.9.0 is active, but vagus_release_dir is 0.10.0: use rollout.yml"),
-        ("active=", "active=0.8.0", "tokyo: release 0.8.0 is active, and an upgrade needs 0.9 or newer"),
+        ("active=", "active=0.10.0", "tokyo: release 0.10.0 is active, but vagus_release_dir is 0.11.0: use rollout"),
+        ("active=", "active=0.9.0", "tokyo: release 0.9.0 is active, and an upgrade needs 0.10 or newer"),
     ],
 )
 def test_unsupported_host_is_reported_with_the_reason(old: str, new: str, expected: str) -> None:

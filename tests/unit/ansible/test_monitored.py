@@ -17,7 +17,7 @@ from ansible.errors import AnsibleActionFail
 
 from unit.ansible.ansible_harness import AnsibleHarness
 from unit.ansible.inventory_samples import EXAMPLE, load_example, read_fleet, valid_fleet
-from vagus_agent.settings.loader import load
+from vagus_agent.base.settings.loader import load
 from vagus_agent.uplink import roster
 from vagus_controller.core.fleet.mesh import MAX_FAILOVER_NODES, MAX_MONITORED_NODES
 from vagus_controller.joining.registry import Registry, RegistryEntry

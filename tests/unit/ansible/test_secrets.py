@@ -24,7 +24,7 @@ from cryptography.hazmat.primitives.serialization import (
     load_pem_private_key,
 )
 
-from sources import REPOSITORY
+from support.sources import REPOSITORY
 from vagus_controller import __main__ as controller
 from vagus_install import authority, mosquitto
 from vagus_inventory import certificates, secret_file, secrets

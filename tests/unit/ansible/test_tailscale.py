@@ -8,10 +8,10 @@ from typing import Any
 
 import pytest
 
-import wording
+from support import wording
 from unit.ansible.inventory_samples import DECLARED_VARIABLES, SHIPPED, load_example, valid_fleet
-from vagus_agent.cluster.plan import ALL_ENABLED
 from vagus_agent.config import ClusterConfig
+from vagus_agent.failover.cluster.plan import ALL_ENABLED
 from vagus_agent.overlay.ranges import in_tailscale_range
 from vagus_inventory import fleet, readiness, reload, settings, tailscale
 

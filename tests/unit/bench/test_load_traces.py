@@ -12,6 +12,8 @@ import load_traces
 from load_queue import Episode, serve
 from load_traces import MACHINES, Spike
 
+pytestmark = pytest.mark.slow
+
 PI = next(iter(MACHINES))
 
 
@@ -45,7 +47,6 @@ def test_generated_spikes_appear_in_the_trace_task_counts(machine: str) -> None:
         assert 8 <= spike.tasks <= 30 * max(node.cores, 4) / 4
 
 
-@pytest.mark.slow
 def test_detector_finds_and_classifies_spikes_on_each_machine_type() -> None:
     """The seeds differ from those behind the published figures. Each node runs only a few hours, for speed."""
     results = []
@@ -88,11 +89,11 @@ def test_simulated_requests_take_longer_when_other_work_takes_the_cpu() -> None:
     assert serve(8, four, [Episode(0.0, 99.0, tasks=12)]) == [(1.0, 3.0)] * 4
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     ("machine", "findings", "notifications"),
     [("steal, 2 cores", 0, 0), ("make -j12, 8 cores", 0, 0), ("nightly backup, 4 cores", 2, 1)],
 )
-@pytest.mark.slow
 def test_busy_machines_cause_few_false_alarms_in_two_days(machine: str, findings: int, notifications: int) -> None:
     result = detection.run_node((machine, 1), 5, 2.0, "vagus")["vagus"]
     assert result.notified is not None

@@ -2,16 +2,18 @@
 
 from __future__ import annotations
 
+import gc
 from pathlib import Path
-from types import SimpleNamespace
+from types import ModuleType, SimpleNamespace
 
 import pytest
 from msgspec.structs import replace
 
-import wording
 from browser import incident_samples
+from support import wording
 from vagus_controller.config import StoreConfig
 from vagus_controller.daemon import Controller
+from vagus_controller.history import evidence
 from vagus_controller.models.records import Severity
 from vagus_controller.models.views import HistoryQuery
 from vagus_lab.offline.messages import config, report, system
@@ -96,3 +98,27 @@ def test_usual_load_learned_for_each_node_survives_a_controller_restart(tmp_path
         assert b'"pi"' in after._engine.load.dump_state(100.0)
     finally:
         after._store.stop()
+
+
+def test_nothing_keeps_an_object_that_the_restored_evidence_replaces(tmp_path: Path) -> None:
+    """Its holder would read the new engine's empty state for ever."""
+    store, http = StoreConfig(url=f"sqlite:///{tmp_path}/vagus.db"), replace(config().http, accounts_dir=str(tmp_path))
+    controller = Controller(tmp_path / "controller.toml", replace(config(), store=store, http=http), b"k" * 32)
+    engine = controller._engine
+    parts = [each for each in vars(engine).values() if hasattr(each, "__dict__")]
+    before = [(part, name, value) for part in parts for name, value in vars(part).items()]
+    assert evidence.restore(engine, evidence.dump(engine, "boot", 0.0), "boot", 3.0)
+    replaced = {
+        id(value): f"{type(part).__name__}.{name}"
+        for part, name, value in before
+        if getattr(part, name) is not value and (isinstance(value, dict | set | list) or hasattr(value, "__dict__"))
+    }
+    assert len(replaced) > 20
+    reachable, waiting = set(), [controller]
+    while waiting:
+        each = waiting.pop()
+        is_global = isinstance(each, type | ModuleType) or (isinstance(each, dict) and "__builtins__" in each)
+        if id(each) not in reachable and not is_global:
+            reachable.add(id(each))
+            waiting += gc.get_referents(each)
+    assert [name for key, name in replaced.items() if key in reachable] == []

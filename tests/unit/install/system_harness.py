@@ -9,7 +9,7 @@ import time
 from pathlib import Path
 from subprocess import CompletedProcess
 
-from sources import REPOSITORY
+from support.sources import REPOSITORY
 from vagus_install import commands, discovery_inputs
 from vagus_install.machine import UNITS
 from vagus_install.system import LocalSystem

@@ -11,12 +11,12 @@ import pytest
 
 from unit.ansible.inventory_samples import DECLARED_VARIABLES, SHIPPED, load_example
 from unit.install.system_harness import FakeSystem, release_dir
-from vagus_agent.settings.loader import load as load_agent
+from vagus_agent.base.settings.loader import load as load_agent
 from vagus_controller.joining.registry import RegistryEntry
 from vagus_controller.joining.settings import agent_toml
 from vagus_controller.maintenance.fleet_settings import FleetOptions, new_settings
 from vagus_controller.settings.loader import load as load_controller
-from vagus_install import cluster, commands, line, playbook, remove, repair, workloads
+from vagus_install import cluster, commands, helpers, line, playbook, remove, repair
 from vagus_install.apply import InstallRun
 from vagus_install.machine import (
     AGENT_TOML,
@@ -41,7 +41,7 @@ MACHINES = {
     "bare": ({}, {repair.REPAIR_FILE, f"{UNITS}/vagus-discover.timer"}),
     "k3s": (K3S_SERVER, {ETCD_TOML, K3S_DROP_IN}),
     "etcd on its port": ({}, {ETCD_TOML}),
-    "docker": ({"/usr/bin/dockerd": ""}, {workloads.WATCH_FILE}),
+    "docker": ({"/usr/bin/dockerd": ""}, {helpers.CONTAINERS.watch_file}),
 }
 
 
@@ -119,6 +119,7 @@ def test_agent_differs_only_in_how_it_finds_its_peers_and_the_broker(setup_contr
     assert planned["parts"] == list(line.PARTS)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", MACHINES)
 def test_new_node_gets_the_files_and_units_that_setup_gives_it(kind, tmp_path, monkeypatch):
     files, expected = MACHINES[kind]
@@ -142,7 +143,7 @@ def test_installed_node_starts_to_discover_but_gets_no_root_helpers_unasked(tmp_
     machine = new_machine(tmp_path, {**K3S_SERVER, "/usr/bin/dockerd": "", f"{UNITS}/vagus-agent.service": "old"})
     run_site(machine)
     assert {ETCD_TOML, K3S_DROP_IN} <= machine.files().keys()
-    assert not {repair.REPAIR_FILE, workloads.WATCH_FILE} & machine.files().keys()
+    assert not {repair.REPAIR_FILE, helpers.CONTAINERS.watch_file} & machine.files().keys()
 
 
 def test_discovery_can_be_turned_off_and_on_again(tmp_path):
@@ -161,6 +162,7 @@ def test_discovery_can_be_turned_off_and_on_again(tmp_path):
     assert DISCOVERY_DECLINED not in never.files()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("discover", [None, False])
 @pytest.mark.parametrize("etcd", ["", '[etcd]\nendpoint = "10.0.0.1:2379"\n'])
 def test_files_that_the_owner_wrote_for_etcd_and_k3s_stay(tmp_path, discover, etcd):

@@ -139,6 +139,7 @@ DATA_DIR_SOURCES = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("files", DATA_DIR_SOURCES.values(), ids=DATA_DIR_SOURCES)
 def test_k3s_data_directory_is_found_wherever_it_is_configured(machine, files):
     for name, text in files.items():

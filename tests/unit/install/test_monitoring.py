@@ -11,7 +11,7 @@ from msgspec.structs import replace
 
 from unit.ansible.inventory_samples import read_fleet, valid_fleet
 from unit.install.system_harness import FakeSystem
-from vagus_agent.settings.loader import load
+from vagus_agent.base.settings.loader import load
 from vagus_agent.uplink.report import online_presence
 from vagus_controller.config import JoinConfig
 from vagus_controller.core.fleet.facts import JoinRecord
@@ -65,6 +65,7 @@ def test_node_gets_no_tunnel_address_or_firewall_rule_and_uninstalls_completely(
     assert [name for name in machine.files() if name.startswith(UNITS)] == []
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("turn_on", [enable_failover, join_again])
 @pytest.mark.parametrize("edit", ["", "# mine\n", "table = 6000\n", "\n[cluster]\nsnat_pods = false\n"])
 def test_turning_failover_on_keeps_edits_and_resumes_after_a_failure(machine: FakeSystem, edit: str, turn_on) -> None:

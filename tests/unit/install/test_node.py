@@ -14,10 +14,10 @@ from ipaddress import ip_network
 import pytest
 from msgspec.structs import replace
 
-from sources import REPOSITORY
+from support.sources import REPOSITORY
 from unit.ansible.inventory_samples import valid_fleet
 from unit.install.system_harness import SITE_PACKAGES, FakeSystem, release_dir
-from vagus_agent.settings.loader import load
+from vagus_agent.base.settings.loader import load
 from vagus_controller.config import JoinConfig
 from vagus_controller.joining.registry import RegistryEntry
 from vagus_controller.joining.settings import agent_toml

@@ -12,7 +12,7 @@ import pytest
 
 from unit.install.new_node import host_plan, new_node, set_up
 from unit.install.system_harness import release_dir
-from vagus_agent.settings.loader import load
+from vagus_agent.base.settings.loader import load
 from vagus_install import consent, monitoring, playbook, record, remove, repair, survey, toml_text
 from vagus_install.apply import InstallRun
 from vagus_install.machine import AGENT_TOML, UNITS, InstallError

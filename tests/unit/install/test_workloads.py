@@ -10,7 +10,7 @@ from unit.install.new_node import host_plan, new_node, set_up
 from unit.install.system_harness import release_dir
 from vagus_agent.diagnostics import upgrade_steps
 from vagus_controller.upgrade.steps import StepFleet, StepNode, remaining_steps
-from vagus_install import playbook, remove, workloads
+from vagus_install import helpers, playbook, remove
 from vagus_install.apply import InstallRun
 from vagus_install.machine import UNITS, InstallError
 from vagus_inventory import descriptions
@@ -25,13 +25,13 @@ def machine(tmp_path, monkeypatch):
 
 
 def is_on(machine):
-    is_active = workloads.SOCKET in machine.active
-    assert machine.path(f"{UNITS}/{workloads.SERVICE}").exists() == is_active
+    is_active = "vagus-workloads.socket" in machine.active
+    assert machine.path(f"{UNITS}/vagus-workloads@.service").exists() == is_active
     return is_active
 
 
 def test_setup_and_the_agent_look_for_the_same_runtimes():
-    assert set(workloads.RUNTIME_PROGRAMS) == RUNTIME_PROGRAMS.keys()
+    assert set(helpers.RUNTIME_PROGRAMS) == RUNTIME_PROGRAMS.keys()
 
 
 @pytest.mark.parametrize(("has_runtime", "yes"), [(True, True), (True, False), (False, True)])

@@ -15,7 +15,7 @@ from packaging.utils import canonicalize_name
 from build_release import compiled_wheel, main
 from install_release import PARTS, TOOL, Refused, Requirement, read_lock
 from lock_release import PURE_WHEELS, Pin, build_requires, environment, format_line, read_pins
-from sources import REPOSITORY
+from support.sources import REPOSITORY
 from userland import SUITES
 from wheelhouse import LOCKS, PLATFORMS, PYTHONS, BuildTarget, Wheelhouse, needed_glibc, read_lock_file, targets
 

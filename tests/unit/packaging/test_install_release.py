@@ -11,7 +11,6 @@ import json
 import shutil
 import subprocess
 from pathlib import Path
-from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -406,22 +405,22 @@ def test_installer_and_controller_name_the_same_oldest_release() -> None:
 def test_upgrade_from_a_release_that_is_too_old_changes_nothing(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    root, release = tmp_path / "opt", make_release(tmp_path / "release", "0.10.1")
-    make_tree(root, "0.8.0+g91a2b3c", "0.10.0").activate("0.8.0+g91a2b3c")
+    root, release = tmp_path / "opt", make_release(tmp_path / "release", "0.11.1")
+    make_tree(root, "0.9.0+g91a2b3c", "0.11.0").activate("0.9.0+g91a2b3c")
     before = sorted(root.rglob("*"))
-    for options in (["--release", release], ["--release", release, "--missing"], ["--activate", "0.10.0"]):
+    for options in (["--release", release], ["--release", release, "--missing"], ["--activate", "0.11.0"]):
         assert f"commit {OLDEST_COMMIT}" in run_refused(capsys, *options, "--root", root)
-    assert (sorted(root.rglob("*")), Tree(root).active) == (before, "0.8.0+g91a2b3c")
+    assert (sorted(root.rglob("*")), Tree(root).active) == (before, "0.9.0+g91a2b3c")
 
 
 def test_switch_to_a_release_that_is_too_old_is_refused(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    tree = make_tree(tmp_path, "0.8.0", "0.9.0", "0.10.0")
-    tree.activate("0.8.0")
+    tree = make_tree(tmp_path, "0.9.0", "0.10.0", "0.11.0")
     tree.activate("0.9.0")
-    for options in (["--rollback"], ["--activate", "0.8.0"]):
+    tree.activate("0.10.0")
+    for options in (["--rollback"], ["--activate", "0.9.0"]):
         assert "oldest supported release" in run_refused(capsys, *options, "--root", tmp_path)
-    assert run_json(capsys, "--activate", "0.10.0", "--root", tmp_path)["active"] == "0.10.0"
-    assert run_json(capsys, "--rollback", "--root", tmp_path)["active"] == "0.9.0"
+    assert run_json(capsys, "--activate", "0.11.0", "--root", tmp_path)["active"] == "0.11.0"
+    assert run_json(capsys, "--rollback", "--root", tmp_path)["active"] == "0.10.0"
 
 
 # --- Settings and systemd units --------------------------------------------------------------------------------------
@@ -466,46 +465,6 @@ def machine(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.Capt
     node = UpgradedNode(tmp_path, monkeypatch)
     capsys.readouterr()
     return node
-
-
-def test_upgrade_from_0_9_names_closing_connections_before_it_switches(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capfd: pytest.CaptureFixture[str]
-) -> None:
-    machine = UpgradedNode(tmp_path, monkeypatch)
-    capfd.readouterr()
-    tree, active_while_waiting = make_tree(machine.root, "0.9.0", "0.10.0"), []
-    tree.activate("0.9.0")
-    python = tree.path("0.10.0") / "bin/python"
-    python.parent.mkdir()
-    python.write_text('#!/bin/sh\n[ "$3" != vagus_agent.diagnostics.closing ] || echo "port 22 closes in $4"\n')
-    python.chmod(0o755)
-    # Leave the real `time.sleep` alone: `subprocess` calls it while a child process is still exiting.
-    clock = SimpleNamespace(sleep=lambda _: active_while_waiting.append(tree.active))
-    monkeypatch.setattr(install_release, "time", clock)
-    for options in (["--check"], []):
-        assert main(["--activate", "0.10.0", *options]) == 0
-        output = capfd.readouterr()
-        assert json.loads(output.out)["notes"] == [f"port 22 closes in {machine.settings}"]
-        assert ("port 22 closes" in output.err) == (not options)
-    assert (active_while_waiting, tree.active) == (["0.9.0"], "0.10.0")
-
-
-@pytest.mark.parametrize("arguments", [["--rollback"], ["--rollback", "--check"], ["--activate", "0.9.0"]])
-def test_controller_goes_back_to_0_9_only_if_that_locks_no_node_out(
-    machine: UpgradedNode, capsys: pytest.CaptureFixture[str], arguments: list[str]
-) -> None:
-    tree = make_tree(machine.root, "0.9.0", "0.10.0")
-    tree.activate("0.9.0")
-    tree.activate("0.10.0")
-    machine.settings.with_name("controller.toml").touch()
-    python = tree.path("0.10.0") / "bin/python"
-    python.parent.mkdir()
-    python.write_text("#!/bin/sh\necho it would lock out tokyo\n")
-    python.chmod(0o755)
-    assert "tokyo" in run_refused(capsys, *arguments)
-    assert links(machine.root) == ("0.10.0", "0.9.0")
-    python.write_text("#!/bin/sh\necho broken release\nexit 1\n")
-    assert run_json(capsys, *arguments)["active"] == "0.9.0"
 
 
 def test_rollback_restores_settings_that_the_old_release_can_read(

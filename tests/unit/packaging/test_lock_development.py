@@ -15,7 +15,7 @@ from packaging.utils import canonicalize_name
 
 from lock_development import LOCK
 from lock_release import read_pins
-from sources import REPOSITORY
+from support.sources import REPOSITORY
 from wheelhouse import LOCKS, PLATFORMS, PYTHONS, BuildTarget, read_lock_file, targets
 
 PROJECT = tomllib.loads((REPOSITORY / "pyproject.toml").read_text())["project"]

@@ -8,12 +8,12 @@ import msgspec
 import pytest
 from packaging.version import Version
 
-from git_commands import git
 from install_release import Refused
 from source_version import declared_version, release_version, stamped_source
+from support.git_commands import git
 from vagus_protocol.upgrades import Token, is_older
 
-VERSION_FILE = "protocol/vagus_protocol/__init__.py"
+VERSION_FILE = "common/vagus_protocol/__init__.py"
 
 
 def write(clone: Path, name: str, text: str) -> None:

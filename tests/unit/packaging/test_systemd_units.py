@@ -11,7 +11,7 @@ from tempfile import TemporaryDirectory
 
 import pytest
 
-from sources import REPOSITORY
+from support.sources import REPOSITORY
 
 AGENT = REPOSITORY / "agent/vagus_agent/examples"
 CONTROLLER = REPOSITORY / "controller/vagus_controller/examples"
@@ -84,6 +84,7 @@ def test_unit_passes_systemd_verify_without_warnings(unit: str, tmp_path: Path) 
     assert (result.returncode, result.stdout, result.stderr) == (0, "", "")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "name",
     [
@@ -91,6 +92,8 @@ def test_unit_passes_systemd_verify_without_warnings(unit: str, tmp_path: Path) 
         "vagus-netmap@",
         "vagus-repair@",
         "vagus-workloads@",
+        "vagus-disks@",
+        "vagus-updates@",
         "vagus-fallback",
         "vagus-nftables",
         "vagus-names",

@@ -7,8 +7,8 @@ import re
 from collections.abc import Iterator
 from pathlib import Path
 
-from advice_table import FIRST_ROUND, OWN_KERNEL, SECOND_ROUND
-from sources import REPOSITORY, parsed, strings
+from support.advice_table import FIRST_ROUND, OWN_KERNEL, SECOND_ROUND
+from support.sources import REPOSITORY, parsed, strings
 
 _TESTS = REPOSITORY / "tests"
 _TIERS = ("ansible", "arm64", "tailscale", "kubernetes", "kernel")

@@ -16,7 +16,7 @@ import pytest
 from affected.changes import Change, GitError, Kind, changes_since, kind_of
 from affected.selection import Selector, load_table, matches, tier_of
 from affected.users import IMPORT_ROOTS
-from sources import REPOSITORY
+from support.sources import REPOSITORY
 
 TABLE = load_table()
 CORE = "controller/vagus_controller/core"
@@ -34,7 +34,8 @@ def files() -> list[str]:
         folders[:] = [name for name in folders if not matches(str(here / name), patterns)]
         found += [path for name in names if not matches(path := str(here / name), patterns)]
     # Leave out stray files at the top, such as logs, and the hidden folders of editors and other tools.
-    return sorted(path for path in found if re.fullmatch(r"(\w|\.ci).*/.*|[^/]*\.(md|toml)|LICENSE|\.gitignore", path))
+    ours = r"(\w|\.ci).*/.*|[^/]*\.(md|toml)|LICENSE|\.gitignore|\.python-version"
+    return sorted(path for path in found if re.fullmatch(ours, path))
 
 
 @pytest.fixture(scope="module")
@@ -54,6 +55,7 @@ def test_every_file_has_a_row(files: list[str]) -> None:
     assert [file for file in files if not matches(file, patterns)] == [], "add them to tests/affected/table.toml"
 
 
+@pytest.mark.slow
 def test_table_names_only_existing_files(files: list[str], selector: Selector) -> None:
     rows = (*TABLE.rows, TABLE.help_texts)
     paths = {pattern for row in rows for pattern in row.paths}
@@ -75,7 +77,7 @@ def test_every_on_demand_file_is_the_subject_of_a_row(selector: Selector) -> Non
 def test_import_roots_are_those_of_the_project() -> None:
     tools = tomllib.loads((REPOSITORY / "pyproject.toml").read_text())["tool"]
     assert {f"{folder}/" for folder in tools["pytest"]["ini_options"]["pythonpath"]} <= set(IMPORT_ROOTS)
-    assert {f"{package.parent.name}/" for package in REPOSITORY.glob("*/vagus_*/")} <= set(IMPORT_ROOTS)
+    assert {f"{file.parents[1].name}/" for file in REPOSITORY.glob("*/vagus_*/*.py")} <= set(IMPORT_ROOTS)
 
 
 @pytest.mark.parametrize(
@@ -109,23 +111,28 @@ def test_rows_that_leave_out_fleets_keep_those_that_read_their_subject(
         (f"{CORE}/engine.py", Kind.DOCSTRINGS, "unit/project/test_docs.py", "unit/controller/ sim/ contract/ lab/"),
         ("controller/vagus_controller/ctl/app.py", Kind.DOCSTRINGS, "unit/controller/ctl/test_help_pages.py", "lab/"),
         ("controller/vagus_controller/ctl/app.py", Kind.COMMENTS, "unit/project/test_docs.py", "contract/"),
-        ("docs/alerts.md", Kind.PROSE, "unit/controller/core/test_engine_health.py", "contract/ lab/"),
+        ("docs/alerts.md", Kind.PROSE, "sim/engine/test_health.py", "contract/ lab/"),
         ("docs/install.md", Kind.PROSE, "unit/project/test_documented_steps.py", "rollout/"),
         ("docs/install.md", Kind.STEPS, "rollout/test_joining.py ansible/test_home.py", "lab/"),
         ("README.md", Kind.STEPS, "ansible/test_readme.py", "lab/"),
-        ("docs/ansible.md", Kind.STEPS, "rollout/test_quick_start.py", "lab/"),
+        ("docs/ansible.md", Kind.STEPS, "ansible/test_quick_start.py", "lab/"),
         ("docs/alert-rules.yaml", Kind.CODE, "contract/controller/api/test_alert_rules.py", "lab/"),
         (
             f"{CORE}/notifications/news.py",
             Kind.CODE,
-            "unit/controller/core/test_engine.py sim/test_days.py contract/test_rollback.py lab/test_outages.py",
-            "unit/agent/routing/ contract/agent/routing/ lab/test_steering.py",
+            "sim/engine/test_engine.py sim/test_days.py contract/test_rollback.py lab/test_outages.py",
+            "unit/agent/failover/routing/ contract/agent/failover/routing/ lab/test_steering.py",
         ),
-        (f"{CORE}/detect/link/status.py", Kind.CODE, "lab/test_failover.py sim/test_sim.py", "unit/agent/routing/"),
+        (
+            f"{CORE}/detect/link/status.py",
+            Kind.CODE,
+            "lab/test_failover.py sim/test_sim.py",
+            "unit/agent/failover/routing/",
+        ),
         (
             "agent/vagus_agent/workloads/history.py",
             Kind.CODE,
-            "unit/controller/core/test_engine_containers.py ansible/test_workloads.py",
+            "sim/engine/test_containers.py ansible/test_workloads.py",
             "contract/controller/accounts/",
         ),
         ("controller/vagus_controller/api/static/nodes.js", Kind.CODE, "browser/test_fleet.py", "sim/"),
@@ -133,8 +140,8 @@ def test_rows_that_leave_out_fleets_keep_those_that_read_their_subject(
         ("tests/lab/test_page.py", Kind.CODE, "lab/test_page.py", "lab/test_outages.py"),
         ("tests/browser/flaws.js", Kind.CODE, "browser/test_finish.py", "lab/test_outages.py"),
         # Only a conftest.py imports this file for the tests of the kernel.
-        ("tests/contract/api_harness.py", Kind.CODE, "contract/agent/kernel/test_connections.py", "sim/"),
-        ("tests/seeds.toml", Kind.CODE, "sim/test_sim.py unit/protocol/test_codec.py", "none"),
+        ("tests/contract/api_harness.py", Kind.CODE, "contract/agent/base/kernel/test_connections.py", "sim/"),
+        ("tests/support/seeds.toml", Kind.CODE, "sim/test_sim.py unit/protocol/test_codec.py", "none"),
     ],
 )
 def test_change_selects_the_tests_that_it_can_break(
@@ -220,9 +227,9 @@ def test_missing_commit_is_explained(tmp_path: Path) -> None:
 @pytest.fixture
 def project(tmp_path: Path) -> Path:
     """Provide a clone with the real scripts and a tiny test suite."""
-    for name in ("scripts", "tests/affected"):
+    for name in ("scripts", "tests/affected", "tests/support"):
         shutil.copytree(REPOSITORY / name, tmp_path / name)
-    for name in (".gitignore", "pyproject.toml", "tests/conftest.py", "tests/run_summary.py"):
+    for name in (".gitignore", "pyproject.toml", "tests/conftest.py"):
         shutil.copy(REPOSITORY / name, tmp_path / name)
     # Reuse the running environment instead of installing another.
     with (tmp_path / "scripts/lib").open("a") as lib:
@@ -255,6 +262,7 @@ def test_command_runs_only_the_users_of_a_deleted_file_and_names_the_on_demand_o
     assert re.findall(r"^(\w+) +0 passed +(\d) failed", output, re.MULTILINE) == [("sim", "1"), ("total", "1")]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("arguments", ["--since", "--since=", "--since --list", "--list", "--since mian"])
 def test_wrong_usage_is_an_error_with_one_line(project: Path, arguments: str) -> None:
     code, output = run(project, arguments)

@@ -14,16 +14,7 @@ from typing import NamedTuple
 
 import pytest
 
-from sources import REPOSITORY, parsed, walk
-
-PACKAGES = {
-    "vagus_protocol": REPOSITORY / "protocol",
-    "vagus_runtime": REPOSITORY / "runtime",
-    "vagus_agent": REPOSITORY / "agent",
-    "vagus_controller": REPOSITORY / "controller",
-    "vagus_install": REPOSITORY / "install",
-    "vagus_demo": REPOSITORY / "demo",
-}
+from support.sources import PACKAGES, REPOSITORY, parsed, walk
 
 
 class Import(NamedTuple):
@@ -45,9 +36,9 @@ class Import(NamedTuple):
 def sources() -> dict[str, Path]:
     """Map the dotted name of every module in the packages to its file."""
     return {
-        ".".join(file.relative_to(root).with_suffix("").parts).removesuffix(".__init__"): file
-        for package, root in PACKAGES.items()
-        for file in sorted((root / package).rglob("*.py"))
+        ".".join(file.relative_to(package.parent).with_suffix("").parts).removesuffix(".__init__"): file
+        for package in PACKAGES.values()
+        for file in sorted(package.rglob("*.py"))
     }
 
 
@@ -102,13 +93,19 @@ AGENT, CONTROLLER = "vagus_agent", "vagus_controller"
 
 # The parts of each package, from the lowest layer to the highest. A part may import only the parts before it.
 LAYERS = {
-    AGENT: "config schedule settings kernel collectors workloads overlay names links wireguard routing netfilter "
-    "access ports copies cluster unprotected repair failover uplink core shell diagnostics upgrade daemon __main__",
+    AGENT: "config base collectors workloads usage upkeep overlay names links repair failover uplink diagnostics "
+    "loop upgrade daemon __main__",
+    f"{AGENT}.base": "component schedule settings kernel",
+    f"{AGENT}.failover": "wireguard routing netfilter access ports copies cluster unprotected selection",
+    f"{AGENT}.loop": "core shell",
+    f"{AGENT}.loop.shell": "need news peers context collectors routes session tunnels link_reporter traffic_poller "
+    "network monitored failover ping_sockets driver reporter doctor_socket",
     CONTROLLER: "models config core views storage history clock notify mqtt accounts upgrade settings joining "
     "checks recovery api ctl maintenance daemon __main__",
-    f"{CONTROLLER}.core": "clock downtime skipping fleet detect outbox failover moves repair leader assessment checks "
-    "absence incidents notifications engine_text engine commands_text commands survival",
-    f"{CONTROLLER}.core.detect": "verdict thresholds store certificates liveness machine quorum load link kubernetes",
+    f"{CONTROLLER}.core": "clock downtime skipping fleet detect outbox failover moves repair checks leader assessment "
+    "absence incidents notifications state engine_text engine commands_text commands survival",
+    f"{CONTROLLER}.core.detect": "subject verdict thresholds store certificates liveness machine quorum load link "
+    "kubernetes",
 }
 
 
@@ -136,17 +133,36 @@ def test_packages_import_only_lower_layers(package: str) -> None:
     assert not found, "move the shared code to a lower layer: " + "; ".join(found)
 
 
+def test_no_modules_import_each_other() -> None:
+    """Imports in functions and under `TYPE_CHECKING` count too."""
+    edges = {(each.importer, each.module) for each in imports() if each.module in sources()}
+    assert [(a, b) for a, b in sorted(edges) if a < b and (b, a) in edges and not is_in(b, a)] == []
+
+
 @pytest.mark.parametrize("program", [AGENT, CONTROLLER])
 def test_only_entry_points_and_config_are_top_level_modules(program: str) -> None:
-    modules = {file.name for file in (PACKAGES[program] / program).glob("*.py")}
+    modules = {file.name for file in PACKAGES[program].glob("*.py")}
     assert modules == {"__init__.py", "__main__.py", "config.py", "daemon.py"}
+
+
+# The agent's modules that units and scripts name. After an upgrade or a rollback, such a unit or script may come from
+# another release.
+FIXED_PATHS = (
+    *within(AGENT, "daemon collectors.etcd names.updater names.remove overlay.netmap_helper"),
+    *within(AGENT, "repair.program workloads.helper upkeep.smart_helper upkeep.reboot"),
+    *within(f"{AGENT}.diagnostics", "blocked_ports saved_firewall upgrade_steps"),
+)
+
+
+def test_modules_that_other_releases_name_keep_their_paths() -> None:
+    assert set(FIXED_PATHS) <= sources().keys()
 
 
 @pytest.mark.parametrize("program", [AGENT, CONTROLLER, "vagus_install"])
 def test_class_names_are_unique_within_a_program(program: str) -> None:
     modules_by_name = defaultdict(list)
     for module, tree in trees().items():
-        if any(is_in(module, package) for package in (program, "vagus_protocol", "vagus_runtime")):
+        if any(is_in(module, package) for package in (program, "vagus_protocol", "vagus_faults", "vagus_runtime")):
             for node in walk(tree):
                 if isinstance(node, ast.ClassDef):
                     modules_by_name[node.name.lstrip("_")].append(module)
@@ -169,15 +185,17 @@ def test_lab_and_benchmarks_do_not_import_tests() -> None:
 # Each ban has the importing package, the modules it must not import, the reason, and the exempt importers.
 BANS: list[tuple[str, tuple[str, ...], str, tuple[str, ...]]] = [
     (AGENT, (CONTROLLER,), "a node must run without the controller's code", ()),
-    (CONTROLLER, (AGENT,), "code that both programs need belongs in vagus_protocol or vagus_runtime", ()),
-    ("vagus_protocol", (AGENT, CONTROLLER, "vagus_runtime"), "the protocol depends on no other package", ()),
+    (CONTROLLER, (AGENT,), "code that both programs need belongs in common/", ()),
+    ("vagus_protocol", (AGENT, CONTROLLER, "vagus_runtime", "vagus_faults"), "it depends on no other package", ()),
+    ("vagus_faults", (AGENT, CONTROLLER, "vagus_runtime"), "the table of faults reads only messages", ()),
     ("vagus_install", (AGENT, CONTROLLER), "the installer runs on machines that have neither program yet", ()),
     (AGENT, ("vagus_install",), "a running agent installs nothing", within(AGENT, "__main__")),
     ("vagus_runtime", (AGENT, CONTROLLER), "the runtime is shared by both programs", ()),
     ("vagus_demo", (AGENT, CONTROLLER), "the demo uses only command lines and settings files, as a user does", ()),
     *(
         (package, ("vagus_demo", "vagus_lab"), "the product does not depend on its demo or the lab", ())
-        for package in ("vagus_protocol", "vagus_runtime", AGENT, CONTROLLER, "vagus_install")
+        for package in PACKAGES
+        if package != "vagus_demo"
     ),
     (
         "vagus_runtime",
@@ -189,7 +207,7 @@ BANS: list[tuple[str, tuple[str, ...], str, tuple[str, ...]]] = [
         AGENT,
         (f"{AGENT}.uplink.client", "vagus_runtime.mqtt"),
         "routing and probing must work without a broker",
-        within(AGENT, "daemon uplink diagnostics.broker_check"),
+        within(AGENT, "loop.shell.session uplink diagnostics.broker_check"),
     ),
     *(
         (module, within(CONTROLLER, "core.detect.link.text"), "a link's status depends on facts, not on text", ())
@@ -197,23 +215,29 @@ BANS: list[tuple[str, tuple[str, ...], str, tuple[str, ...]]] = [
     ),
     (
         AGENT,
-        ("vagus_protocol.machine",),
+        ("vagus_faults",),
         "only the doctor needs the table of faults, and the running agent saves its memory",
         within(AGENT, "diagnostics.machine.faults diagnostics.machine.snapshot"),
     ),
     # A ping check uses `kernel.ping`, which changes nothing.
     (
         f"{AGENT}.collectors",
-        within(AGENT, "kernel"),
+        within(AGENT, "base.kernel"),
         "collectors only observe, and never change the network",
         within(AGENT, "collectors.checks.datagrams"),
+    ),
+    (
+        AGENT,
+        within(AGENT, "failover"),
+        "a node that is only monitored loads none of it",
+        within(AGENT, "failover loop.shell.failover loop.shell.tunnels daemon __main__ diagnostics"),
     ),
     (AGENT, ("etcd3", "grpc"), "they use 18 MB, which a node without etcd saves", within(AGENT, "collectors.etcd")),
     (
         AGENT,
         ("pyroute2",),
         "importing it costs more than the rest of the agent",
-        within(AGENT, "kernel.rules kernel.route_socket"),
+        within(AGENT, "base.kernel.rules base.kernel.route_socket"),
     ),
     ("vagus_runtime", ("paho",), "one module opens MQTT connections", ("vagus_runtime.mqtt",)),
     (
@@ -226,20 +250,32 @@ BANS: list[tuple[str, tuple[str, ...], str, tuple[str, ...]]] = [
         AGENT,
         ("psutil",),
         "few modules depend on psutil",
-        within(AGENT, "collectors.system collectors.unwatched kernel.host diagnostics.facts"),
+        within(AGENT, "collectors.system collectors.unwatched base.kernel.host diagnostics.facts"),
     ),
     (
         AGENT,
-        ("sqlite3", "sqlalchemy", "litestar", "uvicorn", "httpx2", "typer", "rich", "requests", "urllib.request"),
+        ("sqlite3", "sqlalchemy", "litestar", "uvicorn", "httpx2", "typer", "rich", "requests"),
         "the agent must stay small enough for a Pi",
         (),
     ),
     (
         AGENT,
+        ("urllib.request", "w3lib"),
+        "each takes over 1 MB, which only a check with a cookie or a text needs",
+        within(AGENT, "collectors.checks.page"),
+    ),
+    (
+        AGENT,
+        ("dns",),
+        "dnspython takes 5 MB, which a node without a DNS check saves",
+        within(AGENT, "collectors.checks.records repair.root.line"),
+    ),
+    (
+        AGENT,
         ("subprocess",),
         "an overloaded node must be able to fail over without starting a process",
-        within(AGENT, "kernel.host wireguard.interface diagnostics.machine.reading upgrade repair.root.unit")
-        + within(AGENT, "workloads.helper"),
+        within(AGENT, "base.kernel.host failover.wireguard.interface diagnostics.machine.reading")
+        + within(AGENT, "upgrade repair.root.unit workloads.helper upkeep.smart_helper"),
     ),
     (AGENT, within(AGENT, "workloads.helper"), "the running agent never talks to Docker or Podman", ()),
     (
@@ -254,13 +290,18 @@ BANS: list[tuple[str, tuple[str, ...], str, tuple[str, ...]]] = [
         "upgrades run as root, and the running agent must have no way to install anything",
         within(AGENT, "upgrade __main__"),
     ),
+    *(
+        (package, within(CONTROLLER, "core.engine"), "they get the `ControllerState` and the `Commands`", ())
+        for package in within(CONTROLLER, "views api")
+    ),
     (CONTROLLER, ("etcd3", "grpc", "pyroute2"), "only agents access etcd and the kernel", ()),
     (CONTROLLER, ("paho",), "only the session loop uses the MQTT library", within(CONTROLLER, "mqtt.client")),
     (
         CONTROLLER,
         ("sqlalchemy",),
         "only the storage modules access the database",
-        within(CONTROLLER, "history.database history.store history.journals history.archive settings.loader"),
+        within(CONTROLLER, "history.database history.store history.journals history.archive settings.loader")
+        + within(CONTROLLER, "history.chart_tables history.usage_archive"),
     ),
     (CONTROLLER, ("litestar", "uvicorn"), "only the API depends on the web framework", within(CONTROLLER, "api")),
     (
@@ -327,6 +368,7 @@ _PURE = frozenset(
             "calendar",
             "collections",
             "contextlib",
+            "copy",
             "dataclasses",
             "enum",
             "functools",
@@ -343,32 +385,35 @@ _PURE = frozenset(
 # the libraries in `_PURE`.
 PURE_MODULES = (
     "vagus_protocol",
+    "vagus_faults",
     *within("vagus_runtime", "rate_limit config reload"),
     *within("vagus_install", "machine names toml_text settings plans"),
-    *within(
-        AGENT, "config settings.fleet settings.reload settings.wireguard_key kernel.entries collectors.clock_jumps"
-    ),
+    *within(AGENT, "config base.kernel.entries collectors.clock_jumps"),
+    *within(f"{AGENT}.base.settings", "fleet paths reload wireguard_key"),
     *within(f"{AGENT}.overlay", "checks devices ranges mtu firewall_text peer_list policy"),
-    *within(f"{AGENT}.access", "probes plan former_addresses"),
-    *within(AGENT, "names.hosts uplink.subnets unprotected.tailnet"),
+    *within(f"{AGENT}.overlay", "access_state chains former_addresses refused_probes"),
+    f"{AGENT}.failover.access.plan",
+    *within(f"{AGENT}.links", "assigned.fencing assigned.follower assigned.state local_addresses pods.pods pods.proof"),
+    *within(f"{AGENT}.links", "routes.lookup tunnels"),
+    *within(AGENT, "names.hosts uplink.subnets failover.unprotected.tailnet"),
     *within(f"{AGENT}.collectors", "mounts restarts unit_lists"),
-    *within(f"{AGENT}.schedule", "job periods"),
-    f"{AGENT}.core",
+    *within(f"{AGENT}.base.schedule", "job periods"),
+    f"{AGENT}.loop.core",
     *within(f"{AGENT}.links", "burst loss probe_schedule round_trip wide"),
     *within(f"{AGENT}.links", "in_flight intervals packets probed_peer rationing sleep sleepers traffic_wait"),
     *within(
         f"{AGENT}.links", "budget early_burst lag link move_checks prober pace pings route_check obstacle stalls table"
     ),
-    *within(f"{AGENT}.wireguard", "endpoints peers mesh replay"),
-    *within(f"{AGENT}.routing", "layout nat_entries"),
-    *within(f"{AGENT}.netfilter", "trace masquerade forwarding inbound"),
-    *within(f"{AGENT}.ports", "proof firewall findings"),
-    *within(f"{AGENT}.copies", "plan counts"),
-    *within(f"{AGENT}.cluster", "pods plan proof findings"),
-    *within(f"{AGENT}.unprotected", "peers findings"),
+    *within(f"{AGENT}.failover.wireguard", "endpoints peers mesh replay"),
+    *within(f"{AGENT}.failover.routing", "layout nat_entries"),
+    *within(f"{AGENT}.failover.netfilter", "trace masquerade forwarding inbound"),
+    *within(f"{AGENT}.failover.ports", "proof firewall findings"),
+    *within(f"{AGENT}.failover.copies", "plan counts"),
+    *within(f"{AGENT}.failover.cluster", "plan findings"),
+    *within(f"{AGENT}.failover.unprotected", "peers findings"),
     *within(f"{AGENT}.repair", "attempts decision symptom"),
-    *within(f"{AGENT}.failover", "selector fencing trial reflex provisional"),
-    *within(f"{AGENT}.uplink", "backlog batching channel claims controllers report roster"),
+    *within(f"{AGENT}.failover.selection", "selector trial reflex provisional"),
+    *within(f"{AGENT}.uplink", "backfill backlog batching channel claims controllers report roster"),
     *within(f"{AGENT}.diagnostics", "finding model checks schedule silence volume"),
     *within(f"{AGENT}.diagnostics.machine", "faults snapshot causes"),
     *within(CONTROLLER, "models config core views mqtt.home_assistant_messages upgrade.health_gate"),
@@ -426,7 +471,7 @@ def test_importing_the_agent_loads_no_heavy_library(module: str) -> None:
     assert result.returncode == 0, result.stderr
     loaded = set(result.stdout.split())
     assert {"vagus_agent", "msgspec"} <= loaded
-    assert "vagus_protocol.machine" not in loaded
+    assert "vagus_faults" not in loaded
     assert not loaded & {*LAZY, "google.protobuf", "sqlite3", "sqlalchemy", "litestar", "difflib", "unittest"}
 
 
@@ -439,6 +484,8 @@ WALL_CLOCK_EXEMPTIONS = {
     "vagus_runtime.certificates": "a certificate expires on a date",
     "vagus_agent.collectors.clock": "it reports jumps of the wall clock",
     "vagus_agent.workloads.helper": "Docker reports the end of a container as a date",
+    "vagus_agent.upkeep": "the age of an update must outlast reboots, and files have dates",
+    "vagus_agent.usage.probe": "it measures at the full minute, and a wrong clock only blurs the charts' minutes",
     "vagus_agent.overlay.localapi": "Tailscale reports key expiry as a date",
     "vagus_controller.clock.timekeeper": "it checks the wall clock, and provides the time of day to other modules",
     "vagus_controller.history.event_log": "timestamps of stored rows",
@@ -512,7 +559,7 @@ def test_controller_never_parses_human_readable_text() -> None:
     """Rewording a message must not change who is notified, so decisions must use structured data, never text."""
     violations, needed = [], set()
     for module, tree in trees().items():
-        if not any(is_in(module, package) for package in (*within(CONTROLLER, "core views"), "vagus_protocol.machine")):
+        if not any(is_in(module, package) for package in (*within(CONTROLLER, "core views"), "vagus_faults")):
             continue
         for function, line, code in find_text_parsing(tree):
             if f"{module}:{function}" in TEXT_PARSING_EXEMPTIONS:
@@ -558,14 +605,15 @@ def find_prose(code: ast.AST, known_codes: set[str]) -> list[ast.Constant]:
 def test_controller_core_contains_no_human_readable_text() -> None:
     """Text for people belongs in the modules named `text` or `*_text`.
 
-    The table of machine faults is exempt, so that a new fault is one row.
+    The tables of machine faults and of special kinds are exempt, so that a new fault or kind is one row.
     """
     core = {
         module: tree
         for module, tree in trees().items()
-        if (is_in(module, "vagus_controller.core") or is_in(module, "vagus_protocol.machine"))
+        if (is_in(module, "vagus_controller.core") or is_in(module, "vagus_faults"))
         and not module.endswith((".text", "_text"))
-        and not is_in(module, "vagus_protocol.machine.specs")
+        and not is_in(module, "vagus_faults.specs")
+        and module != "vagus_controller.core.assessment.kinds"
     }
     known_codes = {
         code for tree in (*core.values(), trees()["vagus_controller.models.records"]) for code in find_codes(tree)
@@ -593,6 +641,30 @@ def test_controller_core_contains_no_human_readable_text() -> None:
 def test_search_for_human_readable_text_finds_sentences_but_not_codes(source: str, expected: list[str]) -> None:
     tree = ast.parse(source)
     assert [literal.value for literal in find_prose(tree, set(find_codes(tree)))] == expected
+
+
+# The views that describe the controller's own set-up. No detector or incident knows these faults.
+OWN_FAULTS = within(f"{CONTROLLER}.views", "size_faults delivery")
+
+
+def test_views_word_no_fault() -> None:
+    """A fault that is worded twice soon reads differently on the page and in its notification."""
+    views = {name: tree for name, tree in trees().items() if is_in(name, f"{CONTROLLER}.views")}
+    builders = {
+        name
+        for name, tree in views.items()
+        for node in walk(tree)
+        if isinstance(node, ast.Call) and ast.unparse(node.func) in ("FaultView", "Entry")
+    }
+    wording = (f"{CONTROLLER}.core.incidents.", f"{CONTROLLER}.core.assessment.", f"{CONTROLLER}.core.notifications.")
+    imported = [
+        str(each)
+        for each in imports_in(f"{CONTROLLER}.views")
+        if each.module.startswith(wording) and each.module.endswith((".text", "_text"))
+    ]
+    assert builders == set(OWN_FAULTS), "add the fault to the account in core/incidents"
+    assert not imported, "take the words from the account: " + "; ".join(imported)
+    assert not find_prose(views[f"{CONTROLLER}.views.faults"], set())
 
 
 def test_every_exemption_from_an_import_ban_is_still_used() -> None:

@@ -10,7 +10,7 @@ import pytest
 
 from reference_tables.pages import REFERENCE, outdated_pages
 from reference_tables.table import MismatchError
-from sources import REPOSITORY
+from support.sources import REPOSITORY, ROOTS
 
 
 def test_generated_reference_is_current() -> None:
@@ -122,30 +122,23 @@ def test_links_that_released_programs_print_still_work(page: str) -> None:
 
 def modules() -> list[Path]:
     """Return the paths of the project's Python files, relative to the repository."""
-    roots = ("protocol", "runtime", "agent", "controller", "install", "demo", "ansible", "packaging", "tests", "bench")
+    roots = (*ROOTS, "ansible", "packaging", "tests", "bench")
     return [path.relative_to(REPOSITORY) for root in roots for path in (REPOSITORY / root).rglob("*.py")]
 
 
-def test_architecture_doc_names_only_existing_modules() -> None:
+def test_maps_of_the_code_name_only_existing_modules() -> None:
     existing = "\0".join(f"/{path}" for path in modules()) + "\0"
-    named = re.findall(r"`([\w./]+(?:\.py|/))`", (REPOSITORY / "docs/contributing/architecture.md").read_text())
+    pages = (
+        REPOSITORY / "docs/contributing" / name
+        for name in ("architecture.md", "internals.md", "formats.md", "simulation.md")
+    )
+    named = re.findall(r"`([\w./]+(?:\.py|/))`", "".join(page.read_text() for page in pages))
     assert len(named) > 50
     assert not [name for name in named if f"/{name}" + ("" if name.endswith("/") else "\0") not in existing]
 
 
 def test_docs_pages_referenced_from_code_exist() -> None:
-    roots = (
-        "protocol",
-        "runtime",
-        "agent",
-        "controller",
-        "install",
-        "demo",
-        "ansible",
-        "packaging",
-        "scripts",
-        "bench",
-    )
+    roots = (*ROOTS, "ansible", "packaging", "scripts", "bench")
     files = [
         file
         for root in roots

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import doc_commands
-from sources import REPOSITORY
+from support.sources import REPOSITORY
 
 # The pages with the steps to install and maintain a fleet.
 PAGES = (

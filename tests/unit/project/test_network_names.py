@@ -9,7 +9,7 @@ import re
 
 import pytest
 
-from sources import OLD_NETWORK_NAME, REPOSITORY, parsed, strings
+from support.sources import OLD_NETWORK_NAME, REPOSITORY, ROOTS, parsed, strings
 
 CONTROLLER = REPOSITORY / "controller/vagus_controller"
 # The commands that manage standby controllers may say "the standby".
@@ -26,7 +26,8 @@ def test_search_finds_old_names_but_not_identifiers_or_standby_controllers() -> 
     assert not old_names("a--b/overlay, --to overlay, vagus-fallback, a standby controller is on standby")
 
 
-@pytest.mark.parametrize("root", ["agent", "ansible", "controller", "demo", "install", "protocol", "runtime"])
+@pytest.mark.slow
+@pytest.mark.parametrize("root", [*ROOTS, "ansible"])
 def test_messages_use_no_old_name(root: str) -> None:
     assert not [
         f"{file.name}: {text}"

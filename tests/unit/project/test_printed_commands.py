@@ -18,7 +18,7 @@ import yaml
 
 import build_release
 import install_release
-from sources import REPOSITORY
+from support.sources import REPOSITORY, ROOTS
 from vagus_agent import __main__ as agent_commands
 from vagus_controller import __main__ as controller_commands
 from vagus_controller.ctl.help_text import EXAMPLES
@@ -35,7 +35,7 @@ UNQUOTED = re.compile(
 )
 # Stands for a value that the program or the user fills in. It is valid both as a name and as a number.
 VALUE = "1"
-SHIPPED = ("protocol", "runtime", "agent", "controller", "install", "demo", "ansible", "packaging", "scripts")
+SHIPPED = (*ROOTS, "ansible", "packaging", "scripts")
 VAGUSCTL = typer.main.get_command(vagusctl)
 for _option in VAGUSCTL.params:
     # Parsing --install-completion would otherwise edit the user's shell settings.

@@ -12,8 +12,8 @@ from pathlib import Path
 
 import pytest
 
-from run_summary import list_slow_files, summarize
-from sources import REPOSITORY
+from support.run_summary import list_slow_files, summarize
+from support.sources import REPOSITORY
 
 _TESTS = """
 import subprocess
@@ -26,6 +26,7 @@ def test_fails():
 """
 
 
+@pytest.mark.slow
 def test_summary_adds_up_all_runs_and_names_every_failure(tmp_path: Path) -> None:
     for tier, source in (("unit", _TESTS), ("lab", "import no_such_module")):
         (tmp_path / "tests" / tier).mkdir(parents=True)

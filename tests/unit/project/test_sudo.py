@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from sources import REPOSITORY, parsed, strings
+from support.sources import REPOSITORY, ROOTS, parsed, strings
 
 # Commands that change the system, read protected files, or live in /usr/sbin, which is not on a Debian user's PATH.
 # `sources.strings` puts "…" in place of an f-string's fields.
@@ -42,12 +42,12 @@ NOT_ADVICE = {
     "agent/vagus_agent/diagnostics/bug_report.py": ("wg show", "nft --terse list ruleset"),
     "ansible/plugins/vagus_inventory/hosts.py": ("modprobe -n -q", "cat /var/lib"),
     "controller/vagus_controller/maintenance/keys.py": ("systemctl restart vagus-agent", "systemctl start"),
-    "install/vagus_install/node.py": ("^vagus-agent routes clear$",),
-    "install/vagus_install/remove.py": ("^vagus-agent routes clear$", "`vagus-agent routes clear` failed"),
+    "common/vagus_install/node.py": ("^vagus-agent routes clear$",),
+    "common/vagus_install/remove.py": ("^vagus-agent routes clear$", "`vagus-agent routes clear` failed"),
     "packaging/release/userland.py": ("mount -t proc", "mount --rbind"),
     # These name a command that has already run, or is running.
     "agent/vagus_agent/diagnostics/checks/tailscale.py": (r"stopped \(tailscale down\)",),
-    "install/vagus_install/repair.py": ("never after `tailscale down`",),
+    "common/vagus_install/repair.py": ("never after `tailscale down`",),
     "controller/vagus_controller/accounts/access.py": ("^vagus-controller users$",),
     "controller/vagus_controller/maintenance/backup_file.py": ("`vagus-controller backup` made",),
     "controller/vagus_controller/maintenance/restore.py": ("`vagus-controller backup` made",),
@@ -66,7 +66,7 @@ NOT_PASTED = re.compile(
     r"|^systemctl (?:reload|restart|stop nftables)$"
 )
 FENCE = re.compile(r"^ *```(\w*)\n(.*?)^ *```", re.MULTILINE | re.DOTALL)
-PROGRAMS = ("protocol", "runtime", "agent", "controller", "install", "demo", "ansible", "packaging")
+PROGRAMS = (*ROOTS, "ansible", "packaging")
 
 
 def find_errors(text: str) -> Iterator[str]:
@@ -80,6 +80,7 @@ def advice(file: Path) -> Iterator[str]:
         yield re.sub("|".join(exceptions), "", text)
 
 
+@pytest.mark.slow
 def test_commands_in_messages_have_sudo() -> None:
     files = [file for root in PROGRAMS for file in (REPOSITORY / root).rglob("*.py")]
     found = [f"{file}: {error}" for file in files for text in advice(file) for error in find_errors(text)]

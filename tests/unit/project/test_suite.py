@@ -5,8 +5,10 @@ from __future__ import annotations
 import ast
 import re
 
-import wording
-from sources import REPOSITORY, strings, texts
+import pytest
+
+from support import wording
+from support.sources import REPOSITORY, strings, texts
 from unit.project.on_demand_phrases import FROM_OTHER_PROGRAMS, fixed_fragments, on_demand_phrases
 
 TESTS = REPOSITORY / "tests"
@@ -18,6 +20,7 @@ def test_every_phrase_in_wording_py_occurs_in_the_source_code() -> None:
     assert {name: phrase for name, phrase in PHRASES.items() if phrase not in texts()} == {}
 
 
+@pytest.mark.slow
 def test_assertions_use_wording_constants_instead_of_literal_phrases() -> None:
     violations = set()
     for file in TESTS.rglob("test_*.py"):

@@ -9,14 +9,13 @@ import pytest
 from vagus_protocol.checks import (
     CheckTarget,
     is_private,
-    level_of,
     parse_target,
     revision,
     split_text,
     validate,
     with_text,
 )
-from vagus_protocol.messages import CHECK_LEVEL, CheckOrder
+from vagus_protocol.messages import CheckOrder
 
 
 @pytest.mark.parametrize(
@@ -72,26 +71,24 @@ def test_revision_changes_with_the_definition() -> None:
 
 
 @pytest.mark.parametrize("name", ["Mum's NAS", "Pi-hole (DNS)", "माँ का सर्वर", "خانه\u200cها", "R&D #2 🎬"])
-def test_name_may_be_in_any_script_but_needs_a_newer_agent(name: str) -> None:
+def test_name_may_be_in_any_script(name: str) -> None:
     order = CheckOrder(name=name, target="nas:80")
-    assert (validate(order), level_of(order)) == (None, 1)
+    assert validate(order) is None
 
 
 @pytest.mark.parametrize(
-    ("fields", "level"),
+    "fields",
     [
-        ({"target": "https://nas/#a", "status": 401, "accept_self_signed": True}, 0),
-        ({"target": "ping://nas"}, 1),
-        ({"target": "DNS://[fd00::2]:5353/_ldap._tcp.lan?type=SRV"}, 1),
-        ({"target": with_text("http://nas/", "a#b 100 % ü")}, 1),
-        ({"target": "nas:80", "timeout_s": 30.0}, 1),
-        ({"target": "https://nas/", "certificate": "0" * 64}, 1),
+        {"target": "https://nas/#a", "status": 401, "accept_self_signed": True},
+        {"target": "ping://nas"},
+        {"target": "DNS://[fd00::2]:5353/_ldap._tcp.lan?type=SRV"},
+        {"target": with_text("http://nas/", "a#b 100 % ü")},
+        {"target": "nas:80", "timeout_s": 30.0},
+        {"target": "https://nas/", "certificate": "0" * 64},
     ],
 )
-def test_each_kind_and_option_has_its_level(fields: dict, level: int) -> None:
-    order = CheckOrder(name="nas", **fields)
-    assert (validate(order), level_of(order)) == (None, level)
-    assert level <= CHECK_LEVEL
+def test_each_kind_and_option_is_valid(fields: dict) -> None:
+    assert validate(CheckOrder(name="nas", **fields)) is None
 
 
 def test_text_survives_in_the_target() -> None:

@@ -10,7 +10,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from strategies import as_json, json_values, messages, texts
+from support.strategies import as_json, json_values, messages, texts
 from vagus_protocol.codec import MAX_PAYLOAD, Rejected, decode, encode
 from vagus_protocol.messages import (
     ControllerPresence,
@@ -57,6 +57,7 @@ def test_decoding_arbitrary_bytes_never_raises(kind: type[Payload], payload: byt
     assert isinstance(decode(payload, kind), kind | Rejected)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", KINDS)
 @given(data=st.data())
 def test_decoding_any_json_value_in_any_field_never_raises(kind: type[Payload], data: st.DataObject) -> None:

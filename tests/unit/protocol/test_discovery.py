@@ -12,10 +12,10 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from vagus_agent.kernel.entries import PeerState
+from vagus_agent.base.kernel.entries import PeerState
+from vagus_agent.failover.wireguard import endpoints
+from vagus_agent.failover.wireguard.mesh import Mesh, MeshHost, MeshMember
 from vagus_agent.links.budget import ProbeBudget
-from vagus_agent.wireguard import endpoints
-from vagus_agent.wireguard.mesh import Mesh, MeshHost, MeshMember
 from vagus_protocol import discovery
 from vagus_protocol.discovery import MAGIC, MAX_CANDIDATES, MAX_PACKET, Endpoint, Ping, pack, read_counter, unpack
 from vagus_protocol.probe import name_hash

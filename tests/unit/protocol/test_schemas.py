@@ -6,7 +6,9 @@ import ast
 import subprocess
 import sys
 
-from sources import REPOSITORY
+import pytest
+
+from support.sources import PACKAGES
 
 # msgspec evaluates `slowly(int)` while it analyses `Outer`, which pauses the first thread halfway.
 RACE = """
@@ -51,9 +53,10 @@ def decoded_types(source):
                 yield from (keyword.value for keyword in call.keywords if keyword.arg == "type")
 
 
+@pytest.mark.slow
 def test_every_decoded_type_is_prepared():
-    packages = ("agent", "controller", "install", "protocol", "runtime")
-    sources = {file: file.read_text() for name in packages for file in REPOSITORY.glob(f"{name}/vagus_{name}/**/*.py")}
+    packages = (folder for name, folder in PACKAGES.items() if name != "vagus_demo")
+    sources = {file: file.read_text() for package in packages for file in package.rglob("*.py")}
     types = [
         (file.name, ast.unparse(kind))
         for file, source in sources.items()

@@ -10,7 +10,7 @@ import pytest
 from hypothesis import assume, given
 from hypothesis import strategies as st
 
-from strategies import json_values, messages, names
+from support.strategies import json_values, messages, names
 from vagus_protocol.codec import MAX_PAYLOAD, Rejected
 from vagus_protocol.messages import Desired, Orders
 from vagus_protocol.signing import (

@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from strategies import names
+from support.strategies import names
 from vagus_protocol import topics
 from vagus_protocol.topics import ControllerTopic, NodeTopic, OrdersTopic
 

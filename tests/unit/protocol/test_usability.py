@@ -10,10 +10,10 @@ import itertools
 import pytest
 from msgspec.structs import replace
 
-from unit.controller.core.engine_harness import ControllerHarness
+from sim.engine.engine_harness import ControllerHarness
 from unit.controller.core.failover.policy_harness import DOWN, PAIR, UP, PolicyHarness
 from vagus_agent.config import ProbeConfig
-from vagus_agent.failover import reflex
+from vagus_agent.failover.selection import reflex
 from vagus_agent.links.link import LinkMonitor
 from vagus_controller.core.commands import Commands
 from vagus_controller.core.failover.decision import Decision

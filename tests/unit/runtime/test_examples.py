@@ -18,6 +18,7 @@ EXAMPLES = {
         *("vagus-discover.service", "vagus-discover.timer", "vagus-nftables.service", "vagus-names.service"),
         *("vagus-netmap.socket", "vagus-netmap@.service", "vagus-access.service", "vagus-fallback.service"),
         *("vagus-repair.socket", "vagus-repair@.service", "vagus-workloads.socket", "vagus-workloads@.service"),
+        *("vagus-disks.socket", "vagus-disks@.service", "vagus-updates.socket", "vagus-updates@.service"),
     },
     controller: {
         *("controller.toml", "vagus-controller.service", "vagus-broker.service", "mosquitto.conf", "mosquitto.acl"),

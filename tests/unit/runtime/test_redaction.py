@@ -11,10 +11,10 @@ from typing import Any, get_args, get_origin
 import pytest
 import sqlalchemy as sa
 
-from sources import REPOSITORY
-from toml_text import set_key, to_toml, uncommented
+from support.sources import REPOSITORY
+from support.toml_text import set_key, to_toml, uncommented
 from vagus_agent import config as agent
-from vagus_agent.settings import loader as agent_loader
+from vagus_agent.base.settings import loader as agent_loader
 from vagus_controller import config as controller
 from vagus_controller.__main__ import main
 from vagus_controller.history.database import Database

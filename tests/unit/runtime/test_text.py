@@ -11,9 +11,9 @@ from pathlib import Path
 
 import pytest
 
-from sources import REPOSITORY
+from support.sources import REPOSITORY
 from vagus_agent.__main__ import main
-from vagus_agent.settings import loader as agent_loader
+from vagus_agent.base.settings import loader as agent_loader
 from vagus_controller.accounts import access, passwords
 from vagus_controller.config import Channel
 from vagus_controller.notify.sender import channel_url

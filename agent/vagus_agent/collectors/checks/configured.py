@@ -48,7 +48,7 @@ async def run_configured(check: CheckConfig, config: Config, *, is_urgent: bool 
 async def _get(target: CheckTarget, check: CheckConfig, run: CheckRun) -> None:
     from vagus_agent.collectors.checks import web
 
-    async with web.get(target, run, CertificateRule(check.ca_file)) as response:
+    async with web.get(target, run, CertificateRule(check.ca_file)) as (response, _):
         if response.status != check.status:
             raise CheckFailed(CheckFailure.STATUS, f"{target} returned {response.status}, expected {check.status}")
 

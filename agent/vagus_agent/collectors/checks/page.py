@@ -7,9 +7,10 @@ import re
 from contextlib import aclosing, suppress
 from functools import partial
 from ipaddress import ip_address
-from typing import Final
-from urllib.parse import quote, urljoin
+from typing import Any, Final, cast
+from urllib.parse import quote, unquote, urljoin
 
+from vagus_agent.collectors import http
 from vagus_agent.collectors.checks import web
 from vagus_agent.collectors.checks.run import CheckFailed, CheckRun
 from vagus_agent.collectors.checks.tls import CertificateRule
@@ -32,22 +33,24 @@ _DEFAULT_PAGE_BYTES: Final = 4096
 
 
 async def check_page(origin: CheckTarget, order: CheckOrder, run: CheckRun, *, is_trial: bool) -> None:
-    target, cookies = origin, _Cookies()
+    target, redirects = origin, list[tuple[CheckTarget, http.Response]]()
     rule = CertificateRule(accepts_untrusted=order.accept_self_signed, pin=order.certificate)
     for _ in range(checks.MAX_REDIRECTS + 1):
-        async with web.get(target, run, rule, cookies.header_for(target)) as response:
-            location = response.headers.get("location", "").strip()
+        async with web.get(target, run, rule, _cookie_header(redirects, target)) as (response, ends):
+            location = response.header("location")
             if response.status == order.status or response.status not in _REDIRECTS or not location:
                 _require_status(response.status, order.status, run.where)
                 if origin.text:
-                    await _require_text(response, origin.text, run.where)
+                    await _require_text(response, ends, origin.text, run.where)
                 elif is_trial and _is_another_server(origin, target):
                     run.note(hint=CheckHint.OTHER_SERVER.value)
                 elif is_trial and await _is_default_page(response):
                     run.note(hint=CheckHint.DEFAULT_PAGE.value)
                 return
-            cookies.store(target, response)
+            redirects.append((target, response))
         target = _redirect(target, location, origin)
+        if _exposes_url(origin, target):
+            raise CheckFailed(CheckFailure.BAD_REDIRECT, f"{origin} redirects its URL to another server without HTTPS")
         run.where, run.is_redirected = f"the redirect target of {origin}", True
     raise CheckFailed(CheckFailure.BAD_REDIRECT, f"{origin} redirects more than {checks.MAX_REDIRECTS} times")
 
@@ -59,36 +62,44 @@ def _require_status(status: int, expected: int | None, where: str) -> None:
         raise CheckFailed(CheckFailure.STATUS, f"{where} returned {status}, expected {expected}")
 
 
-async def _require_text(response: web.WebResponse, text: str, where: str) -> None:
+async def _require_text(response: http.Response, ends: tuple[str, str], text: str, where: str) -> None:
     """Each answer to "does the page contain this?" reveals a bit of the page, so a private page needs consent."""
-    server, local = (ip_address(end.partition("%")[0]) for end in response.ends)
+    server, local = (ip_address(end.partition("%")[0]) for end in ends)
     if checks.is_private(server, local) and not await threads.run("checks", partial(os.path.exists, CONSENT_FILE)):
         reason = f"a text in a private page needs the node's consent. To give it, run `{checks.CONSENT_COMMAND}` there"
         raise CheckFailed(CheckFailure.NOT_ALLOWED, reason)
-    size = 0
-    async with aclosing(response.bodies()) as bodies:
+    async with aclosing(web.bodies(response)) as bodies:
         async for body in bodies:
-            if _contains(body, text, response.headers.get_content_charset() or ""):
+            if await threads.run("checks", partial(_contains, body, text, response.header("content-type"))):
                 return
-            size = len(body)
-    # The framing of a chunked body also counts against the limit.
-    part = (
-        f"the first {checks.MAX_BODY_BYTES >> 10} KiB of its page" if size > checks.MAX_BODY_BYTES / 2 else "its page"
-    )
+    is_cut = len(body) == checks.MAX_BODY_BYTES
+    part = f"the first {checks.MAX_BODY_BYTES >> 10} KiB of its page" if is_cut else "its page"
     raise CheckFailed(CheckFailure.NO_TEXT, f"{where} answers, but the expected text is not in {part}")
 
 
-def _contains(body: bytes, text: str, charset: str) -> bool:
-    # Encode the text rather than decode the body, because the server names the codec, and some codecs are slow.
-    for encoding in ("utf-8", charset or "cp1252"):
-        with suppress(LookupError, ValueError):
-            if text.encode(encoding) in body:
-                return True
-    if b"&" not in body:
-        return False
+def _contains(body: bytes, text: str, content_type: str) -> bool:
+    """This takes up to 0.2 s. UTF-8 counts whatever charset the server names, because many name a wrong one."""
+    if text.encode() in body:
+        return True
     from html import unescape
 
-    return text in unescape(body.decode(errors="replace"))
+    from w3lib import encoding
+
+    pages = [encoding.html_to_unicode(content_type, body)[1]]
+    if not (encoding.http_content_type_encoding(content_type) or encoding.html_body_declared_encoding(body)):
+        # A small device's page has too little text for a good guess.
+        pages.append(body.decode("cp1252", "replace"))
+    return any(text in page or text in unescape(page) for page in pages)
+
+
+def _exposes_url(origin: CheckTarget, target: CheckTarget) -> bool:
+    """Return whether `target` repeats the path or the query of an https URL, which may be a token, without TLS.
+
+    Port 80 of the same host is exempt: a service behind a proxy redirects there, and the proxy back to https.
+    """
+    if (origin.scheme, target.scheme) != ("https", "http") or (target.host, target.port) == (origin.host, 80):
+        return False
+    return any(part in unquote(target.path) for part in unquote(origin.path).split("?") if part.strip("/"))
 
 
 def _is_another_server(origin: CheckTarget, final: CheckTarget) -> bool:
@@ -97,8 +108,8 @@ def _is_another_server(origin: CheckTarget, final: CheckTarget) -> bool:
     return first != last or (origin.scheme == final.scheme and origin.port != final.port)
 
 
-async def _is_default_page(response: web.WebResponse) -> bool:
-    async with aclosing(response.bodies(_DEFAULT_PAGE_BYTES)) as bodies:
+async def _is_default_page(response: http.Response) -> bool:
+    async with aclosing(web.bodies(response, _DEFAULT_PAGE_BYTES)) as bodies:
         return bool(_DEFAULT_PAGE.search(await anext(bodies)))
 
 
@@ -115,26 +126,15 @@ def _redirect(target: CheckTarget, location: str, origin: CheckTarget) -> CheckT
     raise CheckFailed(CheckFailure.BAD_REDIRECT, f"{origin} redirects to something other than a valid http(s) URL")
 
 
-class _Cookies:
-    """The cookies of one run. `http.cookiejar` needs `urllib.request`, which is too large for the agent."""
+def _cookie_header(redirects: list[tuple[CheckTarget, http.Response]], target: CheckTarget) -> dict[str, str]:
+    """Return the cookies that this run's redirects have set for `target`. Only a cookie loads the jar's 2 MB."""
+    if not any(response.header("set-cookie") for _, response in redirects):
+        return {}
+    from http.cookiejar import CookieJar, DefaultCookiePolicy
+    from urllib.request import Request
 
-    def __init__(self) -> None:
-        # The value and the Secure flag by domain and name. A domain with a leading dot includes its subdomains.
-        self._cookies: dict[tuple[str, str], tuple[str, bool]] = {}
-
-    def store(self, target: CheckTarget, response: web.WebResponse) -> None:
-        for line in response.headers.get_all("set-cookie", []):
-            (name, _, value), *rest = (part.strip().partition("=") for part in line.split(";"))
-            attributes = {key.lower(): text.lower() for key, _, text in rest}
-            domain = f".{attributes.get('domain', '').removeprefix('.')}"
-            is_shared = domain.count(".") > 1 and f".{target.host}".endswith(domain)
-            self._cookies[domain if is_shared else target.host, name] = value, "secure" in attributes
-
-    def header_for(self, target: CheckTarget) -> dict[str, str]:
-        pairs = [
-            f"{name}={value}"
-            for (domain, name), (value, is_secure) in self._cookies.items()
-            if (f".{target.host}".endswith(domain) if domain.startswith(".") else domain == target.host)
-            and (target.scheme == "https" or not is_secure)
-        ]
-        return {"Cookie": "; ".join(pairs)} if pairs else {}
+    jar = CookieJar(DefaultCookiePolicy(strict_ns_domain=DefaultCookiePolicy.DomainStrictNonDomain))
+    for source, response in redirects:
+        jar.extract_cookies(cast(Any, response), Request(source.url))
+    jar.add_cookie_header(request := Request(target.url))
+    return dict(request.header_items())

@@ -26,6 +26,9 @@ _EXPIRED: Final = 10
 
 Streams = tuple[asyncio.StreamReader, asyncio.StreamWriter]
 
+# Seconds between two packets of a ping or a query. A reply to any of them counts.
+RESEND_S: Final = 1.0
+
 
 class CheckFailed(Exception):
     """A service check failed. The message gives the reason."""

@@ -9,8 +9,11 @@ from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
+from msgspec.structs import replace
+
+from vagus_agent.base.component import Component
 from vagus_agent.config import Config
-from vagus_protocol.messages import CheckOrder, CheckTrial, Service
+from vagus_protocol.messages import CheckOrder, CheckTrial, Report, Service
 from vagus_runtime import threads
 
 if TYPE_CHECKING:
@@ -20,7 +23,7 @@ if TYPE_CHECKING:
 _LOAD_TIMEOUT_S: Final = 2.0
 
 
-class ServiceChecks:
+class ServiceChecks(Component):
     """`session` identifies this run of the agent. `CheckScheduler` describes the callbacks and the other methods."""
 
     def __init__(
@@ -72,6 +75,9 @@ class ServiceChecks:
     def verify(self, peer: str, on_done: Callable[[tuple[str, ...]], None], closed_ports: Collection[int] = ()) -> None:
         if self._scheduler is not None:
             self._scheduler.verify(peer, on_done, closed_ports)
+
+    def add_to_report(self, report: Report, now: float) -> Report:
+        return replace(report, services=self.latest(), check_trials=self.trial_results())
 
     def latest(self) -> tuple[Service, ...]:
         return () if self._scheduler is None else self._scheduler.latest()

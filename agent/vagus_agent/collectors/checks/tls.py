@@ -21,42 +21,61 @@ from vagus_runtime.text import UnusableFile
 _LEGACY_SERVER_CONNECT: Final = 0x4
 # A CA's certificate with at most this lifetime is renewed by a program: Caddy does so twice a day.
 _RENEWED_WITHIN_S: Final = 100 * 86_400
+# Half of a fingerprint, in hexadecimal digits. Nobody can forge a certificate that matches these 128 bits.
+_HALF: Final = 32
 
 
 @dataclass(slots=True)
 class CertificateRule:
-    """Which certificates one run accepts. `pin` is the `fingerprint` that the first TLS server must have, or ""."""
+    """Which certificates one run accepts.
+
+    `pin` is the `fingerprint` of the first TLS server. If that server redirects to one with another untrusted
+    certificate, such as a login portal, the pin joins the first halves of both fingerprints. With `accepts_untrusted`
+    and no pin, the run finds the pin. The result's `certificate` is the pin that fits the servers of this run.
+    """
 
     ca_file: str = ""
     accepts_untrusted: bool = False
     pin: str = ""
-    # Only this server's certificate is watched and pinned, because a redirect may lead to somebody else's server.
+    # Only this server's expiry is watched, because a redirect may lead to somebody else's server.
     _first: str = ""
+    _may_extend_pin: bool = False
+    _has_second: bool = False
 
     @asynccontextmanager
     async def connection(self, target: CheckTarget, run: CheckRun) -> AsyncIterator[Streams]:
         """Connect to an https target. Nothing is sent to a server whose certificate is not accepted."""
-        self._first = self._first or str(target)
+        is_first_hop, self._first = not self._first, self._first or str(target)
         is_watched = self._first == str(target)
         if self.accepts_untrusted:
             async with run.connection(target, _unverified_context()) as streams:
-                if is_watched:
-                    run.note(certificate=fingerprint(streams[1].get_extra_info("ssl_object")))
-                if not is_watched or self.pin in ("", run.result.certificate):
+                seen = fingerprint(streams[1].get_extra_info("ssl_object"))
+                if is_first_hop:
+                    run.note(certificate=seen)
+                    self._may_extend_pin, self.pin = not self.pin, self.pin or seen
+                if is_second := not is_watched and seen[:_HALF] == self.pin[_HALF:]:
+                    run.note(certificate=run.result.certificate[:_HALF] + seen[:_HALF])
+                if is_second or seen[:_HALF] == self.pin[:_HALF]:
                     yield _noting_expiry(streams, run) if is_watched else streams
                     return
-        # A pinned certificate may be replaced with a valid one.
+        # A valid certificate needs no pin, so a pinned one may be replaced with it.
         async with AsyncExitStack() as stack:
             try:
                 streams = await stack.enter_async_context(run.connection(target, _verifying_context(self.ca_file)))
             except (ssl.SSLError, ConnectionResetError) as error:
-                if self.accepts_untrusted:
+                if not self.accepts_untrusted:
+                    if isinstance(error, ssl.SSLCertVerificationError) or not await _has_old_tls(target, run):
+                        raise
+                    reason = f"{run.where}: its certificate is not accepted: its TLS is too old to prove who answers"
+                    raise CheckFailed(CheckFailure.UNTRUSTED_CERTIFICATE, reason) from None
+                if is_watched or not self._may_extend_pin:
                     reason = f"{run.where} has another certificate than the one that was accepted"
                     raise CheckFailed(CheckFailure.CHANGED_CERTIFICATE, reason) from None
-                if isinstance(error, ssl.SSLCertVerificationError) or not await _has_old_tls(target, run):
-                    raise
-                reason = f"{run.where}: its certificate is not accepted: its TLS is too old to prove who answers"
-                raise CheckFailed(CheckFailure.UNTRUSTED_CERTIFICATE, reason) from None
+                if self._has_second:
+                    reason = f"{self._first} redirects through more than two untrusted certificates"
+                    raise CheckFailed(CheckFailure.BAD_REDIRECT, reason) from None
+                self._has_second, self.pin = True, self.pin[:_HALF] + seen[:_HALF]
+                streams = await stack.enter_async_context(self.connection(target, run))
             yield _noting_expiry(streams, run) if is_watched else streams
 
 

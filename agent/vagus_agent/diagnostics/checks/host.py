@@ -6,18 +6,11 @@ from collections.abc import Iterable, Iterator
 from typing import Final
 
 from vagus_agent.config import Address, Config, PathConfig, Peer
-from vagus_agent.diagnostics.checks.remedies import (
-    RELOAD_TUNNEL,
-    interface_remedy,
-    start_command,
-)
+from vagus_agent.diagnostics.checks.remedies import RELOAD_TUNNEL, interface_remedy, start_command
 from vagus_agent.diagnostics.checks.tailscale import check_tailscale
-from vagus_agent.diagnostics.model import (
-    HostFacts,
-    RouteLookup,
-)
+from vagus_agent.diagnostics.model import HostFacts, RouteLookup
 from vagus_agent.links.obstacle import Obstacle
-from vagus_agent.routing import layout
+from vagus_agent.links.routes.lookup import own_address
 from vagus_protocol.path_names import path_label
 
 # The smallest MTU that IPv6 allows, and also Tailscale's MTU. Connections that began over Tailscale keep sending
@@ -45,7 +38,7 @@ def check_mtu(config: Config, path: PathConfig, facts: HostFacts) -> Iterator[Ob
     device = facts.devices.get(path.name)
     if device is not None and device.mtu is not None and device.mtu < MIN_MTU:
         consequence = (
-            "no IPv6 passes" if layout.own_address(config, 6) is not None else "larger packets are fragmented or lost"
+            "no IPv6 passes" if own_address(config, 6) is not None else "larger packets are fragmented or lost"
         )
         yield Obstacle(
             "small-mtu",
@@ -142,7 +135,7 @@ def check_reverse_path(config: Config, peer: Peer, path: PathConfig, facts: Host
 def check_ipv6(config: Config, peer: Peer, facts: HostFacts) -> Iterator[Obstacle]:
     if (
         6 not in facts.families
-        and layout.own_address(config, 6)
+        and own_address(config, 6)
         and any(candidate.version == 6 for candidate in peer.addresses)
     ):
         remedy = "remove ipv6.disable=1 from the kernel command line, or the IPv6 service address from the settings"

@@ -5,19 +5,10 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 
 from vagus_agent.config import Address, Config, PathConfig, Peer
-from vagus_agent.diagnostics.checks.remedies import (
-    AGENT_LOG,
-    interface_remedy,
-)
-from vagus_agent.diagnostics.model import (
-    ANSWERING_STATES,
-    HostFacts,
-    RouteLookup,
-    TunnelPeer,
-    tunnel_peers_of,
-)
+from vagus_agent.diagnostics.checks.remedies import AGENT_LOG, interface_remedy
+from vagus_agent.diagnostics.model import ANSWERING_STATES, HostFacts, RouteLookup, TunnelPeer, tunnel_peers_of
 from vagus_agent.links.obstacle import Obstacle
-from vagus_agent.routing import layout
+from vagus_agent.links.routes.lookup import destinations, format_destination, own_address
 from vagus_protocol.messages import LinkState
 
 
@@ -50,8 +41,8 @@ def check_link_shadowing_rules(config: Config, peer: Peer, path: PathConfig, fac
 
 
 def _shadowed(config: Config, peer: Peer, facts: HostFacts, harmless_path: str | None) -> Iterator[Obstacle]:
-    for destination in layout.destinations(peer):
-        label = layout.format_destination(destination)
+    for destination in destinations(peer):
+        label = format_destination(destination)
         lookup = facts.lookups.get(label)
         rules = facts.shadowing.get(destination.version)
         if lookup is None or lookup.table in (0, config.steering.table) or lookup.path == harmless_path:
@@ -84,9 +75,9 @@ def check_misrouted(config: Config, peer: Peer, facts: HostFacts) -> Iterator[Ob
 
     The cause is another program's rule that rejects the traffic, or another program's route that takes precedence.
     """
-    for destination in layout.destinations(peer):
-        label, table = layout.format_destination(destination), config.steering.table
-        lookup, own = facts.lookups.get(label), layout.own_address(config, destination.version)
+    for destination in destinations(peer):
+        label, table = format_destination(destination), config.steering.table
+        lookup, own = facts.lookups.get(label), own_address(config, destination.version)
         routed = any(
             facts.routed_paths.get(str(candidate))
             for candidate in peer.addresses

@@ -6,6 +6,7 @@ from collections.abc import Iterable, Iterator
 from ipaddress import ip_network
 from typing import Final
 
+from vagus_agent.base.kernel.entries import KEEP_OUT_PRIORITY
 from vagus_agent.config import Address, Config, PathConfig, Peer
 from vagus_agent.diagnostics.checks.remedies import (
     CHECK_COORDINATION,
@@ -13,18 +14,12 @@ from vagus_agent.diagnostics.checks.remedies import (
     TAILSCALE_LOGIN,
     interface_remedy,
 )
-from vagus_agent.diagnostics.model import (
-    HostFacts,
-)
-from vagus_agent.kernel.entries import KEEP_OUT_PRIORITY
+from vagus_agent.diagnostics.model import HostFacts
 from vagus_agent.links.obstacle import Obstacle, enable_cluster_setting
+from vagus_agent.links.routes.lookup import destinations, format_destination
 from vagus_agent.overlay.checks import TailscaleSelf, unadvertised, unapproved, unassigned
-from vagus_agent.overlay.firewall_text import (
-    PASSING_VERDICT,
-    applies_to_device,
-)
+from vagus_agent.overlay.firewall_text import PASSING_VERDICT, applies_to_device
 from vagus_agent.overlay.ranges import CGNAT, in_tailscale_range
-from vagus_agent.routing import layout
 
 # When its Tailscale key expires, a node drops out of the overlay. The warning starts this number of seconds earlier, so
 # that an operator has time to act.
@@ -89,7 +84,7 @@ def check_tailscale(config: Config, path: PathConfig, facts: HostFacts) -> Itera
             "approve it in the admin console (Edit route settings) or in headscale",
         )
     if foreign := unassigned(status, networks):
-        addresses = " and ".join(map(layout.format_destination, foreign))
+        addresses = " and ".join(map(format_destination, foreign))
         text = f"{addresses} is not this node's address in Tailscale"
         remedy = (
             f"on the controller, run `sudo vagusctl nodes add {config.node} --again`, and run the line that it prints "
@@ -99,7 +94,7 @@ def check_tailscale(config: Config, path: PathConfig, facts: HostFacts) -> Itera
         yield Obstacle("tailscale-address-differs", "tailscale", text, remedy)
     # Tailscale always routes the addresses in its own range. `--accept-routes` is needed only if a service address or a
     # peer's prefix lies outside this range.
-    routed = [*networks, *(destination for peer in config.peers for destination in layout.destinations(peer))]
+    routed = [*networks, *(destination for peer in config.peers for destination in destinations(peer))]
     if not status.accepts_routes and not all(map(in_tailscale_range, routed)):
         text = "Tailscale ignores the routes to other nodes' service addresses"
         yield Obstacle("routes-not-accepted", "tailscale", text, "run `sudo tailscale set --accept-routes`")

@@ -5,18 +5,10 @@ from __future__ import annotations
 from collections.abc import Container, Iterator
 
 from vagus_agent.config import Config, PathConfig, Peer
-from vagus_agent.diagnostics.checks.remedies import (
-    AGENT_LOG,
-    start_command,
-    with_persistence_hint,
-)
-from vagus_agent.diagnostics.model import (
-    HostFacts,
-    peer_covering,
-    tunnel_peers_of,
-)
+from vagus_agent.diagnostics.checks.remedies import AGENT_LOG, start_command, with_persistence_hint
+from vagus_agent.diagnostics.model import HostFacts, peer_covering, tunnel_peers_of
 from vagus_agent.links.obstacle import Obstacle, add_capability
-from vagus_agent.routing import layout
+from vagus_agent.links.routes.lookup import destinations, own_address
 from vagus_protocol.messages import LinkState, Transport
 
 
@@ -33,8 +25,8 @@ def check_allowed_ips(config: Config, peer: Peer, path: PathConfig, facts: HostF
     tunnel_peers = tunnel_peers_of(peer, path, facts)
     expected = tunnel_peers[0] if path.name in peer.via and len(tunnel_peers) == 1 else None
     unassigned, misassigned = [], []
-    for destination in layout.destinations(peer):
-        if layout.own_address(config, destination.version) is None:
+    for destination in destinations(peer):
+        if own_address(config, destination.version) is None:
             continue
         holder = peer_covering(tunnel, destination)
         if holder is None:

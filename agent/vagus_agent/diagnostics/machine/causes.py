@@ -26,7 +26,9 @@ def combine(failover: Sequence[Finding], machine: Sequence[Finding]) -> list[Fin
             sentence, remedy = f"Probable cause: {cause.text}.", "fix that cause, and then check again"
         else:
             sentence = f"Possible cause: {cause.text}."
-            remedy = "fix that cause first" + f". If that does not help, {finding.remedy}" * bool(finding.remedy)
+            remedy = "fix that cause first"
+            if finding.remedy:
+                remedy += f". If that does not help, {finding.remedy}"
         return replace(finding, remedy=remedy, evidence=(*finding.evidence, sentence))
 
     used = {cause_of(finding) for finding in (*failover, *machine) if not finding.implied}

@@ -15,16 +15,16 @@ from vagus_agent.diagnostics.checks.remedies import RESTART_AGENT
 from vagus_agent.diagnostics.finding import BLIND_SPOT, FAULT, STOPS_PROGRAMS, UNCHECKED, Finding
 from vagus_agent.diagnostics.machine.snapshot import merge, observe
 from vagus_agent.diagnostics.model import MachineFacts
-from vagus_protocol.machine.etcd_disk import SlowEtcdDisk
-from vagus_protocol.machine.eviction import mount_of
-from vagus_protocol.machine.observation import Observation
-from vagus_protocol.machine.spec import FaultSpec
-from vagus_protocol.machine.specs import BY_CODE, SPECS
-from vagus_protocol.machine.specs.memory import OUT_OF_MEMORY, OutOfMemory, SlowDisk
-from vagus_protocol.machine.specs.network import FullConntrack
-from vagus_protocol.machine.specs.services import FailedUnit
-from vagus_protocol.machine.specs.tailscale import BROKEN_TAILSCALE
-from vagus_protocol.machine.text import fill
+from vagus_faults.etcd_disk import SlowEtcdDisk
+from vagus_faults.eviction import mount_of
+from vagus_faults.observation import Observation
+from vagus_faults.spec import FaultSpec
+from vagus_faults.specs import BY_CODE, SPECS
+from vagus_faults.specs.memory import OUT_OF_MEMORY, OutOfMemory, SlowDisk
+from vagus_faults.specs.network import FullConntrack
+from vagus_faults.specs.services import FailedUnit
+from vagus_faults.specs.tailscale import BROKEN_TAILSCALE
+from vagus_faults.text import fill
 from vagus_protocol.phrases import count, printable
 
 # The kernel drops new connections only once its table is full. The count of entries varies a little below the limit.
@@ -81,7 +81,7 @@ def _finding(label: str, match: _Match, seen: Observation) -> Finding:
     text = ": ".join(filter(None, (fill(spec.title, seen.node, subject), details)))
     more = spec.more_remedy(seen, subject) if spec.more_remedy else ""
     remedy = ". ".join(filter(None, (spec.remedy(facts), more)))
-    evidence = ("This is normal during a large copy or an upgrade.",) * isinstance(facts, SlowDisk)
+    evidence = ("This is normal during a large copy or an upgrade.",) if isinstance(facts, SlowDisk) else ()
     causes = _CAUSES.get(spec.code, ())
     return Finding("note", label, printable(text), printable(remedy), spec.code, evidence, explained_by=causes)
 
@@ -117,7 +117,7 @@ def _blind_spots(config: Config, facts: MachineFacts) -> Iterator[Finding]:
     if facts.own is None:
         text = "the doctor could not read the machine's disks, memory and services"
         yield _unchecked(
-            text + ", and shows the agent's last reading instead" * (agent is not None),
+            text if agent is None else f"{text}, and shows the agent's last reading instead",
             "run `top` and `sudo dmesg` to see whether the machine is overloaded, or a disk hangs",
         )
     if agent is None:

@@ -6,12 +6,12 @@ from msgspec.structs import replace
 
 from vagus_agent.config import Config
 from vagus_agent.diagnostics.model import SAMPLE_S, MachineFacts
+from vagus_faults.check_results import CheckContext
+from vagus_faults.fleet_findings import FleetFindings
+from vagus_faults.observation import Observation, Surroundings
+from vagus_faults.rules import NodeRules
+from vagus_faults.trends import Trends
 from vagus_protocol import health
-from vagus_protocol.machine.check_results import CheckContext
-from vagus_protocol.machine.fleet_findings import FleetFindings
-from vagus_protocol.machine.observation import Observation, Surroundings
-from vagus_protocol.machine.rules import NodeRules
-from vagus_protocol.machine.trends import Trends
 from vagus_protocol.messages import DamagedMount, Report, System, Units
 
 

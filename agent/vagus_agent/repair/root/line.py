@@ -7,16 +7,19 @@ Tailscale's routes and MagicDNS, which are both dead while tailscaled hangs.
 from __future__ import annotations
 
 import asyncio
-import os
 import socket
 import ssl
-import struct
 from collections.abc import Sequence
 from contextlib import suppress
+from functools import partial
 from ipaddress import ip_address, ip_network
 from pathlib import Path
 from typing import Final
 from urllib.parse import SplitResult, urlsplit
+
+import dns.exception
+import dns.query
+import dns.resolver
 
 from vagus_agent.collectors import http
 from vagus_agent.config import Address
@@ -41,7 +44,6 @@ _RESOLVER_FILES: Final = (
     "run/resolvconf/interface*/*",
     "run/resolvconf/keys/*",
 )
-_A, _AAAA = 1, 28
 
 
 async def reach_coordination_server(control_url: str) -> str:
@@ -67,15 +69,17 @@ async def reach_coordination_server(control_url: str) -> str:
 
 async def _fetch_key(url: SplitResult, address: Address) -> None:
     context = ssl.create_default_context() if url.scheme == "https" else None
-    with _bypassing_socket(address, socket.SOCK_STREAM) as connection:
+    with _bypassing_socket(
+        socket.AF_INET if address.version == 4 else socket.AF_INET6, socket.SOCK_STREAM
+    ) as connection:
         await asyncio.get_running_loop().sock_connect(connection, (str(address), url.port or (443 if context else 80)))
         name = url.hostname if context else None
         reader, writer = await asyncio.open_connection(sock=connection.dup(), ssl=context, server_hostname=name)
     with http.aborting(writer):
-        status, headers = await http.get(reader, writer, url.netloc, url.path.rstrip("/") + _KEY_RESOURCE)
+        response = await http.get(reader, writer, url.netloc, url.path.rstrip("/") + _KEY_RESOURCE)
         # A captive portal, or a proxy in front of a dead server, answers too, but without a key.
-        if status != 200 or b'"mkey:' not in await http.read_body(reader, headers, _MAX_BODY_BYTES):
-            raise http.HttpError(f"did not send its key (status {status})")
+        if response.status != 200 or b'"mkey:' not in await http.read_body(response, _MAX_BODY_BYTES):
+            raise http.HttpError(f"did not send its key (status {response.status})")
 
 
 async def _resolve(host: str) -> list[Address]:
@@ -83,8 +87,9 @@ async def _resolve(host: str) -> list[Address]:
         async with asyncio.timeout(_TIMEOUT_S):
             found = await threads.run("resolver", lambda: socket.getaddrinfo(host, None, type=socket.SOCK_STREAM))
         return [ip_address(entry[4][0]) for entry in found]
-    queries = (query(server, host, kind) for server in name_servers(Path("/")) for kind in (_A, _AAAA))
-    return list(dict.fromkeys(address for answer in await asyncio.gather(*queries) for address in answer))
+    queries = (partial(query, server, host, kind) for server in name_servers(Path("/")) for kind in ("A", "AAAA"))
+    answers = await asyncio.gather(*(threads.run("resolver", each) for each in queries))
+    return list(dict.fromkeys(address for answer in answers for address in answer))
 
 
 def name_servers(root: Path) -> Sequence[Address]:
@@ -98,37 +103,18 @@ def name_servers(root: Path) -> Sequence[Address]:
     return list(servers)[:_MAX_TRIES]
 
 
-async def query(server: Address, host: str, kind: int, port: int = 53) -> list[Address]:
-    """Ask one name server for the host's addresses; see RFC 1035, section 4.1. Any failure gives an empty list."""
-    loop = asyncio.get_running_loop()
-    name = b"".join(bytes([len(label)]) + label for label in host.rstrip(".").encode("idna").split(b"."))
-    request = os.urandom(2) + struct.pack("!5H", 0x0100, 1, 0, 0, 0) + name + struct.pack("!x2H", kind, 1)
-    with suppress(OSError, ValueError, IndexError, struct.error), _bypassing_socket(server, socket.SOCK_DGRAM) as udp:
-        async with asyncio.timeout(_TIMEOUT_S):
-            await loop.sock_connect(udp, (str(server), port))
-            await loop.sock_sendall(udp, request)
-            reply = await loop.sock_recv(udp, 4096)
-        if reply[:2] == request[:2]:
-            return _parse_answers(reply, len(request), kind)
+def query(server: Address, host: str, kind: str, port: int = 53) -> list[Address]:
+    """Ask one name server for the host's addresses. This call blocks. Any failure gives an empty list."""
+    dns.query.socket_factory = _bypassing_socket
+    resolver = dns.resolver.Resolver(configure=False)
+    resolver.port, resolver.nameservers = port, [str(server)]
+    with suppress(dns.exception.DNSException):
+        return [ip_address(record.address) for record in resolver.resolve(host, kind, lifetime=_TIMEOUT_S)]
     return []
 
 
-def _parse_answers(reply: bytes, offset: int, kind: int) -> list[Address]:
-    addresses = []
-    for _ in range(struct.unpack_from("!H", reply, 6)[0]):
-        # Skip the record's name, which ends with a zero byte or with a pointer of two bytes.
-        while 0 < reply[offset] < 0xC0:
-            offset += 1 + reply[offset]
-        offset += 2 if reply[offset] else 1
-        record_kind, length = struct.unpack_from("!H6xH", reply, offset)
-        offset += 10 + length
-        if record_kind == kind:
-            addresses.append(ip_address(reply[offset - length : offset]))
-    return addresses
-
-
-def _bypassing_socket(address: Address, kind: int) -> socket.socket:
-    connection = socket.socket(socket.AF_INET if address.version == 4 else socket.AF_INET6, kind)
+def _bypassing_socket(family: int, kind: int, protocol: int = 0) -> socket.socket:
+    connection = socket.socket(family, kind, protocol)
     connection.setblocking(False)
     # Without the mark, the check can only fail where it should have passed.
     with suppress(PermissionError):

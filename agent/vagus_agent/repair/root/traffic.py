@@ -15,8 +15,8 @@ from contextlib import suppress
 from ipaddress import ip_address, ip_network
 from typing import Final
 
+from vagus_agent.base.kernel import route_socket
 from vagus_agent.config import Address, Network
-from vagus_agent.kernel import route_socket
 from vagus_agent.overlay import gaps
 from vagus_agent.repair.decision import TrafficSample
 

@@ -80,6 +80,11 @@ argument_specs:
         description: >-
           Install the read-only root helper that lists containers and user services for the agent. If unset, a new node
           with Docker or Podman gets it, and an installed node keeps its choice.
+      vagus_watch_disks:
+        type: bool
+        description: >-
+          Install smartmontools without smartd, and the read-only root helper that runs smartctl for the agent. If
+          unset, a new node with an NVMe, SATA or USB drive gets both, and an installed node keeps its choice.
       vagus_read_private_pages:
         type: bool
         description: >-

@@ -23,7 +23,7 @@ argument_specs:
         type: path
         required: true
         description: >-
-          The release directory from `scripts/build-release`, on the control machine, such as `dist/vagus-0.10.0`.
+          The release directory from `scripts/build-release`, on the control machine, such as `dist/vagus-0.11.0`.
       vagus_secrets_file:
         type: path
         default: ""

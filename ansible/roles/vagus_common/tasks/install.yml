@@ -103,39 +103,6 @@
       when: _vagus_common_archive_dir.path is defined
       changed_when: false
 
-- name: The upgrade from release 0.9 is prepared
-  when:
-    - not ansible_check_mode
-    - _vagus_common_facts.active | default('') is match('0[.]9[.]')
-    - _vagus_common_version is not match('0[.]9[.]')
-    - _vagus_common_facts.failover | default('') == 'yes'
-  block:
-    # That release wrote no key for `vagus_enforce_access: false`, and the key's default is now true.
-    - name: The access rules stay off if the inventory says so
-      ansible.builtin.lineinfile:
-        path: /etc/vagus/agent.toml
-        regexp: ^enforce_access\s*=
-        insertafter: ^\[tailscale\]$
-        line: enforce_access = false
-      when:
-        - _vagus_common_plan.vars.vagus_tailscale | default(false)
-        - _vagus_common_plan.vars.vagus_enforce_access | default(none) is false
-
-    - name: Look for connections that the new release closes
-      ansible.builtin.command:
-        argv:
-          - "{{ _vagus_common_plan.vars.vagus_python }}"
-          - /opt/vagus/install-release
-          - --activate={{ _vagus_common_version }}
-          - --check
-      register: _vagus_common_closing
-      changed_when: false
-
-    - name: Show the connections that the new release closes
-      ansible.builtin.debug:
-        msg: "{{ (_vagus_common_closing.stdout | from_json).notes }}"
-      when: (_vagus_common_closing.stdout | from_json).notes is defined
-
 - name: The release is active
   ansible.builtin.command:
     argv:

@@ -7,7 +7,8 @@ import { h, replaceChildren } from './dom.js';
 import { page } from './shell.js';
 import { listen } from './store.js';
 
-const LAPSES = ' It works only while you keep signing in. For a lasting token, run “sudo vagusctl tokens create NAME” on the controller.';
+const LAPSES =
+  ' It works only while you keep signing in. For a lasting token, run “sudo vagusctl tokens create NAME” on the controller.';
 // The rows that each list shows.
 const shown = new Map();
 const place = (id) => document.getElementById(id);
@@ -33,17 +34,34 @@ function day(at) {
 }
 
 function used(at) {
-  return at === null ? 'never' : new Date(at * 1000).toLocaleString(undefined, { dateStyle: 'medium', timeStyle: 'short' });
+  return at === null
+    ? 'never'
+    : new Date(at * 1000).toLocaleString(undefined, { dateStyle: 'medium', timeStyle: 'short' });
 }
 
 function table(heads, rows) {
   if (!rows.length) return h('p.empty', {}, 'None yet.');
-  const cells = (row) => row.map((cell, index) => h(index ? 'td' : 'th', { scope: index ? null : 'row', 'data-label': heads[index] || null }, cell));
+  const cells = (row) =>
+    row.map((cell, index) =>
+      h(index ? 'td' : 'th', { scope: index ? null : 'row', 'data-label': heads[index] || null }, cell),
+    );
   return h(
     'table.cards',
     {},
-    h('thead', {}, h('tr', {}, heads.map((head) => h('th', { scope: 'col' }, head)))),
-    h('tbody', {}, rows.map((row) => h('tr', {}, cells(row)))),
+    h(
+      'thead',
+      {},
+      h(
+        'tr',
+        {},
+        heads.map((head) => h('th', { scope: 'col' }, head)),
+      ),
+    ),
+    h(
+      'tbody',
+      {},
+      rows.map((row) => h('tr', {}, cells(row))),
+    ),
   );
 }
 
@@ -54,7 +72,8 @@ function drawList(id, heads, entries, row) {
   shown.set(id, content);
 }
 
-const button = (action, name, words, whom = name) => h('button', { type: 'button', 'data-action': action, 'data-name': name, 'aria-label': `${words}: ${whom}` }, words);
+const button = (action, name, words, whom = name) =>
+  h('button', { type: 'button', 'data-action': action, 'data-name': name, 'aria-label': `${words}: ${whom}` }, words);
 
 async function drawDevices() {
   const sessions = await attempt(() => call('GET', '/sessions'));
@@ -65,7 +84,9 @@ async function drawDevices() {
       one.user,
       day(one.made_at),
       day(one.used_at),
-      one.is_current ? h('span.tag', {}, 'this device') : button('signOut', one.id, 'Sign out', `${name} of ${one.user}`),
+      one.is_current
+        ? h('span.tag', {}, 'this device')
+        : button('signOut', one.id, 'Sign out', `${name} of ${one.user}`),
     ];
   };
   drawList('device-list', ['Device', 'User', 'Since', 'Last used', ''], sessions, row);
@@ -111,15 +132,43 @@ const sure = (title, words, confirm, act) => ask({ title, consequence: [words], 
 
 const user = (name) => `/users/${encodeURIComponent(name)}`;
 // After a change of one's own role, the whole page offers something else.
-const role = (name, to) => () => call('PUT', user(name), { role: to }).then(name === me.name ? () => location.reload() : drawUsers);
+const role = (name, to) => () =>
+  call('PUT', user(name), { role: to }).then(name === me.name ? () => location.reload() : drawUsers);
 const actions = {
-  signOut: (id) => sure('Sign this device out', 'It loses access at once.', 'Sign out', () => call('DELETE', `/sessions/${encodeURIComponent(id)}`).then(drawDevices)),
-  revoke: (id) => sure('Revoke this token', 'Programs that use it lose access immediately.', 'Revoke', () => call('DELETE', `/tokens/${encodeURIComponent(id)}`).then(drawTokens)),
-  viewer: (name) => sure(`Make ${name} a viewer`, 'Viewers see everything and cannot change anything. This applies at once.', 'Make viewer', role(name, 'viewer')),
-  operator: (name) => sure(`Make ${name} an operator`, 'An operator can move the fleet’s traffic and change users.', 'Make operator', role(name, 'operator')),
-  remove: (name) => sure(`Remove ${name}`, 'Their sessions, API tokens and join lines end at once.', 'Remove', () => call('DELETE', user(name)).then(drawUsers).then(drawTokens).then(drawDevices)),
+  signOut: (id) =>
+    sure('Sign this device out', 'It loses access at once.', 'Sign out', () =>
+      call('DELETE', `/sessions/${encodeURIComponent(id)}`).then(drawDevices),
+    ),
+  revoke: (id) =>
+    sure('Revoke this token', 'Programs that use it lose access immediately.', 'Revoke', () =>
+      call('DELETE', `/tokens/${encodeURIComponent(id)}`).then(drawTokens),
+    ),
+  viewer: (name) =>
+    sure(
+      `Make ${name} a viewer`,
+      'Viewers see everything and cannot change anything. This applies at once.',
+      'Make viewer',
+      role(name, 'viewer'),
+    ),
+  operator: (name) =>
+    sure(
+      `Make ${name} an operator`,
+      'An operator can move the fleet’s traffic and change users.',
+      'Make operator',
+      role(name, 'operator'),
+    ),
+  remove: (name) =>
+    sure(`Remove ${name}`, 'Their sessions, API tokens and join lines end at once.', 'Remove', () =>
+      call('DELETE', user(name)).then(drawUsers).then(drawTokens).then(drawDevices),
+    ),
   password(name) {
-    const input = h('input', { type: 'password', autocomplete: 'new-password', minlength: 10, maxlength: 200, required: true });
+    const input = h('input', {
+      type: 'password',
+      autocomplete: 'new-password',
+      minlength: 10,
+      maxlength: 200,
+      required: true,
+    });
     ask({
       title: `New password for ${name}`,
       consequence: ['Their sessions end at once.', h('label', {}, 'New password, 10 characters or more ', input)],
@@ -169,7 +218,12 @@ onSubmit('token-form', async (fields) => {
     expires_in_s: days === '' ? null : Number(days) * 86400,
   });
   await drawTokens();
-  return [document.createTextNode('Copy it now, it is shown only once:'), h('code.secret', { tabindex: 0 }, made.secret), copyButton(made.secret, 'Copy the token'), ...(made.token.needs_sign_in ? [document.createTextNode(LAPSES)] : [])];
+  return [
+    document.createTextNode('Copy it now, it is shown only once:'),
+    h('code.secret', { tabindex: 0 }, made.secret),
+    copyButton(made.secret, 'Copy the token'),
+    ...(made.token.needs_sign_in ? [document.createTextNode(LAPSES)] : []),
+  ];
 });
 
 onSubmit('user-form', async (fields) => {
@@ -179,7 +233,9 @@ onSubmit('user-form', async (fields) => {
   return [document.createTextNode(`${name} can sign in now.`)];
 });
 
-const how = { password: 'by password', oidc: 'by OpenID Connect', file: 'with the token in http.token_file' }[me.origin];
+const how = { password: 'by password', oidc: 'by OpenID Connect', file: 'with the token in http.token_file' }[
+  me.origin
+];
 replaceChildren(place('who'), document.createTextNode(`Account of ${me.name} `), h('span.chip', {}, me.role));
 place('who').title = `signed in ${how}`;
 show('password', me.has_password);

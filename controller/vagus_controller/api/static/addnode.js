@@ -37,8 +37,18 @@ function wanted() {
   const again = h('input', { type: 'checkbox' });
   const frugal = frugalChoice();
   const upgrades = remoteUpgradesChoice();
-  const endpoint = h('input', { maxlength: 260, autocomplete: 'off', spellcheck: 'false', placeholder: 'home.example.org:51820' });
-  const kind = h('select', {}, new Option('Monitor and fail over', 'failover'), new Option('Only monitor', 'monitored'));
+  const endpoint = h('input', {
+    maxlength: 260,
+    autocomplete: 'off',
+    spellcheck: 'false',
+    placeholder: 'home.example.org:51820',
+  });
+  const kind = h(
+    'select',
+    {},
+    new Option('Monitor and fail over', 'failover'),
+    new Option('Only monitor', 'monitored'),
+  );
   kind.value = joining.monitor_only ? 'monitored' : 'failover';
   // Without a choice, a known node keeps its kind, and a new one follows the fleet.
   let isChosen = false;
@@ -66,7 +76,18 @@ function wanted() {
       h('label', { hidden: !joining.can_monitor }, 'What vagus does ', kind),
       upgrades.label,
       ...(joining.can_monitor ? frugal.fields : []),
-      h('details', {}, h('summary', {}, 'Options'), h('label', {}, 'Public endpoint, if a router forwards a port to its UDP 51820. Only one node needs one ', endpoint), h('label.check', {}, again, ' Re-enrol an existing node (new disk or new machine)')),
+      h(
+        'details',
+        {},
+        h('summary', {}, 'Options'),
+        h(
+          'label',
+          {},
+          'Public endpoint, if a router forwards a port to its UDP 51820. Only one node needs one ',
+          endpoint,
+        ),
+        h('label.check', {}, again, ' Re-enrol an existing node (new disk or new machine)'),
+      ),
       instead,
       ...(joining.can_monitor ? [manyMachinesButton(told)] : []),
     ],
@@ -74,10 +95,20 @@ function wanted() {
     async act() {
       const monitored = isChosen ? kind.value === 'monitored' : null;
       try {
-        const made = await call('POST', '/joining', { name: name.value.trim(), site: site.value.trim(), endpoint: endpoint.value.trim(), again: again.checked, monitored, allow_upgrades: upgrades.box.checked, frugal: frugal.box.checked });
+        const made = await call('POST', '/joining', {
+          name: name.value.trim(),
+          site: site.value.trim(),
+          endpoint: endpoint.value.trim(),
+          again: again.checked,
+          monitored,
+          allow_upgrades: upgrades.box.checked,
+          frugal: frugal.box.checked,
+        });
         const typed = name.value.trim();
         // When this dialog has closed.
-        setTimeout(() => told({ ...made, name: typed === made.name ? typed : `${typed} (${made.name})` }, undefined, joinStatus(made)));
+        setTimeout(() =>
+          told({ ...made, name: typed === made.name ? typed : `${typed} (${made.name})` }, undefined, joinStatus(made)),
+        );
       } catch (error) {
         await load().catch(() => {});
         instead.hidden = !(kind.value === 'failover' && joining.can_monitor && joining.failover_refusal);
@@ -91,10 +122,15 @@ function told(made, effect = 'The node appears here a few seconds later.', statu
   const line = h('code.secret', { tabindex: 0 }, made.line);
   ask({
     title: `Run this on ${labelOf(made.name)}`,
-    consequence: [h('div.join-line', {}, line, copyButton(made.line, 'Copy the line')), `${effect} This line is shown only once.`, ...(status ? [status] : [])],
+    consequence: [
+      h('div.join-line', {}, line, copyButton(made.line, 'Copy the line')),
+      `${effect} This line is shown only once.`,
+      ...(status ? [status] : []),
+    ],
     confirm: 'Copy and close',
     async act() {
-      if (!(await copy(made.line))) throw new Error('This browser blocks clipboard access. Select the line and copy it.');
+      if (!(await copy(made.line)))
+        throw new Error('This browser blocks clipboard access. Select the line and copy it.');
     },
   });
 }
@@ -115,7 +151,11 @@ const joined = (name) => joining.nodes.find((node) => node.name === name && node
 export function failoverButton({ name, monitored }) {
   const entry = joined(name);
   if (!entry || !joining.can_monitor || (entry.on_controller && !monitored)) return false;
-  return h('button.quiet', { type: 'button', 'data-failover-node': name, 'data-turn': monitored ? 'on' : 'off' }, monitored ? 'Turn failover on' : 'Only monitor');
+  return h(
+    'button.quiet',
+    { type: 'button', 'data-failover-node': name, 'data-turn': monitored ? 'on' : 'off' },
+    monitored ? 'Turn failover on' : 'Only monitor',
+  );
 }
 
 document.addEventListener('click', (event) => {
@@ -126,9 +166,16 @@ document.addEventListener('click', (event) => {
   ask({
     title: enabled ? `Turn failover on for ${labelOf(name)}` : `Only monitor ${labelOf(name)}`,
     consequence: [
-      enabled ? 'The node gets a backup, and its traffic moves there when Tailscale fails.' : 'The node loses its backup, and is cut off when Tailscale fails.',
+      enabled
+        ? 'The node gets a backup, and its traffic moves there when Tailscale fails.'
+        : 'The node loses its backup, and is cut off when Tailscale fails.',
       'You get a line to paste on the node. Open connections survive the change.',
-      h('p', {}, 'The same in a terminal: ', h('code', {}, enabled ? `sudo vagusctl nodes failover on ${name}` : `sudo vagusctl nodes failover off ${name}`)),
+      h(
+        'p',
+        {},
+        'The same in a terminal: ',
+        h('code', {}, enabled ? `sudo vagusctl nodes failover on ${name}` : `sudo vagusctl nodes failover off ${name}`),
+      ),
     ],
     confirm: 'Create line',
     async act() {
@@ -138,7 +185,8 @@ document.addEventListener('click', (event) => {
   });
 });
 
-export const removeButton = (name) => Boolean(joined(name)) && h('button.quiet', { type: 'button', 'data-remove': name }, 'Remove node');
+export const removeButton = (name) =>
+  Boolean(joined(name)) && h('button.quiet', { type: 'button', 'data-remove': name }, 'Remove node');
 
 document.addEventListener('click', (event) => {
   const name = event.target.closest('button[data-remove]')?.dataset.remove;

@@ -11,7 +11,11 @@ const FORMS = { __proto__: null, duration, age, ago };
 export function since(seconds, heard, form = 'duration') {
   if (seconds === null || seconds === undefined) return ABSENT;
   const began = heard - seconds * 1000;
-  return h('span', { 'data-since': Math.round(began), 'data-form': form }, FORMS[form]((performance.now() - began) / 1000));
+  return h(
+    'span',
+    { 'data-since': Math.round(began), 'data-form': form },
+    FORMS[form]((performance.now() - began) / 1000),
+  );
 }
 
 let grownAt = 0;

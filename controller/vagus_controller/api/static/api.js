@@ -9,17 +9,23 @@ export class ApiError extends Error {}
 const FIELD_NAMES = { at: 'days and hours', quiet: 'quiet hours', url: 'URL' };
 
 /** Replace the API's keys at the start of each error, such as `quiet[1]`, with words. @param {string} errors */
-const withFieldNames = (errors) => errors.replace(/(?<=^|; )([a-z][a-z_]*?)(?:_s)?(?:\[\d+\])?(?=: )/g, (_key, name) => FIELD_NAMES[name] ?? name.replaceAll('_', ' '));
+const withFieldNames = (errors) =>
+  errors.replace(
+    /(?<=^|; )([a-z][a-z_]*?)(?:_s)?(?:\[\d+\])?(?=: )/g,
+    (_key, name) => FIELD_NAMES[name] ?? name.replaceAll('_', ' '),
+  );
 
 /** @param {string} method @param {Response} answer */
 async function describeFailure(method, answer) {
   // The page changes only what it has listed, and the API's own error names IDs that the page never shows.
-  if (answer.status === 404 && ['PUT', 'PATCH', 'DELETE'].includes(method)) return 'That no longer exists under this name. Reload the page to see what has changed.';
+  if (answer.status === 404 && ['PUT', 'PATCH', 'DELETE'].includes(method))
+    return 'That no longer exists under this name. Reload the page to see what has changed.';
   const detail = (await answer.json().catch(() => null))?.detail;
   return detail ? closed(sentence(withFieldNames(detail))) : `The controller answered ${answer.status}.`;
 }
 
-// A request can be refused while the browser is still signing out. The session has then not expired.
+// A request can be refused while the browser is still signing out. Leaving the page then would cancel the response,
+// which deletes the cookie, or says that the sign-out could not be saved.
 let isSigningOut = false;
 document.querySelector('form[action="/logout"]')?.addEventListener('submit', () => {
   isSigningOut = true;
@@ -43,7 +49,7 @@ async function send(method, path, body, signal) {
   if (answer.status === 401) {
     const here = location.pathname + location.search;
     const query = new URLSearchParams(here === '/' ? { over: 1 } : { next: here, over: 1 });
-    location.assign(isSigningOut ? '/login' : `/login?${query}`);
+    if (!isSigningOut) location.assign(`/login?${query}`);
     throw new ApiError('Signed out: sign in again.');
   }
   if (answer.status === 403 && method !== 'GET') document.dispatchEvent(new Event('forbidden'));
@@ -58,7 +64,9 @@ export async function call(method, path, body) {
 
 // A list is given item by item.
 export const query = (words) => {
-  const pairs = Object.entries(words).flatMap(([name, value]) => (Array.isArray(value) ? value.map((item) => [name, item]) : [[name, value]]));
+  const pairs = Object.entries(words).flatMap(([name, value]) =>
+    Array.isArray(value) ? value.map((item) => [name, item]) : [[name, value]],
+  );
   const given = pairs.filter(([, value]) => value !== undefined && value !== null && value !== '');
   return given.length ? `?${new URLSearchParams(given)}` : '';
 };
@@ -67,8 +75,7 @@ export const me = () => call('GET', '/me');
 // `limit`, `before` (an id: the next page), `subject`.
 export const events = (words) => call('GET', `/events${query(words)}`);
 export const ledger = (words) => call('GET', `/ledger${query(words)}`);
-export const switchover = (pair, path, reason, force) =>
-  call('POST', '/switchover', { pair, path, reason, force });
+export const switchover = (pair, path, reason, force) => call('POST', '/switchover', { pair, path, reason, force });
 export const failback = (pair, reason) => call('POST', '/failback', { pair, reason });
 export const approve = (pair, reason) => call('POST', `/pairs/${encodeURIComponent(pair)}/approve`, { reason });
 export const why = (subject) => call('GET', `/why/${encodeURIComponent(subject)}`);
@@ -82,6 +89,12 @@ export const pause = (scope, target, reason, seconds) =>
 export const resume = (id) => call('DELETE', `/pauses/${id}`);
 
 export const restartTailscaled = (node, reason) => call('POST', '/restarts', { node, reason });
+
+const ofNode = (name, rest, words) => call('GET', `/nodes/${encodeURIComponent(name)}/${rest}${query(words)}`);
+// `words`: at, span_s.
+export const usage = (name, words) => ofNode(name, 'usage', words);
+export const usageHistory = (name, words) => ofNode(name, 'usage/history', words);
+export const mayReboot = (name) => ofNode(name, 'may-reboot', { confirm: false });
 
 export const upgrades = () => call('GET', '/upgrades');
 // `ask`: rollback, force.
@@ -133,12 +146,14 @@ export async function refusal() {
 
 export const agent = (name) => call('GET', `/nodes/${encodeURIComponent(name)}/agent`);
 // `since`, `until`, `step`: seconds. `peer`: whose links, a list; null for all.
-export const nodeHistory = (name, words) => call('GET', `/nodes/${encodeURIComponent(name)}/history${query({ ...words, links: true })}`);
+export const nodeHistory = (name, words) =>
+  call('GET', `/nodes/${encodeURIComponent(name)}/history${query({ ...words, links: true })}`);
 // Without its links.
 export const machineHistory = (name, words) => call('GET', `/nodes/${encodeURIComponent(name)}/history${query(words)}`);
 export const pairHistory = (pair, words) => call('GET', `/links/${encodeURIComponent(pair)}/history${query(words)}`);
 // The same as a file for a spreadsheet.
-export const nodeFile = (name) => (words) => `/api/v1/nodes/${encodeURIComponent(name)}/history.csv${query({ ...words, links: true })}`;
+export const nodeFile = (name) => (words) =>
+  `/api/v1/nodes/${encodeURIComponent(name)}/history.csv${query({ ...words, links: true })}`;
 export const pairFile = (pair) => (words) => `/api/v1/links/${encodeURIComponent(pair)}/history.csv${query(words)}`;
 export const sparklines = () => call('GET', '/sparklines');
 

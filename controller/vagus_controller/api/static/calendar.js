@@ -17,21 +17,31 @@ export const monday = (now, weeks = 0) =>
   Math.floor((now - FIRST_MONDAY_MIN) / WEEK_MIN) * WEEK_MIN + FIRST_MONDAY_MIN + weeks * WEEK_MIN;
 
 const date = (minute) => new Date(minute * 60_000);
-export const dayWords = (minute) => date(minute).toLocaleDateString('en-GB', { day: 'numeric', month: 'short', timeZone: 'UTC' });
+export const dayWords = (minute) =>
+  date(minute).toLocaleDateString('en-GB', { day: 'numeric', month: 'short', timeZone: 'UTC' });
 
 // `windows`: see views.WindowView.
 export function calendar(windows, begin, now, zone) {
   const bars = windows.flatMap((window) => spansIn(window, begin, zone).map(([from, to]) => ({ window, from, to })));
-  const hours = HOURS.map((hour) => h('text', { x: `${(100 * hour) / 24}%`, dx: 4, y: 14 }, `${String(hour).padStart(2, '0')}:00`));
+  const hours = HOURS.map((hour) =>
+    h('text', { x: `${(100 * hour) / 24}%`, dx: 4, y: 14 }, `${String(hour).padStart(2, '0')}:00`),
+  );
   return [
-    h('div.day.hours', { 'data-key': 'hours', 'aria-hidden': 'true' }, h('span'), h('svg', { width: '100%', height: 20 }, hours)),
+    h(
+      'div.day.hours',
+      { 'data-key': 'hours', 'aria-hidden': 'true' },
+      h('span'),
+      h('svg', { width: '100%', height: 20 }, hours),
+    ),
     ...DAYS.map((name, index) => day(name, begin + index * DAY_MIN, bars, now)),
   ];
 }
 
 // A window of the week before may reach into this one; of another zone, also one of the week after.
 function spansIn({ weekly, spans, zone: own }, begin, zone) {
-  const all = weekly ? [-1, 0, 1].flatMap((week) => spans.map((span) => span.map((minute) => minute + begin + week * WEEK_MIN))) : spans;
+  const all = weekly
+    ? [-1, 0, 1].flatMap((week) => spans.map((span) => span.map((minute) => minute + begin + week * WEEK_MIN)))
+    : spans;
   const shown = own === zone ? all : all.map((span) => span.map((minute) => onClock(inUtc(minute, own), zone)));
   return shown.filter(([from, to]) => to > begin && from < begin + WEEK_MIN);
 }
@@ -56,7 +66,9 @@ function day(name, begin, bars, now) {
     h(
       'svg',
       { width: '100%', height, 'aria-hidden': 'true' },
-      HOURS.map((hour) => h('line.hour', { x1: percent(begin + hour * 60), x2: percent(begin + hour * 60), y1: 0, y2: height })),
+      HOURS.map((hour) =>
+        h('line.hour', { x1: percent(begin + hour * 60), x2: percent(begin + hour * 60), y1: 0, y2: height }),
+      ),
       placed.map(([{ window, from, to }, lane]) => {
         const [x, end] = [from, to].map((minute) => Number.parseFloat(percent(minute)));
         const words = `${window.reason} (${placeLabel(window.scope, window.target) || 'fleet'})`;

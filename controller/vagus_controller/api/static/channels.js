@@ -18,7 +18,12 @@ const form = place('channel-form');
 const days = form.querySelector('.days');
 const REFRESH_MS = 5000;
 const FIELDS = ['severities', 'kinds', 'sites'];
-const STATES = { __proto__: null, works: ['ok', 'ok', 'works'], fails: ['critical', 'critical', 'fails'], idle: ['unknown', 'unknown', 'nothing sent yet'] };
+const STATES = {
+  __proto__: null,
+  works: ['ok', 'ok', 'works'],
+  fails: ['critical', 'critical', 'fails'],
+  idle: ['unknown', 'unknown', 'nothing sent yet'],
+};
 
 let channels = [];
 // The one that is changed; null: a new one.
@@ -34,27 +39,66 @@ export async function loadChannels() {
 }
 
 // Use the form's own labels for the causes, whose codes mean little to an operator.
-const causeLabel = (kind) => boxesOf('kinds').find((box) => box.value === kind)?.parentElement.textContent.trim().toLowerCase() ?? kind;
-const receives = ({ severities, kinds, sites }) => [severities.join(', '), kinds.length && `only ${kinds.map(causeLabel).join(', ')}`, sites.length && `at ${sites.join(', ')}`].filter(Boolean).join('; ');
-const action = (name, channel, words) => h('button', { type: 'button', [`data-${name}`]: channel.name, 'data-command': true, 'aria-label': `${words}: ${channel.name}` }, words);
+const causeLabel = (kind) =>
+  boxesOf('kinds')
+    .find((box) => box.value === kind)
+    ?.parentElement.textContent.trim()
+    .toLowerCase() ?? kind;
+const receives = ({ severities, kinds, sites }) =>
+  [
+    severities.join(', '),
+    kinds.length && `only ${kinds.map(causeLabel).join(', ')}`,
+    sites.length && `at ${sites.join(', ')}`,
+  ]
+    .filter(Boolean)
+    .join('; ');
+const action = (name, channel, words) =>
+  h(
+    'button',
+    { type: 'button', [`data-${name}`]: channel.name, 'data-command': true, 'aria-label': `${words}: ${channel.name}` },
+    words,
+  );
 
 const table = new Table(place('channels'), {
   label: 'Notification channels',
   none: 'No channel: nobody is notified of incidents.',
   columns: [
-    { title: 'Channel', value: (one) => one.name, cell: (one) => [one.name, one.service && h('span.muted.below', {}, one.service)] },
+    {
+      title: 'Channel',
+      value: (one) => one.name,
+      cell: (one) => [one.name, one.service && h('span.muted.below', {}, one.service)],
+    },
     { title: 'Receives', cell: receives },
-    { title: 'Quiet hours', cell: (one) => (one.quiet_hours.length ? one.quiet_hours.map((hours) => h('div', {}, withZone(hours))) : ABSENT) },
+    {
+      title: 'Quiet hours',
+      cell: (one) => (one.quiet_hours.length ? one.quiet_hours.map((hours) => h('div', {}, withZone(hours))) : ABSENT),
+    },
     {
       title: 'State',
       value: (one) => one.state,
       cell: (one) => {
         const [shape, severity, words] = STATES[one.state] ?? STATES.idle;
-        return [h('span.status-line', {}, icon(shape, severity, 14), words), one.last_sent_at && h('span.muted.below', {}, 'last ', when(one.last_sent_at))];
+        return [
+          h('span.status-line', {}, icon(shape, severity, 14), words),
+          one.last_sent_at && h('span.muted.below', {}, 'last ', when(one.last_sent_at)),
+        ];
       },
     },
-    { title: 'Set in', value: (one) => one.in_file, cell: (one) => (one.in_file ? 'settings file' : 'page or vagusctl') },
-    { title: 'Actions', cell: (one) => h('div.actions', {}, action('test', one, 'Test'), !one.in_file && [action('change', one, 'Change'), action('remove', one, 'Remove')]) },
+    {
+      title: 'Set in',
+      value: (one) => one.in_file,
+      cell: (one) => (one.in_file ? 'settings file' : 'page or vagusctl'),
+    },
+    {
+      title: 'Actions',
+      cell: (one) =>
+        h(
+          'div.actions',
+          {},
+          action('test', one, 'Test'),
+          !one.in_file && [action('change', one, 'Change'), action('remove', one, 'Remove')],
+        ),
+    },
   ],
   key: (one) => one.name,
   below: (one) => (one.failure ? h('p.text-critical', {}, withCode(closed(sentence(one.failure)))) : null),
@@ -73,8 +117,15 @@ function drawSites(fleet) {
   const boxes = form.querySelector('[data-field="sites"]');
   const known = [...boxes.querySelectorAll('input')].map((box) => box.value);
   if (known.join('\n') === sites.join('\n')) return;
-  const chosen = [...checked('sites'), ...(changed?.sites ?? []).filter((site) => !known.some((box) => sameName(box, site)))];
-  replaceChildren(boxes, h('legend', {}, 'Only at these sites (optional)'), sites.map((site) => h('label', {}, h('input', { type: 'checkbox', value: site }), ` ${site}`)));
+  const chosen = [
+    ...checked('sites'),
+    ...(changed?.sites ?? []).filter((site) => !known.some((box) => sameName(box, site))),
+  ];
+  replaceChildren(
+    boxes,
+    h('legend', {}, 'Only at these sites (optional)'),
+    sites.map((site) => h('label', {}, h('input', { type: 'checkbox', value: site }), ` ${site}`)),
+  );
   check('sites', chosen);
 }
 
@@ -82,13 +133,22 @@ function drawSites(fleet) {
 
 dayBoxes(days, []);
 const boxesOf = (field) => [...form.querySelectorAll(`[data-field="${field}"] input`)];
-const checked = (field) => boxesOf(field).filter((box) => box.checked).map((box) => box.value);
+const checked = (field) =>
+  boxesOf(field)
+    .filter((box) => box.checked)
+    .map((box) => box.value);
 function check(field, values) {
   for (const box of boxesOf(field)) box.checked = values.some((value) => sameName(value, box.value));
 }
 
 // Return whether any setting under "Filters and reminders" differs from that of a new channel.
-const hasFilters = (channel) => channel.severities.toSorted().join() !== 'critical,warning' || channel.kinds.length > 0 || channel.sites.length > 0 || !channel.automatic_wait || !channel.automatic_repeat || !channel.recovery;
+const hasFilters = (channel) =>
+  channel.severities.toSorted().join() !== 'critical,warning' ||
+  channel.kinds.length > 0 ||
+  channel.sites.length > 0 ||
+  !channel.automatic_wait ||
+  !channel.automatic_repeat ||
+  !channel.recovery;
 
 function open(channel) {
   const { name, service, repeat, wait, recovery, critical } = form.elements;
@@ -99,14 +159,19 @@ function open(channel) {
   complain(form, '');
   name.value = channel?.name ?? '';
   name.disabled = channel !== null;
-  service.replaceChildren(...(channel ? [new Option('Unchanged')] : []), ...SERVICES.map(({ title }) => new Option(title)));
+  service.replaceChildren(
+    ...(channel ? [new Option('Unchanged')] : []),
+    ...SERVICES.map(({ title }) => new Option(title)),
+  );
   drawService();
   for (const field of FIELDS) check(field, channel?.[field] ?? (field === 'severities' ? ['critical', 'warning'] : []));
   const every = channel && !channel.automatic_repeat ? String(channel.repeat_s) : '';
-  if (![...repeat.options].some((option) => option.value === every)) repeat.append(new Option(`every ${duration(Number(every))}`, every));
+  if (![...repeat.options].some((option) => option.value === every))
+    repeat.append(new Option(`every ${duration(Number(every))}`, every));
   repeat.value = every;
   const waitS = channel && !channel.automatic_wait ? String(channel.wait_s) : '';
-  if (![...wait.options].some((option) => option.value === waitS)) wait.append(new Option(duration(Number(waitS)), waitS));
+  if (![...wait.options].some((option) => option.value === waitS))
+    wait.append(new Option(duration(Number(waitS)), waitS));
   wait.value = waitS;
   recovery.checked = channel?.recovery ?? true;
   place('channel-filters').open = channel !== null && hasFilters(channel);
@@ -164,8 +229,18 @@ function settings() {
   const service = chosenService();
   if (service) found.url = serviceUrl(service, place('service-fields'));
   const quiet = [...(hasQuiet.checked ? [at(daysOf(days), from.value, to.value, zone.value)] : []), ...otherPeriods()];
-  const stillSent = [...(critical.checked ? ['critical'] : []), ...(changed?.quiet_severities.filter((one) => one !== 'critical') ?? [])];
-  return { ...found, quiet, quiet_severities: stillSent, repeat_s: chosenSeconds(repeat), wait_s: chosenSeconds(wait), recovery: recovery.checked };
+  const stillSent = [
+    ...(critical.checked ? ['critical'] : []),
+    ...(changed?.quiet_severities.filter((one) => one !== 'critical') ?? []),
+  ];
+  return {
+    ...found,
+    quiet,
+    quiet_severities: stillSent,
+    repeat_s: chosenSeconds(repeat),
+    wait_s: chosenSeconds(wait),
+    recovery: recovery.checked,
+  };
 }
 
 // Return the edited settings. An edited list keeps the entries that a colleague has added or removed meanwhile.
@@ -174,7 +249,9 @@ async function edits() {
   const latest = (await api.channels()).find((one) => one.name === changed.name) ?? changed;
   for (const [field, list] of Object.entries(fields).filter(([, value]) => Array.isArray(value))) {
     const [before, now] = [changed, latest].map((channel) => channel[field === 'quiet' ? 'quiet_hours' : field]);
-    fields[field] = [...new Set([...list, ...now].filter((one) => !before.includes(one) || (list.includes(one) && now.includes(one))))];
+    fields[field] = [
+      ...new Set([...list, ...now].filter((one) => !before.includes(one) || (list.includes(one) && now.includes(one)))),
+    ];
   }
   return fields;
 }

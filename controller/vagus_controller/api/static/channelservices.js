@@ -39,7 +39,11 @@ export const SERVICES = [
       { name: 'chat', label: 'Chat ID', example: '987654321' },
     ],
     url({ token, chat }) {
-      match(token, /^\d+:[\w-]+$/, 'Bot token: paste the whole token from @BotFather, including the digits and the colon.');
+      match(
+        token,
+        /^\d+:[\w-]+$/,
+        'Bot token: paste the whole token from @BotFather, including the digits and the colon.',
+      );
       match(chat, /^(-?\d+|@\w+)$/, 'Chat ID: expected a number, or @name for a public channel.');
       return `tgram://${token}/${encode(chat)}`;
     },
@@ -51,7 +55,11 @@ export const SERVICES = [
     url({ url }) {
       const address = webAddress(url, 'Webhook URL');
       const pattern = /^(?:\w+\.)?discord(?:app)?\.com\/api\/(?:v\d+\/)?webhooks\/(\d+\/[\w-]+)\/?$/;
-      const [, webhook] = match(address.host + address.pathname, pattern, 'Webhook URL: expected https://discord.com/api/webhooks/ID/TOKEN.');
+      const [, webhook] = match(
+        address.host + address.pathname,
+        pattern,
+        'Webhook URL: expected https://discord.com/api/webhooks/ID/TOKEN.',
+      );
       const thread = address.searchParams.get('thread_id');
       return `discord://${webhook}${query(thread ? [['thread', thread]] : [])}`;
     },
@@ -67,7 +75,11 @@ export const SERVICES = [
       { name: 'sender', label: 'Sender', optional: true },
     ],
     url({ to, server, user, password, sender }) {
-      const [, host, port = '587'] = match(server, /^([\w.-]+)(?::(\d{1,5}))?$/, 'SMTP server: expected HOST or HOST:PORT, such as smtp.example.org:587.');
+      const [, host, port = '587'] = match(
+        server,
+        /^([\w.-]+)(?::(\d{1,5}))?$/,
+        'SMTP server: expected HOST or HOST:PORT, such as smtp.example.org:587.',
+      );
       const from = sender || (EMAIL.test(user) ? user : to);
       match(to, EMAIL, `Recipient: ${EXPECTED_EMAIL}`);
       match(from, EMAIL, `Sender: ${EXPECTED_EMAIL}`);
@@ -82,7 +94,11 @@ export const SERVICES = [
     url({ url }) {
       const address = webAddress(url, 'Webhook URL');
       // Apprise passes on the parameters that start with a hyphen, and takes the others for its own options.
-      return origin('json', address) + address.pathname + query([...address.searchParams].map(([key, value]) => [`-${key}`, value]));
+      return (
+        origin('json', address) +
+        address.pathname +
+        query([...address.searchParams].map(([key, value]) => [`-${key}`, value]))
+      );
     },
   },
   {
@@ -99,8 +115,15 @@ export const SERVICES = [
  */
 export function serviceFields({ fields, help }) {
   const controls = fields.map(({ name, label, example, value, optional, password }) => {
-    const kind = password ? { type: 'password', autocomplete: 'new-password' } : { autocomplete: 'off', autocapitalize: 'none', spellcheck: 'false' };
-    return h('label', {}, optional ? `${label}, optional ` : `${label} `, h('input', { 'data-name': name, placeholder: example, value, required: !optional, maxlength: 4000, ...kind }));
+    const kind = password
+      ? { type: 'password', autocomplete: 'new-password' }
+      : { autocomplete: 'off', autocapitalize: 'none', spellcheck: 'false' };
+    return h(
+      'label',
+      {},
+      optional ? `${label}, optional ` : `${label} `,
+      h('input', { 'data-name': name, placeholder: example, value, required: !optional, maxlength: 4000, ...kind }),
+    );
   });
   return [...controls, h('p.muted.grow', {}, `${help} These details are never shown again.`)];
 }
@@ -112,7 +135,11 @@ export function serviceFields({ fields, help }) {
  */
 export function serviceUrl(service, parent) {
   const inputs = [...parent.querySelectorAll('input')];
-  return service.url(Object.fromEntries(inputs.map(({ dataset, type, value }) => [dataset.name, type === 'password' ? value : value.trim()])));
+  return service.url(
+    Object.fromEntries(
+      inputs.map(({ dataset, type, value }) => [dataset.name, type === 'password' ? value : value.trim()]),
+    ),
+  );
 }
 
 /**

@@ -22,7 +22,7 @@ const AXIS_GAP = 8;
 const LEAST_AXIS_WIDTH = 56;
 // The height of a lane below the time axis, in sixteenths of a rem. chart.css makes room for it.
 const LANE = 16;
-const LEAST_TOP = { __proto__: null, share: 0.04, s: 0.01, 'B/s': 1024 };
+const LEAST_TOP = { __proto__: null, share: 0.04, s: 0.01, B: 1024, 'B/s': 1024, cores: 0.1 };
 
 const seen = (value) => value !== null && value !== undefined;
 const two = (number) => String(number).padStart(2, '0');
@@ -75,8 +75,10 @@ export class Chart {
 
   // `title`; `format(value)`: in words; `unit` share, s, °C or "": how high the scale is at least; `floor`: where it
   // begins, null: by the figures; `stack`: the series are parts of a whole; `absent`: words where there is nothing;
-  // `chosen(from, until)`: a part of the time was marked with the pointer.
-  constructor({ title, format, unit = '', floor = 0, top = null, stack = false, absent = 'No data.', chosen = null }) {
+  // `chosen(from, until)`: a part of the time was marked with the pointer. `picked(at, step)`: a slot was clicked.
+  constructor({ title, format, unit = '', floor = 0, top = null, stack = false, absent = 'No data.', ...on }) {
+    const { chosen = null, picked = null } = on;
+    this.picked = picked;
     this.format = format;
     this.unit = unit;
     this.floor = floor;
@@ -84,13 +86,26 @@ export class Chart {
     this.stack = stack;
     this.chosen = chosen;
     this.told = h('p.chart-told', { 'aria-hidden': 'true' });
-    this.surface = h('div.chart-plot', { tabindex: 0, role: 'group', 'aria-label': `${title}, over time: arrow keys read each value` });
+    this.surface = h('div.chart-plot', {
+      tabindex: 0,
+      role: 'group',
+      'aria-label': `${title}, over time: arrow keys read each value`,
+    });
     this.legend = h('table.legend', { role: 'table', 'aria-label': title });
     this.empty = h('p.empty.chart-empty', {}, absent);
     this.spoken = h('p.sr', { role: 'status' });
-    this.element = h('section.card.chart', { 'aria-label': title }, h('div.chart-head', {}, h('h3', {}, title), this.told), this.surface, this.empty, h('div.legend-room', {}, this.legend), this.spoken);
+    this.element = h(
+      'section.card.chart',
+      { 'aria-label': title },
+      h('div.chart-head', {}, h('h3', {}, title), this.told),
+      this.surface,
+      this.empty,
+      h('div.legend-room', {}, this.legend),
+      this.spoken,
+    );
     this.surface.addEventListener('keydown', (event) => this.#key(event));
     this.surface.addEventListener('blur', () => this.#point(null));
+    this.surface.addEventListener('click', (event) => this.#click(event));
     this.legend.addEventListener('click', (event) => this.#toggle(event.target.closest('button')));
     new ResizeObserver(() => this.#fit()).observe(this.surface);
     charts.add(this);
@@ -101,7 +116,9 @@ export class Chart {
   // `spans`: [{from, until, severity, words}].
   show(given) {
     this.#given = given;
-    this.#series = given.series.filter((one) => one.mean.some(seen)).map((one, index) => ({ colour: index % COLOURS, dash: 0, ...one }));
+    this.#series = given.series
+      .filter((one) => one.mean.some(seen))
+      .map((one, index) => ({ colour: index % COLOURS, dash: 0, ...one }));
     const none = this.#series.length === 0;
     this.empty.hidden = !none;
     this.surface.hidden = none;
@@ -141,7 +158,11 @@ export class Chart {
   #draw() {
     const lanes = this.#lanes().length;
     this.surface.style.setProperty('--lanes', lanes);
-    const shape = JSON.stringify([lanes, this.#series.map((one) => [one.name, one.colour, one.dash, Boolean(one.low)]), [...this.#hidden]]);
+    const shape = JSON.stringify([
+      lanes,
+      this.#series.map((one) => [one.name, one.colour, one.dash, Boolean(one.low)]),
+      [...this.#hidden],
+    ]);
     const data = this.#data();
     if (this.#plot && shape === this.#shape) {
       this.#plot.setData(data);
@@ -185,11 +206,23 @@ export class Chart {
         bands.push({ series: [first, first + 1], fill: faint(colour, this.#series.length > 1 ? 0.11 : 0.18) });
       }
       const fill = this.#series.length === 1 && this.floor !== null ? faint(colour, 0.1) : undefined;
-      series.push({ ...common, fill, stroke: colour, width: 1.6, dash: DASHES[one.dash % DASHES.length], points: { show: false, filter: lonely, size: 4, stroke: colour, fill: colour } });
+      series.push({
+        ...common,
+        fill,
+        stroke: colour,
+        width: 1.6,
+        dash: DASHES[one.dash % DASHES.length],
+        points: { show: false, filter: lonely, size: 4, stroke: colour, fill: colour },
+      });
     });
     // Larger where all text is (base.css).
     const scale = parseFloat(getComputedStyle(document.documentElement).fontSize) / 16;
-    const axis = { stroke: ink, grid: { stroke: line, width: 1 }, ticks: { show: false }, font: `${12 * scale}px ${style.fontFamily}` };
+    const axis = {
+      stroke: ink,
+      grid: { stroke: line, width: 1 },
+      ticks: { show: false },
+      font: `${12 * scale}px ${style.fontFamily}`,
+    };
     return {
       width: this.surface.clientWidth,
       height: this.surface.clientHeight,
@@ -203,10 +236,29 @@ export class Chart {
         y: { range: (_, least, most) => this.#range(least, most) },
       },
       axes: [
-        { ...axis, grid: { show: false }, space: (_, __, from, until, width) => Math.max(64 * scale, width / Math.min(until - from, MOST_TICKS)), size: 28 * scale, gap: 8, values: (_, splits, __, ___, increment) => timeWords(splits, increment) },
-        { ...axis, space: 1, size: () => this.#axisWidth(axis.font, scale), gap: AXIS_GAP, splits: () => this.#ticks.values, values: () => this.#ticks.labels },
+        {
+          ...axis,
+          grid: { show: false },
+          space: (_, __, from, until, width) => Math.max(64 * scale, width / Math.min(until - from, MOST_TICKS)),
+          size: 28 * scale,
+          gap: 8,
+          values: (_, splits, __, ___, increment) => timeWords(splits, increment),
+        },
+        {
+          ...axis,
+          space: 1,
+          size: () => this.#axisWidth(axis.font, scale),
+          gap: AXIS_GAP,
+          splits: () => this.#ticks.values,
+          values: () => this.#ticks.labels,
+        },
       ],
-      cursor: { sync: { key: 'time', filters: { pub: (type) => type === 'mousemove' || type === 'mouseleave' } }, points: { show: false }, y: false, drag: { x: this.chosen !== null, y: false, setScale: false } },
+      cursor: {
+        sync: { key: 'time', filters: { pub: (type) => type === 'mousemove' || type === 'mouseleave' } },
+        points: { show: false },
+        y: false,
+        drag: { x: this.chosen !== null, y: false, setScale: false },
+      },
       hooks: {
         draw: [(plot) => this.#drawStrips(plot), (plot) => this.#drawLanes(plot, scale * devicePixelRatio, style)],
         setCursor: [(plot) => this.#moved(plot)],
@@ -241,7 +293,10 @@ export class Chart {
     const { from, until, spans = [], marks = [] } = this.#given;
     const shown = (periods) => periods.filter((one) => one.from <= until && (one.until ?? until) >= from);
     const moves = marks.map(({ at, severity }) => ({ from: at, until: at, severity }));
-    return [['Incident', shown(spans)], ['Move', shown(moves)]].filter(([, periods]) => periods.length);
+    return [
+      ['Incident', shown(spans)],
+      ['Move', shown(moves)],
+    ].filter(([, periods]) => periods.length);
   }
 
   #drawLanes(plot, pixel, style) {
@@ -256,7 +311,9 @@ export class Chart {
       ctx.fillStyle = style.borderTopColor;
       ctx.fillRect(bbox.left, middle - 3 * pixel, bbox.width, 6 * pixel);
       for (const period of periods.sort((a, b) => rank(a.severity) - rank(b.severity))) {
-        const [left, right] = [Math.max(period.from, from), Math.min(period.until ?? until, until)].map((at) => plot.valToPos(at, 'x', true));
+        const [left, right] = [Math.max(period.from, from), Math.min(period.until ?? until, until)].map((at) =>
+          plot.valToPos(at, 'x', true),
+        );
         ctx.fillStyle = colourOf(period.severity);
         ctx.fillRect(left, middle - 3 * pixel, Math.max(right - left, 4 * pixel), 6 * pixel);
       }
@@ -297,7 +354,12 @@ export class Chart {
     const on = seen(idx) && left >= 0;
     this.#drawLegend(on ? idx : null);
     const happened = on ? this.#happened(plot, left) : [];
-    replaceChildren(this.told, ...happened.slice(0, 2).map((one) => h('span', {}, icon(one.severity, one.severity, 12), ' ', one.words.replaceAll('`', ''))));
+    replaceChildren(
+      this.told,
+      ...happened
+        .slice(0, 2)
+        .map((one) => h('span', {}, icon(one.severity, one.severity, 12), ' ', one.words.replaceAll('`', ''))),
+    );
   }
 
   #select(plot) {
@@ -306,6 +368,16 @@ export class Chart {
     const [from, until] = [plot.posToVal(left, 'x'), plot.posToVal(left + width, 'x')];
     plot.setSelect({ left: 0, width: 0, top: 0, height: 0 }, false);
     this.chosen?.(from, until);
+  }
+
+  // uPlot swallows the click that ends a drag.
+  #click({ clientX }) {
+    const plot = this.#plot;
+    if (plot) this.#pick(plot.posToIdx(clientX - plot.over.getBoundingClientRect().left));
+  }
+
+  #pick(slot) {
+    if (seen(this.#given.at[slot])) this.picked?.(this.#given.at[slot], this.#given.step);
   }
 
   #point(slot) {
@@ -319,13 +391,23 @@ export class Chart {
     const last = (this.#given?.at.length ?? 0) - 1;
     const slot = this.#plot?.cursor.idx ?? null;
     const shown = this.#plot?.cursor.left >= 0 ? slot : null;
+    if (event.key === 'Enter') return this.#pick(shown);
     const far = event.shiftKey ? 10 : 1;
-    const next = { ArrowLeft: (shown ?? last + 1) - far, ArrowRight: (shown ?? -1) + far, Home: 0, End: last, Escape: null }[event.key];
+    const next = {
+      ArrowLeft: (shown ?? last + 1) - far,
+      ArrowRight: (shown ?? -1) + far,
+      Home: 0,
+      End: last,
+      Escape: null,
+    }[event.key];
     if (next === undefined || last < 0) return;
     event.preventDefault();
     const wanted = next === null ? null : Math.max(0, Math.min(last, next));
     this.#point(wanted);
-    this.spoken.textContent = wanted === null ? '' : `${clock(this.#given.at[wanted])}: ${this.#series.map((one) => `${one.name} ${this.format(one.mean[wanted])}`).join(', ')}`;
+    this.spoken.textContent =
+      wanted === null
+        ? ''
+        : `${clock(this.#given.at[wanted])}: ${this.#series.map((one) => `${one.name} ${this.format(one.mean[wanted])}`).join(', ')}`;
   }
 
   // --- the legend ----------------------------------------------------------------------------------------------------
@@ -338,17 +420,50 @@ export class Chart {
       const value = slot === null ? last : one.mean[slot];
       const swatch = h(`span.swatch.c${one.colour}`, { 'data-dash': one.dash });
       const label = h('span', {}, withCode(one.name));
-      const name = this.stack ? h('span.series', {}, swatch, label) : h('button.series', { type: 'button', 'aria-pressed': !this.#hidden.has(one.name) ? 'true' : 'false', 'data-name': one.name }, swatch, label);
+      const name = this.stack
+        ? h('span.series', {}, swatch, label)
+        : h(
+            'button.series',
+            { type: 'button', 'aria-pressed': !this.#hidden.has(one.name) ? 'true' : 'false', 'data-name': one.name },
+            swatch,
+            label,
+          );
       const cells = [value, low, mean, high].map((figure) => h('td', {}, seen(figure) ? this.format(figure) : ABSENT));
       return h('tr', { 'data-key': one.name }, h('th', { scope: 'row' }, name), cells);
     };
     const strip = (one) => {
       const part = extent({ mean: one.mean ?? [] }).mean;
-      return h('tr', { 'data-key': `strip ${one.name}` }, h('th', { scope: 'row' }, h('span.series', {}, icon(one.severity, part ? one.severity : 'unknown', 12), one.name)), h('td', { colspan: 4 }, part === null ? 'not reported' : part === 0 ? 'never in this period' : `${percent(part)} of the recorded time`));
+      return h(
+        'tr',
+        { 'data-key': `strip ${one.name}` },
+        h(
+          'th',
+          { scope: 'row' },
+          h('span.series', {}, icon(one.severity, part ? one.severity : 'unknown', 12), one.name),
+        ),
+        h(
+          'td',
+          { colspan: 4 },
+          part === null
+            ? 'not reported'
+            : part === 0
+              ? 'never in this period'
+              : `${percent(part)} of the recorded time`,
+        ),
+      );
     };
     replaceChildren(
       this.legend,
-      h('thead', {}, h('tr', {}, h('td', {}), [title, 'lowest', 'mean', 'highest'].map((words) => h('th', { scope: 'col' }, words)))),
+      h(
+        'thead',
+        {},
+        h(
+          'tr',
+          {},
+          h('td', {}),
+          [title, 'lowest', 'mean', 'highest'].map((words) => h('th', { scope: 'col' }, words)),
+        ),
+      ),
       h('tbody', {}, this.#series.map(row), strips.map(strip)),
     );
   }
@@ -362,7 +477,8 @@ export class Chart {
   }
 }
 
-const percent = (part) => (part < 0.001 ? '<0.1 %' : part < 0.0995 ? `${(part * 100).toFixed(1)} %` : `${Math.round(part * 100)} %`);
+const percent = (part) =>
+  part < 0.001 ? '<0.1 %' : part < 0.0995 ? `${(part * 100).toFixed(1)} %` : `${Math.round(part * 100)} %`;
 
 // Only points that no line would show.
 function lonely(plot, index) {

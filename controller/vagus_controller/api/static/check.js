@@ -26,7 +26,13 @@ const time = new OverTime(place('range'), {
   subject: () => check?.subject,
   file: (/** @type {object} */ words) => `/api/v1${path()}/history.csv${query(words)}`,
 });
-const chart = new Chart({ title: 'Response time', unit: 's', format: duration, absent: 'The check did not pass in this period.', chosen: /** @type {any} */ (time.zoom) });
+const chart = new Chart({
+  title: 'Response time',
+  unit: 's',
+  format: duration,
+  absent: 'The check did not pass in this period.',
+  chosen: /** @type {any} */ (time.zoom),
+});
 place('charts').append(chart.element);
 
 async function load() {
@@ -60,14 +66,18 @@ async function change(fields, done) {
 
 /** @type {Record<string, (check: Api.CheckDetailView) => unknown>} */
 const ACTIONS = {
-  mute: ({ muted_until: until }) => change({ mute_s: until ? 0 : MUTE_S }, until ? 'The mute has ended.' : 'Muted for an hour.'),
-  critical: ({ critical }) => change({ critical: !critical }, `Its alert is now ${critical ? 'a warning' : 'critical'}.`),
+  mute: ({ muted_until: until }) =>
+    change({ mute_s: until ? 0 : MUTE_S }, until ? 'The mute has ended.' : 'Muted for an hour.'),
+  critical: ({ critical }) =>
+    change({ critical: !critical }, `Its alert is now ${critical ? 'a warning' : 'critical'}.`),
   change: (shown) => openCheckForm({ check: shown, onSaved: load }),
 };
 
 /** @param {Api.CheckOutage} outage */
-function outageLine({ at, lasted_s: lasted, ongoing, reason }) {
-  const length = lasted === null ? 'its end was not seen' : `${duration(lasted)}${ongoing ? ' so far' : ''}`;
+function outageLine({ at, lasted_s: lasted, ongoing, reason, down_s: down = 0, unseen_s: unseen = 0 }) {
+  const gap = unseen >= 1 ? ` (${duration(unseen)} unseen)` : '';
+  const unfinished = `${down ? `at least ${duration(down + unseen)}${gap}; ` : ''}its end was not seen`;
+  const length = lasted === null ? unfinished : `${duration(lasted)}${ongoing ? ' so far' : ''}${gap}`;
   return h('li', {}, h('strong', {}, `${clock(at)}, ${length}`), h('span.muted.below', {}, closed(reason)));
 }
 
@@ -77,20 +87,45 @@ function draw() {
   place('trouble').hidden = !place('trouble').textContent;
   place('known').hidden = !check;
   if (!check) return;
-  const labels = { mute: check.muted_until ? 'Unmute' : 'Mute for an hour', critical: check.critical ? 'Make it a warning' : 'Make it critical', change: 'Change' };
-  const offered = check.in_file ? [] : Object.entries(labels).filter(([action]) => !check?.declared_by || action === 'mute');
-  replaceChildren(place('actions'), offered.map(([action, label]) => h('button', { type: 'button', 'data-command': true, 'data-key': action }, label)));
+  const labels = {
+    mute: check.muted_until ? 'Unmute' : 'Mute for an hour',
+    critical: check.critical ? 'Make it a warning' : 'Make it critical',
+    change: 'Change',
+  };
+  const offered = check.in_file
+    ? []
+    : Object.entries(labels).filter(([action]) => !check?.declared_by || action === 'mute');
+  replaceChildren(
+    place('actions'),
+    offered.map(([action, label]) => h('button', { type: 'button', 'data-command': true, 'data-key': action }, label)),
+  );
   replaceChildren(place('state'), row(check, { isAlone: true }));
   const outages = check.outages ?? [];
-  replaceChildren(place('outages'), outages.length ? h('ol.outages', {}, outages.map(outageLine)) : h('p.empty', {}, 'No outage is recorded.'));
+  replaceChildren(
+    place('outages'),
+    outages.length ? h('ol.outages', {}, outages.map(outageLine)) : h('p.empty', {}, 'No outage is recorded.'),
+  );
   place('incident').hidden = !check.incident;
   place('incident').setAttribute('href', `/incidents/${check.incident}`);
   const data = /** @type {ReturnType<typeof ofNode> | null} */ (time.data);
   if (!data) return;
   const [from, until] = time.span;
-  const spans = outages.map(({ at, lasted_s: lasted, ongoing }) => ({ from: at, until: ongoing ? null : at + (lasted ?? 0), severity: 'warning', words: 'down' }));
+  const spans = outages.map(({ at, lasted_s: lasted, ongoing, down_s: down = 0, unseen_s: unseen = 0 }) => ({
+    from: at,
+    until: ongoing ? null : at + (lasted ?? down + unseen),
+    severity: 'warning',
+    words: 'down',
+  }));
   const series = [...data.columns.values()].map((column) => ({ ...column, name: check?.name, colour: 0, dash: 0 }));
-  chart.show({ at: data.at, step: data.step, from, until, marks: [], spans: spans.filter((span) => (span.until ?? until) > from), series });
+  chart.show({
+    at: data.at,
+    step: data.step,
+    from,
+    until,
+    marks: [],
+    spans: spans.filter((span) => (span.until ?? until) > from),
+    series,
+  });
 }
 
 place('actions').addEventListener('click', (event) => {

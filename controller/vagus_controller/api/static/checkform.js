@@ -23,15 +23,23 @@ const OFFERS = {
 };
 
 const allNodes = () => /** @type {Api.FleetView | null} */ (store.fleet)?.nodes ?? [];
-const input = (/** @type {object} */ attributes) => /** @type {HTMLInputElement} */ (h('input', { autocomplete: 'off', ...attributes }));
-const button = (/** @type {string} */ style, /** @type {string} */ words, type = 'button') => /** @type {HTMLButtonElement} */ (h(`button${style}`, { type }, words));
+const input = (/** @type {object} */ attributes) =>
+  /** @type {HTMLInputElement} */ (h('input', { autocomplete: 'off', ...attributes }));
+const button = (/** @type {string} */ style, /** @type {string} */ words, type = 'button') =>
+  /** @type {HTMLButtonElement} */ (h(`button${style}`, { type }, words));
 const serverOf = (/** @type {string} */ target) => /^\s*(?:\w+:\/\/)?[^/?#]*/.exec(target)?.[0].trim().toLowerCase();
 const pathOf = (/** @type {string} */ name) => `/checks/${encodeURIComponent(name)}`;
 
 class CheckForm {
   #options;
   #name = input({ required: true, placeholder: 'Photos' });
-  #target = input({ required: true, inputmode: 'url', autocapitalize: 'none', spellcheck: 'false', placeholder: 'http://192.168.1.20 or 192.168.1.1:53' });
+  #target = input({
+    required: true,
+    inputmode: 'url',
+    autocapitalize: 'none',
+    spellcheck: 'false',
+    placeholder: 'http://192.168.1.20 or 192.168.1.1:53',
+  });
   #text = input({ maxlength: 100, autocapitalize: 'none', spellcheck: 'false' });
   #textLabel = h('label', {}, 'Text that the page must contain (optional) ', this.#text);
   #timeout = input({ type: 'number', min: 1, max: MAX_TIMEOUT_S, step: 'any', placeholder: '10' });
@@ -67,7 +75,13 @@ class CheckForm {
     this.#fill();
     this.#fields.append(
       h('label', {}, 'Name ', this.#name),
-      h('label', {}, 'URL or host:port ', this.#target, h('span.muted.below', {}, 'Or ping://192.168.1.1, or dns://192.168.1.2/example.org')),
+      h(
+        'label',
+        {},
+        'URL or host:port ',
+        this.#target,
+        h('span.muted.below', {}, 'Or ping://192.168.1.1, or dns://192.168.1.2/example.org'),
+      ),
       this.#textLabel,
       this.#timeoutLabel,
       h('label', {}, 'Run from ', this.#node),
@@ -84,12 +98,29 @@ class CheckForm {
       this.#buttons.append(remove);
     }
     this.#buttons.append(cancel, this.#submit);
-    const form = h('form', {}, h('h2', { id: 'check-title' }, check ? 'Change check' : 'Add a check'), this.#fields, this.#result, this.#trouble, this.#buttons);
+    const form = h(
+      'form',
+      {},
+      h('h2', { id: 'check-title' }, check ? 'Change check' : 'Add a check'),
+      this.#fields,
+      this.#result,
+      this.#trouble,
+      this.#buttons,
+    );
     form.addEventListener('submit', (/** @type {Event} */ event) => {
       event.preventDefault();
       this.#onSubmit();
     });
-    for (const field of [this.#target, this.#text, this.#timeout, this.#node, this.#selfSigned, this.#newCertificate, this.#status]) field.addEventListener('input', () => this.#onEdit(field));
+    for (const field of [
+      this.#target,
+      this.#text,
+      this.#timeout,
+      this.#node,
+      this.#selfSigned,
+      this.#newCertificate,
+      this.#status,
+    ])
+      field.addEventListener('input', () => this.#onEdit(field));
     this.#dialog.append(form);
     this.#dialog.addEventListener('close', () => this.#dialog.remove());
   }
@@ -103,7 +134,10 @@ class CheckForm {
     const { check } = this.#options;
     const names = new Set(allNodes().map((each) => each.name));
     if (check) names.add(check.node);
-    this.#node.append(new Option('Let vagus choose a node', ''), ...[...names].map((name) => new Option(labelOf(name), name)));
+    this.#node.append(
+      new Option('Let vagus choose a node', ''),
+      ...[...names].map((name) => new Option(labelOf(name), name)),
+    );
     this.#selfSignedLabel.hidden = true;
     this.#timeoutLabel.hidden = !check;
     this.#showSaved();
@@ -194,7 +228,11 @@ class CheckForm {
 
   #values() {
     const { check } = this.#options;
-    const keepsCertificate = check && this.#selfSigned.checked && !this.#newCertificate.checked && serverOf(check.target ?? '') === serverOf(this.#target.value);
+    const keepsCertificate =
+      check &&
+      this.#selfSigned.checked &&
+      !this.#newCertificate.checked &&
+      serverOf(check.target ?? '') === serverOf(this.#target.value);
     return {
       target: this.#target.value,
       text: this.#textLabel.hidden ? '' : this.#text.value,
@@ -227,8 +265,13 @@ class CheckForm {
     if (trial.offer === 'status' && trial.status && !this.#status.checked) this.#offerStatus(trial.status, false);
     const node = labelOf(trial.node);
     const failure = trial.failure === 'not-allowed' ? `${node} cannot run it` : `Down from ${node}`;
-    const outcome = trial.ok ? `Up: it answered ${node} in ${duration(trial.response_s)}.` : closed(`${failure}: ${trial.reason}`);
-    this.#show(trial.ok && !trial.advice ? 'ok' : 'warning', [outcome, trial.advice && closed(trial.advice), OFFERS[trial.offer ?? '']].filter(Boolean).join(' '));
+    const outcome = trial.ok
+      ? `Up: it answered ${node} in ${duration(trial.response_s)}.`
+      : closed(`${failure}: ${trial.reason}`);
+    this.#show(
+      trial.ok && !trial.advice ? 'ok' : 'warning',
+      [outcome, trial.advice && closed(trial.advice), OFFERS[trial.offer ?? '']].filter(Boolean).join(' '),
+    );
     this.#setFailed(!trial.ok || Boolean(trial.offer));
     return trial;
   }
@@ -237,7 +280,9 @@ class CheckForm {
   async #save(trial) {
     const { check, onSaved } = this.#options;
     const values = this.#allValues();
-    await (check ? call('PATCH', pathOf(check.name), changedFields(this.#shown, values)) : call('POST', '/checks', values));
+    await (check
+      ? call('PATCH', pathOf(check.name), changedFields(this.#shown, values))
+      : call('POST', '/checks', values));
     onSaved();
     if (!trial) {
       this.#dialog.close();
@@ -258,7 +303,9 @@ class CheckForm {
 
   /** @param {string} severity @param {string} words */
   #show(severity, words) {
-    this.#result.replaceChildren(h(`p.note.${severity}`, {}, icon(severity, severity, 16), h('span', {}, withCommands(words))));
+    this.#result.replaceChildren(
+      h(`p.note.${severity}`, {}, icon(severity, severity, 16), h('span', {}, withCommands(words))),
+    );
   }
 
   /** @param {string} name */

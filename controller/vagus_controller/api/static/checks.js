@@ -43,10 +43,20 @@ export class CheckList {
    */
   constructor(card, first) {
     this.#card = card;
-    const ranges = [['24h', '24 h'], ['30d', '30 d']].map(([value, words]) => h('label', {}, h('input', { type: 'radio', name: 'checks-range', value, checked: value === this.#range }), words));
+    const ranges = [
+      ['24h', '24 h'],
+      ['30d', '30 d'],
+    ].map(([value, words]) =>
+      h('label', {}, h('input', { type: 'radio', name: 'checks-range', value, checked: value === this.#range }), words),
+    );
     const choice = h('fieldset.choice', { 'aria-label': 'Time shown for checks' }, ranges);
     const add = h('button', { type: 'button', 'data-command': true }, 'Add check');
-    card.replaceChildren(h('div.card-head', {}, h('h2', {}, 'Checks'), this.#summary, choice, add), this.#trouble, this.#list, this.#more);
+    card.replaceChildren(
+      h('div.card-head', {}, h('h2', {}, 'Checks'), this.#summary, choice, add),
+      this.#trouble,
+      this.#list,
+      this.#more,
+    );
 
     const reload = () => this.load();
     for (const button of [add, first]) button.addEventListener('click', () => openCheckForm({ onSaved: reload }));
@@ -92,12 +102,16 @@ export class CheckList {
     this.#card.hidden = !checks.length;
     this.#trouble.hidden = !this.#trouble.textContent;
     // While a check is down, the card stands right below the headline.
-    const before = document.querySelector(checks.some((check) => check.state === 'down') ? '.overview' : '.first-screen');
+    const before = document.querySelector(
+      checks.some((check) => check.state === 'down') ? '.overview' : '.first-screen',
+    );
     if (before?.nextElementSibling !== this.#card) before?.after(this.#card);
     redraw(this.#list, [checks, this.#showsAll], () => {
       const count = (/** @type {string} */ state) => checks.filter((check) => check.state === state).length;
       const shown = this.#showsAll ? checks : checks.slice(0, Math.max(FIRST, checks.length - count('up')));
-      this.#summary.textContent = ORDER.filter(count).map((state) => `${count(state)} ${state}`).join(', ');
+      this.#summary.textContent = ORDER.filter(count)
+        .map((state) => `${count(state)} ${state}`)
+        .join(', ');
       this.#more.hidden = shown.length === checks.length;
       this.#more.textContent = `Show all ${checks.length} checks`;
       return byHost(shown);
@@ -114,7 +128,16 @@ function byHost(checks) {
     groups.set(host, [...(groups.get(host) ?? []), check]);
   }
   return [...groups].map(([host, own]) =>
-    h('div', { 'data-key': `host ${host}` }, (host || groups.size > 1) && h('h3.check-host', {}, host ? labelOf(host) : 'Other hosts'), h('ul.checks', {}, own.map((check) => row(check)))),
+    h(
+      'div',
+      { 'data-key': `host ${host}` },
+      (host || groups.size > 1) && h('h3.check-host', {}, host ? labelOf(host) : 'Other hosts'),
+      h(
+        'ul.checks',
+        {},
+        own.map((check) => row(check)),
+      ),
+    ),
   );
 }
 
@@ -123,8 +146,16 @@ export function row(check, { isAlone = false } = {}) {
   const [shape, word] = STATES[check.state];
   const severity = known(check.severity);
   const node = h('a', { href: `/nodes/${encodeURIComponent(check.node)}` }, labelOf(check.node));
-  const source = [check.address, ' from ', node, check.in_file && ', set in agent.toml', check.declared_by && ', set in controller.toml'];
-  const name = isAlone ? check.name : h('a', { href: `/checks/${encodeURIComponent((check.in_file && check.id) || check.name)}` }, check.name);
+  const source = [
+    check.address,
+    ' from ',
+    node,
+    check.in_file && ', set in agent.toml',
+    check.declared_by && ', set in controller.toml',
+  ];
+  const name = isAlone
+    ? check.name
+    : h('a', { href: `/checks/${encodeURIComponent((check.in_file && check.id) || check.name)}` }, check.name);
   const tags = [
     check.public && h('a.tag', { href: '/status' }, 'public'),
     check.critical && h('span.tag', {}, 'critical'),
@@ -134,11 +165,27 @@ export function row(check, { isAlone = false } = {}) {
     'li',
     { 'data-key': `${check.in_file ? check.node : ''} ${check.name}`, 'data-state': check.state },
     h(`span.check-state.status-line.text-${severity}`, {}, icon(shape, severity, 16), word),
-    h('div.check-name', {}, h('strong', {}, name), tags.filter(Boolean).map((tag) => [' ', tag]), h('span.muted.below', {}, source)),
+    h(
+      'div.check-name',
+      {},
+      h('strong', {}, name),
+      tags.filter(Boolean).map((tag) => [' ', tag]),
+      h('span.muted.below', {}, source),
+    ),
     uptimeBar(check),
-    h('span.check-figure.check-uptime', {}, percent(check.uptime), h('span.muted.below', {}, check.observed_s ? `up over ${duration(check.observed_s)}` : 'uptime')),
+    h(
+      'span.check-figure.check-uptime',
+      {},
+      percent(check.uptime),
+      h('span.muted.below', {}, check.observed_s ? `up over ${duration(check.observed_s)}` : 'uptime'),
+    ),
     h('span.check-figure.check-response', {}, duration(check.response_s), h('span.muted.below', {}, 'response')),
-    !(check.in_file || check.declared_by || isAlone) && h('button.small.quiet', { type: 'button', 'data-command': true, 'data-check': check.name, 'aria-label': `Change ${check.name}` }, 'Change'),
+    !(check.in_file || check.declared_by || isAlone) &&
+      h(
+        'button.small.quiet',
+        { type: 'button', 'data-command': true, 'data-check': check.name, 'aria-label': `Change ${check.name}` },
+        'Change',
+      ),
     check.reason ? h(`p.check-reason.text-${severity}`, {}, withAdvice(closed(check.reason))) : null,
   );
 }
@@ -157,10 +204,31 @@ function uptimeBar({ slots = [], step_s: step = 0 }) {
   };
   return h(
     'svg.uptime-bar',
-    { viewBox: `0 0 ${slots.length * 10} ${FULL}`, preserveAspectRatio: 'none', role: 'img', 'aria-label': slots.filter((slot) => slot.down_s).map(words).join('; ') || 'Never seen down' },
+    {
+      viewBox: `0 0 ${slots.length * 10} ${FULL}`,
+      preserveAspectRatio: 'none',
+      role: 'img',
+      'aria-label':
+        slots
+          .filter((slot) => slot.down_s)
+          .map(words)
+          .join('; ') || 'Never seen down',
+    },
     slots.map((slot, index) => {
       const state = slot.severity;
-      return h('g', {}, h('title', {}, words(slot)), h('rect.slot', { x: 10 * index, width: 10, height: FULL }), h(`rect.${state}`, { x: 10 * index + 1, y: (FULL - HEIGHTS[state]) / 2, width: 7.5, height: HEIGHTS[state], rx: 1.5 }));
+      return h(
+        'g',
+        {},
+        h('title', {}, words(slot)),
+        h('rect.slot', { x: 10 * index, width: 10, height: FULL }),
+        h(`rect.${state}`, {
+          x: 10 * index + 1,
+          y: (FULL - HEIGHTS[state]) / 2,
+          width: 7.5,
+          height: HEIGHTS[state],
+          rx: 1.5,
+        }),
+      );
     }),
   );
 }

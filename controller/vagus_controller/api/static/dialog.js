@@ -1,6 +1,6 @@
 // One dialog for every request that changes something: it states the consequence, and what came of it.
 
-import { h } from './dom.js';
+import { h, withCode } from './dom.js';
 
 const title = h('h2', { id: 'ask-title' });
 const words = h('div.dialog-words');
@@ -15,7 +15,17 @@ const forceLabel = h('label.check', {}, force, ' ', forceWords);
 const trouble = h('p.trouble', { role: 'alert', hidden: true });
 const no = h('button.quiet', { type: 'button' }, 'Cancel');
 const yes = h('button.primary', { type: 'submit' });
-const form = h('form', { method: 'dialog' }, title, words, choiceLabel, reasonLabel, forceLabel, trouble, h('div.dialog-buttons', {}, no, yes));
+const form = h(
+  'form',
+  { method: 'dialog' },
+  title,
+  words,
+  choiceLabel,
+  reasonLabel,
+  forceLabel,
+  trouble,
+  h('div.dialog-buttons', {}, no, yes),
+);
 const dialog = h('dialog', { 'aria-labelledby': 'ask-title' }, form);
 document.body.append(dialog);
 
@@ -25,7 +35,16 @@ let needsReason = false;
 // `consequence`: sentences or elements, the last one as a warning with `warn`. `reason`: ask for one, 'required' or not.
 // `force`: what ticking the box means, "" for no box; then a reason is required. `choice`: { title, options: [[value, words], …], first } of a list.
 // `act({reason, force, choice})` does it and throws an error with words; the dialog closes when it is done.
-export function ask({ title: asked, consequence, warn = false, reason: asksReason = false, force: forced = '', choice: offered = /** @type {{title: string, options: string[][], first: number} | null} */ (null), confirm, act }) {
+export function ask({
+  title: asked,
+  consequence,
+  warn = false,
+  reason: asksReason = false,
+  force: forced = '',
+  choice: offered = /** @type {{title: string, options: string[][], first: number} | null} */ (null),
+  confirm,
+  act,
+}) {
   pending = act;
   title.textContent = asked;
   words.replaceChildren(...consequence.map((line) => (line instanceof Node ? line : h('p', {}, line))));
@@ -54,7 +73,7 @@ function wantReason() {
 force.addEventListener('change', wantReason);
 
 function tell(what) {
-  trouble.textContent = what;
+  trouble.replaceChildren(...withCode(what));
   trouble.hidden = what === '';
 }
 

@@ -5,6 +5,11 @@ import { labelRevision } from './labels.js';
 
 const SVG = 'http://www.w3.org/2000/svg';
 const SVG_TAGS = new Set(['svg', 'path', 'circle', 'rect', 'line', 'g', 'title', 'text', 'foreignObject']);
+// The controller puts commands and settings between backticks. Only these elements show the backticks.
+const CODE = /`([^`]+)`/;
+const VERBATIM = new Set(['code', 'pre', 'textarea', 'option', 'title', 'text']);
+// A command for which the page has a button, as `phrases.IN_TERMINAL` marks it.
+const IN_TERMINAL = / In a terminal, run `[^`]+`\.?/g;
 
 // h('p.note', {id: 'x'}, 'text', child, [children]): null, false and undefined children are left out.
 export function h(tag, attributes = {}, ...children) {
@@ -13,11 +18,12 @@ export function h(tag, attributes = {}, ...children) {
   if (classes.length) element.setAttribute('class', classes.join(' '));
   for (const [key, value] of Object.entries(attributes)) {
     if (value === null || value === undefined || value === false) continue;
-    element.setAttribute(key, value === true ? '' : String(value));
+    element.setAttribute(key, value === true ? '' : key === 'title' ? plain(String(value)) : String(value));
   }
-  for (const child of children.flat(3)) {
+  for (const child of children.flat(Infinity)) {
     if (child === null || child === undefined || child === false) continue;
-    element.append(child instanceof Node ? child : document.createTextNode(String(child)));
+    if (typeof child === 'string' && CODE.test(child) && !VERBATIM.has(name)) element.append(...withCode(child));
+    else element.append(child instanceof Node ? child : String(child));
   }
   return element;
 }
@@ -35,13 +41,20 @@ function wholeWords(words) {
   return parts.filter(Boolean);
 }
 
-// Render text between backticks as code. The controller marks commands and settings that way.
-export const withCode = (sentence) => sentence.split(/`([^`]+)`/).flatMap((part, at) => (at % 2 ? h('code', {}, wholeWords(part)) : wholeWords(part)));
+/** Split text so that the parts with odd indexes are code. @param {string} sentence */
+export const splitCode = (sentence) => sentence.replace(IN_TERMINAL, '').split(CODE);
+
+// For places that cannot show code, such as a tab's title.
+export const plain = (sentence) => splitCode(sentence).join('');
+
+// Render text between backticks as code.
+export const withCode = (sentence) =>
+  splitCode(sentence).flatMap((part, at) => (at % 2 ? h('code', {}, wholeWords(part)) : wholeWords(part)));
 
 // Make the children of `target` equal to `fresh`, keeping elements (and so focus, scroll and text selection) where the
 // tag and data-key agree.
 export function replaceChildren(target, ...fresh) {
-  const next = fresh.flat(3).filter((child) => child instanceof Node);
+  const next = fresh.flat(Infinity).filter((child) => child instanceof Node);
   const keyed = new Map();
   for (const child of target.children) if (child.dataset?.key !== undefined) keyed.set(child.dataset.key, child);
   let cursor = target.firstChild;
@@ -139,5 +152,9 @@ const SHAPES = {
 // `size`: in pixels where text has its usual size; larger where all text is (base.css).
 export function icon(shape, severity = 'unknown', size = 16) {
   const parts = (SHAPES[shape] ?? SHAPES[severity] ?? SHAPES.unknown).map(([tag, attributes]) => h(tag, attributes));
-  return h(`svg.icon.${severity}`, { viewBox: '0 0 16 16', width: `${size / 16}rem`, height: `${size / 16}rem`, 'aria-hidden': 'true' }, parts);
+  return h(
+    `svg.icon.${severity}`,
+    { viewBox: '0 0 16 16', width: `${size / 16}rem`, height: `${size / 16}rem`, 'aria-hidden': 'true' },
+    parts,
+  );
 }

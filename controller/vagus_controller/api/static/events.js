@@ -2,10 +2,11 @@
 
 import * as api from './api.js';
 import { replaceChildren } from './dom.js';
+import { subjectWords } from './format.js';
 import { emptyText, eventsList, ledgerList, merged } from './history.js';
 import { nameOf, pairLabel } from './labels.js';
 import { Period } from './period.js';
-import { drawSearchHint, eventSubject } from './search.js';
+import { drawSearchHint, readFilter } from './search.js';
 import { page } from './shell.js';
 import { drawNow, drawSoon, listen, store } from './store.js';
 import { Timeline } from './timeline.js';
@@ -18,9 +19,9 @@ const place = (id) => document.getElementById(id);
 const subject = place('subject');
 const period = new Period(place('subjects'), search);
 
-// The last search, and the subject that it stands for.
+// The last search, and the filter that it stands for.
 let typed = '';
-let wanted = '';
+let wanted = {};
 
 class Column {
   entries = [];
@@ -42,7 +43,7 @@ class Column {
     this.#asked += 1;
     const asked = this.#asked;
     try {
-      const found = await this.read({ limit: PAGE, before, subject: wanted, ...period.query });
+      const found = await this.read({ limit: PAGE, before, ...wanted, ...period.query });
       if (asked !== this.#asked) return;
       this.entries = merged(this.entries, found);
       if (before !== undefined || this.entries.length <= PAGE) this.more = found.length === PAGE;
@@ -65,7 +66,7 @@ class Column {
 const columns = [new Column('events', api.events, eventsList), new Column('ledger', api.ledger, ledgerList)];
 
 let limit = PAGE;
-const timeline = new Timeline(place('timeline'), () => ({ subject: wanted, limit, ...period.query }));
+const timeline = new Timeline(place('timeline'), () => ({ ...wanted, limit, ...period.query }));
 place('timeline-older').addEventListener('click', () => {
   limit = Math.min(limit + PAGE, MAX_ENTRIES);
   timeline.load();
@@ -74,7 +75,12 @@ place('timeline-older').addEventListener('click', () => {
 // As the API has it: a node with its pairs, or a pair with its paths.
 function concerns(entry) {
   const [name] = entry.subject.split('/');
-  return wanted === '' || entry.subject === wanted || name === wanted || name.split('--').includes(wanted);
+  if (wanted.text)
+    return [subjectWords(entry.subject), entry.kind, entry.text, entry.action, entry.reason]
+      .join(' ')
+      .toLowerCase()
+      .includes(wanted.text.toLowerCase());
+  return !wanted.subject || [entry.subject, name, ...name.split('--')].includes(wanted.subject);
 }
 
 ['event', 'ledger'].forEach((topic, index) =>
@@ -88,8 +94,8 @@ function concerns(entry) {
 // Return false if another search has started meanwhile.
 async function readSearch() {
   const mine = (typed = subject.value.trim());
-  const found = await eventSubject(store.fleet, mine);
-  if (mine === typed) wanted = found;
+  const { check, ...filter } = await readFilter(store.fleet, mine);
+  if (mine === typed) wanted = check ? { subject: check } : filter;
   return mine === typed;
 }
 
@@ -114,7 +120,8 @@ subject.addEventListener('search', search);
 function draw(fleet) {
   const names = [...fleet.nodes.map((node) => node.name), ...fleet.pairs.slice(0, 500).map((pair) => pair.name)];
   const options = place('subjects');
-  if (options.children.length !== names.length) options.replaceChildren(...names.map((name) => new Option(pairLabel(name))));
+  if (options.children.length !== names.length)
+    options.replaceChildren(...names.map((name) => new Option(pairLabel(name))));
   drawSearchHint(fleet, typed);
   timeline.draw(emptyText('events', typed, period.suffix));
   place('timeline-older').hidden = timeline.length < limit || limit === MAX_ENTRIES;

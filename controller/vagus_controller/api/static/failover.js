@@ -4,7 +4,6 @@ import { since } from './ages.js';
 import * as api from './api.js';
 import { ask } from './dialog.js';
 import { h, icon, redraw, replaceChildren, withCode } from './dom.js';
-import { isLinkFault } from './faults.js';
 import { closed, known, plural, sentence, text, worst } from './format.js';
 import { asked, changedFields, choices, drawTargets, onSubmit, where } from './forms.js';
 import { foldedLedger, isDecision, merged } from './history.js';
@@ -78,7 +77,11 @@ const MODES = {
 const assignments = new Table(place('assignments'), {
   label: 'Path of each pair',
   columns: [
-    { title: 'Pair', value: (pair) => pair.name, cell: (pair) => h('a.pair-name', { href: pairUrl(pair) }, joined(pair)) },
+    {
+      title: 'Pair',
+      value: (pair) => pair.name,
+      cell: (pair) => h('a.pair-name', { href: pairUrl(pair) }, joined(pair)),
+    },
     { title: 'Path that vagus chose', value: (pair) => pair.assigned, cell: (pair) => text(pathLabel(pair.assigned)) },
     { title: 'Path in use', cell: (pair) => actualPath(store.fleet, pair) },
     { title: 'Last move', value: (pair) => pair.since_s, cell: lastMove },
@@ -118,16 +121,24 @@ const restless = (pair) => moved(pair) || pair.observed.includes('') || pair.sta
 function draw(fleet) {
   place('trouble').textContent = trouble;
   place('trouble').hidden = trouble === '';
-  const held = !fleet.monitor_only && [...fleet.pauses, ...(fleet.windows ?? [])].some(({ scope }) => scope === 'fleet');
-  place('mode').textContent = held ? 'Automatic failover is paused. You can still move any pair yourself.' : MODES[fleet.monitor_only ? 'monitor' : fleet.mode] ?? fleet.mode;
+  const held =
+    !fleet.monitor_only && [...fleet.pauses, ...(fleet.windows ?? [])].some(({ scope }) => scope === 'fleet');
+  place('mode').textContent = held
+    ? 'Automatic failover is paused. You can still move any pair yourself.'
+    : (MODES[fleet.monitor_only ? 'monitor' : fleet.mode] ?? fleet.mode);
   replaceChildren(place('standing'), ...standingBody(fleet));
   const asked = fleet.pairs.filter((pair) => pair.status === 'recommended');
   place('waiting-for-you').hidden = asked.length === 0;
   replaceChildren(place('asked'), h('ul.asked', {}, asked.map(askedLine)));
   replaceChildren(place('progress'), ...progressBody(plans, drills));
   const every = place('all').checked || place('filter').value !== '';
-  const shown = fleet.pairs.filter((pair) => (every || restless(pair) || pair.cut_off || pair.unreachable.length > 0) && matches(place('filter').value, ...pair.nodes, ...pair.nodes.map(labelOf)));
-  place('no-pairs').textContent = place('filter').value !== '' ? 'No pair matches the filter.' : 'No pair has moved or is waiting to move.';
+  const shown = fleet.pairs.filter(
+    (pair) =>
+      (every || restless(pair) || pair.cut_off || pair.unreachable.length > 0) &&
+      matches(place('filter').value, ...pair.nodes, ...pair.nodes.map(labelOf)),
+  );
+  place('no-pairs').textContent =
+    place('filter').value !== '' ? 'No pair matches the filter.' : 'No pair has moved or is waiting to move.';
   place('no-pairs').hidden = shown.length > 0;
   drawPairs(fleet, shown, every);
   place('assignments').hidden = shown.length === 0;
@@ -137,24 +148,45 @@ function draw(fleet) {
   drawPaths(fleet);
 }
 
-const FAILOVER_FAULTS = new Set(['controller', 'move', 'approval', 'single-path', 'pause']);
+const FAILOVER_FAULTS = new Set(['controller', 'link', 'move', 'approval', 'single-path', 'pause']);
 
 function standingBody(fleet) {
   const lost = fleet.pairs.some((pair) => pair.cut_off);
-  const faults = fleet.faults.filter((fault) => isLinkFault(fault) || FAILOVER_FAULTS.has(fault.kind) || (lost && fault.kind === 'liveness'));
-  const severity = worst([...fleet.pairs.map((pair) => pair.status_severity), ...faults.map((fault) => fault.severity)].map(known));
-  return [h('p.state-line', {}, icon(severity, severity, 22), h('span', {}, fleet.observer.state === 'blind' ? 'The state of the pairs is unknown' : describePairs(fleet.pairs))), ...faultLines(faults), whatIsNext(fleet.pairs.filter(restless), faults)];
+  const faults = fleet.faults.filter((fault) => FAILOVER_FAULTS.has(fault.kind) || (lost && fault.kind === 'liveness'));
+  const severity = worst(
+    [...fleet.pairs.map((pair) => pair.status_severity), ...faults.map((fault) => fault.severity)].map(known),
+  );
+  return [
+    h(
+      'p.state-line',
+      {},
+      icon(severity, severity, 22),
+      h(
+        'span',
+        {},
+        fleet.observer.state === 'blind' ? 'The state of the pairs is unknown' : describePairs(fleet.pairs),
+      ),
+    ),
+    ...faultLines(faults),
+    whatIsNext(fleet.pairs.filter(restless)),
+  ];
 }
 
 function describePairs(pairs) {
   if (!pairs.length) return 'There are no pairs yet';
-  const subject = (count) => (pairs.length === 1 ? 'The only pair is' : count === pairs.length ? `All ${count} pairs are` : `${count} of ${pairs.length} pairs ${count === 1 ? 'is' : 'are'}`);
+  const subject = (count) =>
+    pairs.length === 1
+      ? 'The only pair is'
+      : count === pairs.length
+        ? `All ${count} pairs are`
+        : `${count} of ${pairs.length} pairs ${count === 1 ? 'is' : 'are'}`;
   const away = pairs.filter(moved).length;
   const lost = pairs.filter(isCutOff).length;
   const gone = pairs.filter((pair) => pair.unreachable.length).length;
   const have = gone === 1 ? 'has' : 'have';
   if (lost) return `${subject(lost)} cut off${gone ? `, and another ${gone} ${have} an unreachable node` : ''}`;
-  if (gone) return `${pairs.length === 1 ? 'The only pair' : `${gone} of ${pairs.length} pairs`} ${have} an unreachable node`;
+  if (gone)
+    return `${pairs.length === 1 ? 'The only pair' : `${gone} of ${pairs.length} pairs`} ${have} an unreachable node`;
   return away ? `${subject(away)} on the backup` : `${subject(pairs.length)} on ${primaryLabel()}`;
 }
 
@@ -163,7 +195,12 @@ function askedLine(pair) {
     'li',
     { 'data-key': pair.name },
     icon('warning', 'warning', 18),
-    h('div', {}, h('p', {}, h('a.pair-name', { href: pairUrl(pair) }, joined(pair))), h('p', {}, withCode(closed(sentence(pair.reason))))),
+    h(
+      'div',
+      {},
+      h('p', {}, h('a.pair-name', { href: pairUrl(pair) }, joined(pair))),
+      h('p', {}, withCode(closed(sentence(pair.reason)))),
+    ),
     h('div.actions', { 'data-command': true }, moveButtons(pair)),
   );
 }
@@ -174,7 +211,11 @@ const forms = ['move', 'drill', 'pause'].map(place);
 
 function drawPaths(fleet) {
   const paths = [...new Set(fleet.pairs.flatMap((pair) => pair.paths.map((path) => path.path)))];
-  choices(place('move').elements.path, [...paths.map((path) => [path, pathLabel(path)]), ['', 'each pair’s first path']], 1);
+  choices(
+    place('move').elements.path,
+    [...paths.map((path) => [path, pathLabel(path)]), ['', 'each pair’s first path']],
+    1,
+  );
 }
 
 function wantedMove() {
@@ -192,13 +233,21 @@ onSubmit(place('move'), async () => {
   forget();
   const plan = await api.plan({ ...wanted, dry_run: true });
   if (Object.keys(changedFields(wanted, wantedMove())).length) return;
-  replaceChildren(place('rehearsal'), plan.stages.length ? rehearsal(plan, actionOf(plan, wanted)) : h('p', {}, 'Nothing has to move, because none of these pairs is on a backup.'));
-  place('rehearsal').querySelector('[data-action="carry-out"]')?.addEventListener('click', () => carryOut(plan, wanted));
+  replaceChildren(
+    place('rehearsal'),
+    plan.stages.length
+      ? rehearsal(plan, actionOf(plan, wanted))
+      : h('p', {}, 'Nothing has to move, because none of these pairs is on a backup.'),
+  );
+  place('rehearsal')
+    .querySelector('[data-action="carry-out"]')
+    ?.addEventListener('click', () => carryOut(plan, wanted));
   place('rehearsal').querySelector('[data-action="forget"]')?.addEventListener('click', forget);
 });
 
 const stepsOf = (plan) => plan.stages.flatMap((stage) => stage.steps);
-const isFailback = (plan) => stepsOf(plan).every(({ pair, path }) => path === home(named(store.fleet.pairs, pair) ?? { paths: [] }));
+const isFailback = (plan) =>
+  stepsOf(plan).every(({ pair, path }) => path === home(named(store.fleet.pairs, pair) ?? { paths: [] }));
 
 function actionOf(plan, { path }) {
   const pairs = plural(stepsOf(plan).length, 'pair');
@@ -213,7 +262,9 @@ function carryOut(plan, wanted) {
     title: sentence(withPairs(plan.what)),
     consequence: [
       `Traffic of ${plural(count, 'pair')} moves in ${plural(plan.stages.length, 'stage')}. Both nodes of each pair test the new path with real packets, and go back if it fails. Open connections stay open${warnings.length ? ', except those named below' : ''}.`,
-      wanted.path && !isFailback(plan) ? 'These pairs stay there until an operator fails them back.' : 'Automatic failover then covers these pairs again.',
+      wanted.path && !isFailback(plan)
+        ? 'These pairs stay there until an operator fails them back.'
+        : 'Automatic failover then covers these pairs again.',
       ...warnings,
       ...(wanted.force ? ['This includes paths that are not proven, so traffic may be lost.'] : []),
     ],
@@ -234,7 +285,9 @@ place('drill').addEventListener('submit', (event) => {
   const { scope, target } = asked(event.target);
   const reason = event.target.elements.reason.value.trim();
   const inScope = (name) => covering([{ scope, target }], named(store.fleet.nodes, name) ?? { name }).length > 0;
-  const pairs = (store.fleet?.pairs ?? []).filter((pair) => (scope === 'pair' ? pair.name === target : pair.nodes.some(inScope)));
+  const pairs = (store.fleet?.pairs ?? []).filter((pair) =>
+    scope === 'pair' ? pair.name === target : pair.nodes.some(inScope),
+  );
   ask({
     title: `Drill ${scope === 'pair' ? pairLabel(target) : where({ scope, target })}`,
     consequence: [

@@ -16,7 +16,12 @@ const MOST_ROWS = 5;
  */
 
 /** @param {unknown[]} facts */
-export const remarks = (facts) => h('span.muted.remarks', {}, facts.filter(Boolean).map((fact, index) => [index > 0 && ' · ', h('span', {}, fact)]));
+export const remarks = (facts) =>
+  h(
+    'span.muted.remarks',
+    {},
+    facts.filter(Boolean).map((fact, index) => [index > 0 && ' · ', h('span', {}, fact)]),
+  );
 
 /** @param {Row} row */
 function faultRow({ key, severity, title, facts, detail, advice, button }) {
@@ -40,7 +45,8 @@ export function faultList(rows) {
       'section.card.fault-card',
       { 'aria-label': 'Faults', 'data-key': 'faults' },
       list(rows.slice(0, shown)),
-      shown < rows.length && h('details.fold', {}, h('summary', {}, plural(rows.length - shown, 'more fault')), list(rows.slice(shown))),
+      shown < rows.length &&
+        h('details.fold', {}, h('summary', {}, plural(rows.length - shown, 'more fault')), list(rows.slice(shown))),
     )
   );
 }
@@ -54,7 +60,11 @@ export function faultList(rows) {
  */
 export function faultFacts(fleet, fault, heard, link) {
   const who = acknowledgedBy(fleet, fault);
-  return [fault.since_s !== null && ['Began ', since(fault.since_s, heard, 'ago')], who && `${who} is on it`, link && link.href !== location.pathname && h('a', { href: link.href }, link.words)];
+  return [
+    fault.since_s !== null && ['Began ', since(fault.since_s, heard, 'ago')],
+    who && `${who} is on it`,
+    link && link.href !== location.pathname && h('a', { href: link.href }, link.words),
+  ];
 }
 
 /**
@@ -66,7 +76,12 @@ export function nodeRows(fleet, node, own, related) {
   const ofMachine = (/** @type {Api.HealthFaultView} */ fault) => ({
     ...fault,
     key: `${fault.code} ${fault.subject}`,
-    facts: faultFacts(fleet, fault, node.heard, fault.incident === null ? null : { href: `/incidents/${fault.incident}`, words: `Incident ${fault.incident}` }),
+    facts: faultFacts(
+      fleet,
+      fault,
+      node.heard,
+      fault.incident === null ? null : { href: `/incidents/${fault.incident}`, words: `Incident ${fault.incident}` },
+    ),
     button: ignoreButton(node, fault),
   });
   const ofIgnored = (/** @type {Api.HealthFaultView} */ fault) => ({
@@ -74,21 +89,38 @@ export function nodeRows(fleet, node, own, related) {
     key: `ignored ${fault.code} ${fault.subject}`,
     severity: 'info',
     title: `Ignored: ${fault.title}`,
-    detail: [!node.stale && fault.detail, fault.rule && `The rule covers ${node.coverage[fault.rule]}.`].filter(Boolean).join(' '),
+    detail: [!node.stale && fault.detail, fault.rule && `The rule covers ${node.coverage[fault.rule]}.`]
+      .filter(Boolean)
+      .join(' '),
     advice: '',
   });
   const ofFleet = (/** @type {Api.FaultView} */ fault) => ({
     ...fault,
     key: fault.id,
     title: isLastKnown(fleet, fault) ? `Last known: ${fault.text}` : fault.text,
-    detail: fault.kind === 'liveness' && own.includes(fault) ? sentence(node.liveness.reason) : '',
+    detail:
+      fault.kind === 'liveness' && own.includes(fault) && !Object.hasOwn(fault.label_by_node, node.name)
+        ? sentence(node.liveness.reason)
+        : '',
     advice: isLastKnown(fleet, fault) ? '' : adviceFor(node.name, fault),
     facts: faultFacts(fleet, fault, fleet.heard, details(fault)),
   });
   const newestFirst = node.health.toSorted((a, b) => (a.since_s ?? 0) - (b.since_s ?? 0));
-  const rows = inOrder(fleet, [...own.filter((fault) => !healthFaultOf(node, fault)).map(ofFleet), ...newestFirst.map(ofMachine)]);
+  const rows = inOrder(fleet, [
+    ...own.filter((fault) => !healthFaultOf(node, fault)).map(ofFleet),
+    ...newestFirst.map(ofMachine),
+  ]);
   // A fault and its consequences share an incident, and stay together.
-  const together = new Set(rows.flatMap((row) => (row.incident === null ? [row] : causeFirst(fleet, rows.filter(({ incident }) => incident === row.incident)))));
+  const together = new Set(
+    rows.flatMap((row) =>
+      row.incident === null
+        ? [row]
+        : causeFirst(
+            fleet,
+            rows.filter(({ incident }) => incident === row.incident),
+          ),
+    ),
+  );
   return [...together, ...related.map(ofFleet), ...node.ignored_faults.map(ofIgnored)];
 }
 
@@ -106,4 +138,5 @@ function causeFirst(fleet, rows) {
  * Return the advice that belongs on a node's page. A fault that only other nodes cause has none.
  * @param {string} node @param {Api.FaultView} fault
  */
-export const adviceFor = (node, { nodes, advice, advice_by_node: byNode }) => (nodes.length && !nodes.includes(node) ? '' : Object.hasOwn(byNode, node) ? byNode[node] : advice);
+const adviceFor = (node, { nodes, advice, advice_by_node: byNode }) =>
+  nodes.length && !nodes.includes(node) ? '' : Object.hasOwn(byNode, node) ? byNode[node] : advice;

@@ -1,4 +1,4 @@
-// Relates the controller's faults to nodes, pairs and pages. The faults come from views/faults.py.
+// Relates the controller's faults to nodes, pairs and pages. The faults come from core/incidents/account.py.
 
 import { rank, SMALL_FLEET } from './format.js';
 import { store } from './store.js';
@@ -10,36 +10,24 @@ import { store } from './store.js';
 export const isGone = (node) => node?.liveness.state === 'node down' || node?.liveness.state === 'offline';
 
 /**
- * Return whether a fault is about links. A degraded link is listed only through its incident.
+ * Return the node if a fault is one machine's own, or else "". A silent node's faults have the kind "incident".
  * @param {Api.FaultView} fault
  */
-export const isLinkFault = ({ kind, path }) => kind === 'link' || (kind === 'incident' && path !== '');
+export const machineOf = ({ kind, nodes }) =>
+  (kind === 'machine' || kind === 'incident') && nodes.length === 1 ? nodes[0] : '';
 
 /**
- * Return the node if a fault is one machine's own, or else "". A silent node's faults are listed through their incidents.
- * @param {Api.FaultView} fault
- */
-export const machineOf = ({ kind, nodes, path }) => ((kind === 'machine' || (kind === 'incident' && !path)) && nodes.length === 1 ? nodes[0] : '');
-
-/**
- * Return whether a fault was last seen before its node fell silent. Its advice then only points to its incident.
+ * Return whether a fault was last seen before its node fell silent. Its advice may be out of date.
  * @param {Api.FleetView} fleet @param {Api.FaultView} fault
  */
-export const isLastKnown = (fleet, fault) => fault.kind === 'incident' && fleet.nodes.some(({ name, stale }) => stale && name === machineOf(fault));
+export const isLastKnown = (fleet, fault) =>
+  fault.kind === 'incident' && fleet.nodes.some(({ name, stale }) => stale && name === machineOf(fault));
 
 /**
- * Return whether a fault already explains the state of a pair.
- * @param {Api.FaultView} fault
- * @param {Api.PairView} pair
- * @param {string} sites the pair's two sites, as "x--y"
+ * Return the faults that explain the state of a pair, the most severe first.
+ * @param {Api.FleetView} fleet @param {Api.PairView} pair
  */
-export function covers(fault, pair, sites) {
-  const { kind, scope, targets, nodes, pairs } = fault;
-  if (!isLinkFault(fault) && kind !== 'move' && kind !== 'liveness') return false;
-  // The pair lost its standby path because the failed nodes were relaying it.
-  if (kind === 'liveness' && pairs > 0 && !pair.paths[0]?.unusable && pair.paths.some(({ unusable }) => unusable)) return true;
-  return scope === 'fleet' || targets.includes(scope === 'sites' ? sites : pair.name) || pair.nodes.some((node) => nodes.includes(node));
-}
+export const faultsOfPair = (fleet, pair) => fleet.faults.filter(({ id }) => pair.fault_ids.includes(id));
 
 const fleetSize = () => /** @type {Api.FleetView | null} */ (store.fleet)?.nodes.length ?? 0;
 
@@ -50,7 +38,8 @@ const fleetSize = () => /** @type {Api.FleetView | null} */ (store.fleet)?.nodes
  */
 export function details({ kind, incident, scope, targets, nodes }) {
   if (kind === 'approval' || kind === 'pause') return { href: '/failover', words: 'Failover page' };
-  if (incident !== null && scope === 'node' && nodes.length > 2 && fleetSize() > SMALL_FLEET) return { href: `/incidents?like=${incident}`, words: 'List all' };
+  if (incident !== null && scope === 'node' && nodes.length > 2 && fleetSize() > SMALL_FLEET)
+    return { href: `/incidents?like=${incident}`, words: 'List all' };
   if (incident !== null) return { href: `/incidents/${incident}`, words: `Incident ${incident}` };
   if (targets.length !== 1 || (scope !== 'node' && scope !== 'pair')) return null;
   return { href: `/${scope}s/${encodeURIComponent(targets[0])}`, words: 'Details' };
@@ -60,7 +49,8 @@ export function details({ kind, incident, scope, targets, nodes }) {
  * Return who has acknowledged a fault's incident, or "".
  * @param {Api.FleetView} fleet @param {{incident: number | null}} fault
  */
-export const acknowledgedBy = (fleet, { incident }) => fleet.incidents.find(({ id }) => id === incident)?.acknowledged_by ?? '';
+export const acknowledgedBy = (fleet, { incident }) =>
+  fleet.incidents.find(({ id }) => id === incident)?.acknowledged_by ?? '';
 
 /**
  * Return the faults with the worst first. Among equally bad ones, those that somebody has acknowledged come last.
@@ -79,5 +69,8 @@ export function inOrder(fleet, faults) {
  */
 export function healthFaultOf({ health }, fault) {
   if (fault.kind !== 'machine' && fault.kind !== 'incident') return undefined;
-  return health.find(({ id }) => fault.health_ids.includes(id)) ?? health.find(({ incident }) => incident !== null && incident === fault.incident);
+  return (
+    health.find(({ id }) => fault.health_ids.includes(id)) ??
+    health.find(({ incident }) => incident !== null && incident === fault.incident)
+  );
 }

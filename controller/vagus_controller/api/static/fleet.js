@@ -37,7 +37,14 @@ const MAP_FROM = 4;
 // Each click on "Show more" adds this many rows of pairs.
 const MORE_PAIRS = 40;
 
-const ui = { filter: '', site: new URLSearchParams(location.search).get('site'), allSites: false, sites: null, all: false, morePairs: 0 };
+const ui = {
+  filter: '',
+  site: new URLSearchParams(location.search).get('site'),
+  allSites: false,
+  sites: null,
+  all: false,
+  morePairs: 0,
+};
 let ledger = [];
 
 const place = (id) => document.getElementById(id);
@@ -46,7 +53,8 @@ const checks = new CheckList(place('checks'), place('add-first-check'));
 const strip = new Strip(place('strip'), place('strip-range'));
 
 // In pixels of the usual text size: on a large screen the picture grows with the text.
-const mapWidth = () => Math.round((16 * place('map').clientWidth) / Number.parseFloat(getComputedStyle(document.documentElement).fontSize));
+const mapWidth = () =>
+  Math.round((16 * place('map').clientWidth) / Number.parseFloat(getComputedStyle(document.documentElement).fontSize));
 let width = 0;
 new ResizeObserver(() => {
   if (width !== mapWidth()) drawSoon();
@@ -114,16 +122,22 @@ function draw(fleet) {
   drawVitals(place('vitals'), fleet, ledger);
   const incidents = unlistedIncidents(fleet);
   place('incidents-card').hidden = !incidents.length;
-  place('incidents-title').textContent = incidents.length < fleet.incidents.length ? 'Other open incidents' : 'Open incidents';
+  place('incidents-title').textContent =
+    incidents.length < fleet.incidents.length ? 'Other open incidents' : 'Open incidents';
   replaceChildren(place('incidents'), ...incidentsBody(fleet, incidents));
   drawQuorum(place('quorum'), fleet);
   drawLinks(place, fleet, ui);
   const held = [heldList(fleet), blockedList(fleet), muteList(fleet.mutes ?? [])].flat().filter(Boolean);
   place('pauses').hidden = !held.length;
   replaceChildren(place('pauses'), ...held);
-  redraw(place('ledger'), [ledger, phone.matches], () => [foldedLedger(ledger, phone.matches ? LATEST_ON_PHONE : LATEST)]);
+  redraw(place('ledger'), [ledger, phone.matches], () => [
+    foldedLedger(ledger, phone.matches ? LATEST_ON_PHONE : LATEST),
+  ]);
   place('chosen-site').hidden = ui.site === null;
-  redraw(place('chosen-site'), [ui.site], () => [h('span.grow', {}, 'Only ', h('strong', {}, ui.site), '.'), h('button.small', { type: 'button', 'data-action': 'site' }, 'Show all nodes')]);
+  redraw(place('chosen-site'), [ui.site], () => [
+    h('span.grow', {}, 'Only ', h('strong', {}, ui.site), '.'),
+    h('button.small', { type: 'button', 'data-action': 'site' }, 'Show all nodes'),
+  ]);
   nodes.draw(fleet, ui);
   if (isShownBySite(fleet)) drawSiteTiles(place('map'), fleet, ui);
   else if (!place('map-card').hidden) drawMap(place('map'), fleet, (width ||= mapWidth()));

@@ -90,7 +90,9 @@ export function plural(count, one, many = `${one}s`) {
 // A subject as people read it: "a--b/overlay" → "a ↔ b (Tailscale)".
 export function subjectWords(subject) {
   const [name, path] = subject.split('/');
-  return name.includes('--') ? `${pairLabel(name)}${path ? ` (${pathLabel(path)})` : ''}` : subject.replace(/(?<=^(?:node )?)\S+$/, labelOf);
+  return name.includes('--')
+    ? `${pairLabel(name)}${path ? ` (${pathLabel(path)})` : ''}`
+    : subject.replace(/(?<=^(?:node )?)\S+$/, labelOf);
 }
 
 // Words that keep their case at the start of a sentence.
@@ -136,7 +138,7 @@ const RELAYS = {
 };
 
 export function relay(value) {
-  return absent(value) ? ABSENT : RELAYS[value] ?? String(value);
+  return absent(value) ? ABSENT : (RELAYS[value] ?? String(value));
 }
 
 const RANK = { __proto__: null, critical: 4, warning: 3, unknown: 2, info: 1, ok: 0 };

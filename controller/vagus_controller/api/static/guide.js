@@ -27,7 +27,9 @@ export async function loadGuide() {
 
 /** Put the guide last during a fault, and otherwise below the nodes. @param {Api.FleetView} fleet */
 export function placeGuide({ severity }) {
-  const previous = document.getElementById(severity === 'warning' || severity === 'critical' ? 'ledger-card' : 'nodes-card');
+  const previous = document.getElementById(
+    severity === 'warning' || severity === 'critical' ? 'ledger-card' : 'nodes-card',
+  );
   if (section.previousElementSibling !== previous) previous?.after(section);
 }
 
@@ -47,7 +49,11 @@ function draw({ active, steps, next }) {
       h('h2', {}, `Getting started: ${done} of ${steps.length} steps done`),
       h('button.quiet', { type: 'button', 'data-guide': 'hide', 'data-command': true }, 'Hide this guide'),
     ),
-    h('ol', {}, steps.map((step) => item(step, step.code === next?.code))),
+    h(
+      'ol',
+      {},
+      steps.map((step) => item(step, step.code === next?.code)),
+    ),
   );
 }
 
@@ -68,7 +74,9 @@ function item(step, isNext) {
 function control({ code, title, page }) {
   if (code !== 'nodes') return h('a', { href: page }, title);
   // A fleet that is installed with Ansible has no join lines.
-  return addNode.hidden || document.body.dataset.role === 'viewer' ? title : h('button', { type: 'button', 'data-guide': 'add' }, title);
+  return addNode.hidden || document.body.dataset.role === 'viewer'
+    ? title
+    : h('button', { type: 'button', 'data-guide': 'add' }, title);
 }
 
 section.addEventListener('click', async (event) => {

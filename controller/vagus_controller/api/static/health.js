@@ -21,7 +21,8 @@ const BUTTONS = {
 };
 
 /** Name a check by its name, without the rule's prefix or the tag of its ID. @param {string} subject */
-const checkLabel = (subject) => subject.replace(/^(?:[a-z-]+:)?check:(.*?)(?:~(?:[0-9a-f]{8}|file))?$/, 'the check “$1”');
+const checkLabel = (subject) =>
+  subject.replace(/^(?:[a-z-]+:)?check:(.*?)(?:~(?:[0-9a-f]{8}|file))?$/, 'the check “$1”');
 
 /** @param {string} name a rule's name */
 const subjectLabel = (name) => (Object.hasOwn(SUBJECTS, name) ? SUBJECTS[name] : checkLabel(name));
@@ -32,42 +33,92 @@ const subjectLabel = (name) => (Object.hasOwn(SUBJECTS, name) ? SUBJECTS[name] :
  */
 export function ruleButton(kind, node, name, { subject = name, title } = {}) {
   const [label] = BUTTONS[kind];
-  return h('button.small', { type: 'button', 'data-rule': kind, 'data-node': node, 'data-name': name, 'data-title': title, 'data-command': true, 'aria-label': `${label}: ${checkLabel(subject)}` }, label);
+  return h(
+    'button.small',
+    {
+      type: 'button',
+      'data-rule': kind,
+      'data-node': node,
+      'data-name': name,
+      'data-title': title,
+      'data-command': true,
+      'aria-label': `${label}: ${checkLabel(subject)}`,
+    },
+    label,
+  );
 }
 
 /**
  * Return a fault's Ignore button, or the button that undoes it once the rule exists.
  * @param {Api.NodeView} node @param {{rule: string, subject: string, title: string}} fault
  */
-export const ignoreButton = (node, fault) => fault.rule && ruleButton(node.ignored.includes(fault.rule) ? 'unignore' : 'ignore', node.name, fault.rule, fault);
+export const ignoreButton = (node, fault) =>
+  fault.rule && ruleButton(node.ignored.includes(fault.rule) ? 'unignore' : 'ignore', node.name, fault.rule, fault);
 
 /** @param {string} severity @param {string} words @param {Element} button */
-const row = (severity, words, button) => h('li', { 'data-key': words }, icon(severity, severity, 14), h('span.grow', {}, withAdvice(words)), button);
+const row = (severity, words, button) =>
+  h('li', { 'data-key': words }, icon(severity, severity, 14), h('span.grow', {}, withAdvice(words)), button);
 
 /** @param {string} title @param {Element[]} rows */
-const group = (title, rows) => rows.length > 0 && h('div', { 'data-key': title }, h('h3', {}, title), h('ul.list.rules', {}, rows));
+const group = (title, rows) =>
+  rows.length > 0 && h('div', { 'data-key': title }, h('h3', {}, title), h('ul.list.rules', {}, rows));
 
 /** @param {Api.NodeView} node @param {string} mount */
-const diskSeverity = (node, mount) => worst(['ok', ...[...node.health, ...node.ignored_faults].filter(({ subject }) => subject === mount).map(({ severity }) => known(severity))]);
+const diskSeverity = (node, mount) =>
+  worst([
+    'ok',
+    ...[...node.health, ...node.ignored_faults]
+      .filter(({ subject }) => subject === mount)
+      .map(({ severity }) => known(severity)),
+  ]);
 
 /** Resolve a service's alias, such as sshd.service. @param {Api.AgentView | null} agent @param {string} name */
-const realName = (agent, name) => Object.entries(agent?.services?.aliases ?? {}).find(([alias]) => alias === name)?.[1] ?? name;
+const realName = (agent, name) =>
+  Object.entries(agent?.services?.aliases ?? {}).find(([alias]) => alias === name)?.[1] ?? name;
 
 /** @param {Api.AgentView | null} agent */
-const runningWorkloads = (agent) => (agent?.workloads ?? []).filter(({ state }) => state === 'running').map(({ name }) => name);
+const runningWorkloads = (agent) =>
+  (agent?.workloads ?? []).filter(({ state }) => state === 'running').map(({ name }) => name);
 
 /** @param {Api.NodeView} node @param {Api.AgentView | null} agent */
 export function healthBody(node, agent) {
-  if (node.stale || !node.report) return [h('p.empty', {}, 'The node is not reporting, so the state of its disks and services is unknown.')];
+  if (node.stale || !node.report)
+    return [h('p.empty', {}, 'The node is not reporting, so the state of its disks and services is unknown.')];
   const active = [...(agent?.services?.running ?? []), ...(agent?.services?.exited ?? []), ...runningWorkloads(agent)];
   const isActive = (/** @type {string} */ name) => active.includes(realName(agent, name));
   const disks = node.report.system?.disks ?? [];
   const units = describeUnits(node, node.report.units);
   return [
-    disks.length > 0 && h('dl.of', {}, disks.map((disk) => level(disk.mount, disk.used, `${share(disk.used)} used, ${bytes(disk.free_bytes)} free`, diskSeverity(node, disk.mount)))),
+    disks.length > 0 &&
+      h(
+        'dl.of',
+        {},
+        disks.map((disk) =>
+          level(
+            disk.mount,
+            disk.used,
+            `${share(disk.used)} used, ${bytes(disk.free_bytes)} free`,
+            diskSeverity(node, disk.mount),
+          ),
+        ),
+      ),
     units && h('p.muted', {}, withAdvice(units)),
-    group('Ignore rules', node.ignored.map((name) => row('info', sentence(node.coverage[name] ?? name), ruleButton('unignore', node.name, name)))),
-    group('Required services', node.required.map((name) => row(isActive(name) ? 'ok' : agent?.services ? 'warning' : 'unknown', name, ruleButton('unrequire', node.name, name)))),
+    group(
+      'Ignore rules',
+      node.ignored.map((name) =>
+        row('info', sentence(node.coverage[name] ?? name), ruleButton('unignore', node.name, name)),
+      ),
+    ),
+    group(
+      'Required services',
+      node.required.map((name) =>
+        row(
+          isActive(name) ? 'ok' : agent?.services ? 'warning' : 'unknown',
+          name,
+          ruleButton('unrequire', node.name, name),
+        ),
+      ),
+    ),
   ];
 }
 
@@ -78,7 +129,9 @@ export function healthBody(node, agent) {
 function describeUnits({ health, ignored_faults: ignored }, units) {
   if (!units) return 'The state of systemd units is unknown: the machine has no systemd.';
   if (units.error) return `The state of systemd units is unknown: ${units.error}.`;
-  const broken = [units.failed, units.more_failed, units.restarting, units.more_restarting].flatMap((names) => names ?? []);
+  const broken = [units.failed, units.more_failed, units.restarting, units.more_restarting].flatMap(
+    (names) => names ?? [],
+  );
   if (!broken.length) return 'No systemd unit has failed.';
   const unlisted = broken.filter((name) => ![...health, ...ignored].some(({ subject }) => subject === name));
   return unlisted.length ? `Failed or restarting, but not counted as a fault: ${unlisted.join(', ')}.` : '';
@@ -86,7 +139,9 @@ function describeUnits({ health, ignored_faults: ignored }, units) {
 
 /** @param {Api.NodeView} node @param {Api.AgentView | null} agent */
 export function runningServices(node, agent) {
-  const running = node.stale ? [] : [...(agent?.services?.running ?? []), ...runningWorkloads(agent).filter((name) => name.startsWith('user:'))];
+  const running = node.stale
+    ? []
+    : [...(agent?.services?.running ?? []), ...runningWorkloads(agent).filter((name) => name.startsWith('user:'))];
   const required = node.required.map((name) => realName(agent, name));
   const names = running.filter((name) => !required.includes(name));
   const title = plural(names.length, names.length < running.length ? 'other running service' : 'running service');
@@ -102,7 +157,8 @@ async function inheritedRule(node, name) {
   const rules = await api.call('GET', '/health-rules');
   const { nodes } = /** @type {Api.FleetView} */ (/** @type {unknown} */ (store.fleet));
   const site = named(nodes, node)?.site ?? '';
-  const find = (/** @type {string} */ scope, /** @type {string} */ target) => rules.find((rule) => rule.name === name && rule.scope === scope && sameName(rule.target, target));
+  const find = (/** @type {string} */ scope, /** @type {string} */ target) =>
+    rules.find((rule) => rule.name === name && rule.scope === scope && sameName(rule.target, target));
   return find('node', node) ? undefined : (find('site', site) ?? find('fleet', ''));
 }
 
@@ -119,13 +175,22 @@ async function changeRule(kind, node, name, title) {
   const undo = kind === 'ignore' ? () => changeRule('unignore', node, name, title) : undefined;
   const apply = async (/** @type {{scope: string, target: string}} */ { scope, target }) => {
     await api.setHealthRule({ scope, target, name, action });
-    const what = title && scope === 'node' ? `“${title}”` : `On ${scope === 'node' ? labelOf(node) : where({ scope, target })}, ${subject}`;
+    const what =
+      title && scope === 'node'
+        ? `“${title}”`
+        : `On ${scope === 'node' ? labelOf(node) : where({ scope, target })}, ${subject}`;
     toast(`${what} ${result}.`, 'ok', undo);
   };
   try {
     const inherited = action === 'reset' ? await inheritedRule(node, name) : undefined;
     if (!inherited) await apply({ scope: 'node', target: node });
-    else ask({ title: `${label} ${subject}`, consequence: [`This rule applies to ${where(inherited)}, and is removed for all of its nodes.`], confirm: label, act: () => apply(inherited) });
+    else
+      ask({
+        title: `${label} ${subject}`,
+        consequence: [`This rule applies to ${where(inherited)}, and is removed for all of its nodes.`],
+        confirm: label,
+        act: () => apply(inherited),
+      });
   } catch (error) {
     toast(/** @type {Error} */ (error).message, 'warning');
   }

@@ -32,14 +32,22 @@ export async function loadHeartbeat() {
   replaceChildren(
     document.getElementById('heartbeat'),
     h('span.status-line', {}, icon(severity, severity, 14), result(heartbeat)),
-    !off && h('span.muted.below', {}, `Every ${duration(heartbeat.interval_s)}`, heartbeat.last_sent_at && ['; last delivered ', when(heartbeat.last_sent_at)], heartbeat.in_file && '; set in the settings file'),
+    !off &&
+      h(
+        'span.muted.below',
+        {},
+        `Every ${duration(heartbeat.interval_s)}`,
+        heartbeat.last_sent_at && ['; last delivered ', when(heartbeat.last_sent_at)],
+        heartbeat.in_file && '; set in the settings file',
+      ),
   );
   form.hidden = heartbeat.in_file;
   testButton.hidden = removeButton.hidden = url.required = off;
   url.placeholder = off ? 'ping or push URL' : 'unchanged';
   if (!off && heartbeat.interval_s !== shown?.interval_s) {
     const every = String(heartbeat.interval_s);
-    if (![...interval.options].some((option) => option.value === every)) interval.append(new Option(duration(heartbeat.interval_s), every));
+    if (![...interval.options].some((option) => option.value === every))
+      interval.append(new Option(duration(heartbeat.interval_s), every));
     interval.value = every;
   }
   shown = heartbeat;
@@ -66,7 +74,9 @@ testButton.addEventListener('click', test);
 onSubmit(form, async () => {
   const { url, interval } = form.elements;
   const before = shown?.state === 'off' ? {} : { interval_s: shown?.interval_s };
-  await api.setHeartbeat(changedFields(before, { url: url.value.trim() || undefined, interval_s: Number(interval.value) }));
+  await api.setHeartbeat(
+    changedFields(before, { url: url.value.trim() || undefined, interval_s: Number(interval.value) }),
+  );
   url.value = '';
   await test();
 });
@@ -74,7 +84,9 @@ onSubmit(form, async () => {
 removeButton.addEventListener('click', () =>
   ask({
     title: 'Remove the heartbeat',
-    consequence: ['The monitoring service will report this controller as down unless you pause it there. Undo restores the URL.'],
+    consequence: [
+      'The monitoring service will report this controller as down unless you pause it there. Undo restores the URL.',
+    ],
     confirm: 'Remove',
     async act() {
       await api.removeHeartbeat();

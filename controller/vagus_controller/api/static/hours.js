@@ -7,7 +7,11 @@ const DAYS = ['mon', 'tue', 'wed', 'thu', 'fri', 'sat', 'sun'];
 // Seven boxes, into a fieldset with the class `days`.
 export function dayBoxes(fieldset, chosen) {
   const name = (day) => day[0].toUpperCase() + day.slice(1);
-  fieldset.append(...DAYS.map((day) => h('label', {}, h('input', { type: 'checkbox', value: day, checked: chosen.includes(day) }), name(day))));
+  fieldset.append(
+    ...DAYS.map((day) =>
+      h('label', {}, h('input', { type: 'checkbox', value: day, checked: chosen.includes(day) }), name(day)),
+    ),
+  );
 }
 
 // "mon-fri", "sat,sun", "*"; "" for no day.

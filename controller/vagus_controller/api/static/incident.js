@@ -10,10 +10,20 @@ import { atMost, clock, closed, known, plural, sentence, subjectWords } from './
 import { onSubmit } from './forms.js';
 import { onRuleClick } from './health.js';
 import { entryBody, entrySummary, when } from './history.js';
-import { causesOf, describeStart, isMachineFault, machineRows, severityOf, standing, startOf, subjectLink, troubleList } from './incidentlines.js';
+import {
+  causesOf,
+  describeStart,
+  isMachineFault,
+  machineRows,
+  severityOf,
+  standing,
+  startOf,
+  subjectLink,
+  troubleList,
+} from './incidentlines.js';
 import { labelOf } from './labels.js';
 import { incidentTargets, muteButton, muteList, mutesOf, onMuteClick } from './mutes.js';
-import { isDormant, occurrenceList } from './occurrences.js';
+import { isDormant, occurrenceList, phaseLine } from './occurrences.js';
 import { MOODS, page } from './shell.js';
 import { drawSoon, listen, named } from './store.js';
 import { labelled, whatIsNext, whatToDo } from './summary.js';
@@ -86,7 +96,18 @@ function draw(fleet) {
   drawCause(fleet);
   chart.draw(incident, fleet);
   replaceChildren(place('timeline'), ...timelineBody(fleet));
-  replaceChildren(place('notes'), incident.notes.length ? h('ul.notes', {}, incident.notes.map((note) => h('li', {}, h('p', {}, note.text), h('p.muted.below', {}, `${note.who}, `, when(note.at))))) : h('p.empty', {}, 'No notes yet.'));
+  replaceChildren(
+    place('notes'),
+    incident.notes.length
+      ? h(
+          'ul.notes',
+          {},
+          incident.notes.map((note) =>
+            h('li', {}, h('p', {}, note.text), h('p.muted.below', {}, `${note.who}, `, when(note.at))),
+          ),
+        )
+      : h('p.empty', {}, 'No notes yet.'),
+  );
 }
 
 function standingBody(fleet) {
@@ -94,27 +115,52 @@ function standingBody(fleet) {
   const open = incident.state === 'open';
   const [first, ...rest] = standing(incident, heard);
   const did = closed(sentence(incident.did));
-  const deeds = [!incident.why?.includes(did) && did, incident.rescued > 0 && `Copies carried ${plural(incident.rescued, 'packet')} that would have been lost${incident.reopened ? ', over all outages' : ''}.`, incident.repair].filter(Boolean);
+  const deeds = [
+    !incident.why?.includes(did) && did,
+    incident.rescued > 0 &&
+      `Copies carried ${plural(incident.rescued, 'packet')} that would have been lost${incident.reopened ? ', over all outages' : ''}.`,
+    incident.repair,
+  ].filter(Boolean);
   // If a machine's fault is the cause, its row has the explanation, the time and the advice.
   const hasCauseRow = incident.troubles.some((one) => one.is_cause && isMachineFault(one));
   const why = hasCauseRow ? '' : explanation();
   const times = describeTimes(hasCauseRow ? causesOf(incident) > 1 : !why.includes(clock(startOf(incident))), severity);
   const rows = machineRows(incident, fleet);
-  const faults = fleet.faults.filter(belongsToIncident);
+  const faults = fleet.faults.filter((fault) => fault.incident === id);
   const pairs = incident.troubles.map(({ subject }) => named(fleet.pairs, subject.split('/')[0])).filter(Boolean);
   return [
-    h('p.state-line', {}, icon(severity, severity, 24), h('span', {}, open ? `${MOODS[severity]}, ${first}` : sentence(first), ...rest)),
+    h(
+      'p.state-line',
+      {},
+      icon(severity, severity, 24),
+      h('span', {}, open ? `${MOODS[severity]}, ${first}` : sentence(first), ...rest),
+    ),
+    phaseLine(incident, heard),
     isDormant(incident) && h('p', { 'data-key': 'dormant' }, 'The fault is absent now, but keeps returning.'),
-    why && (isDormant(incident) ? labelled('At the time', withCommands(why)) : h('p', {}, withCommands(why))),
+    why && h('p', {}, withCommands(why)),
     deeds.length > 0 && h('p', { 'data-key': 'did' }, withAdvice(deeds.join(' '))),
     open && whatToDo(withoutRepeats(advice(faults, rows), why)),
     faultList(rows),
-    open && whatIsNext(pairs, faults),
+    open && whatIsNext(pairs),
     ...(incident.doubts ?? []).map((doubt) => h('p', {}, withAdvice(closed(`vagus cannot tell ${doubt}`)))),
     open && muteList(mutesOf(fleet, incidentTargets(incident, fleet))),
-    ...failing.map(({ name, failure }) => h('p.text-critical', {}, withCode(`The notification to the channel "${name}" failed: ${closed(failure)} vagus keeps retrying. `), h('a', { href: '/settings' }, 'Fix the channel'))),
+    ...failing.map(({ name, failure }) =>
+      h(
+        'p.text-critical',
+        {},
+        withCode(`The notification to the channel "${name}" failed: ${closed(failure)} vagus keeps retrying. `),
+        h('a', { href: '/settings' }, 'Fix the channel'),
+      ),
+    ),
     ...(incident.not_notified ?? []).map((reason) => h('p.muted', {}, withAdvice(reason))),
-    incident.acknowledged_by && h('p', {}, h('strong', {}, `${incident.acknowledged_by} ${open ? 'is' : 'was'} on it`), incident.acknowledged_at ? [' since ', when(incident.acknowledged_at)] : '', '.'),
+    incident.acknowledged_by &&
+      h(
+        'p',
+        {},
+        h('strong', {}, `${incident.acknowledged_by} ${open ? 'is' : 'was'} on it`),
+        incident.acknowledged_at ? [' since ', when(incident.acknowledged_at)] : '',
+        '.',
+      ),
     incident.resolution && labelled('Resolved', closed(sentence(incident.resolution))),
     times.length > 0 && h('p.muted', { 'data-key': 'times' }, times),
   ].filter(Boolean);
@@ -122,7 +168,9 @@ function standingBody(fleet) {
 
 // Return the incident's explanation without its first sentence, if that only repeats the heading.
 function explanation() {
-  const [why, title] = [inLocalTime(incident), incident.title].map((words) => closed(sentence(words, incident.subject)));
+  const [why, title] = [inLocalTime(incident), incident.title].map((words) =>
+    closed(sentence(words, incident.subject)),
+  );
   return why.startsWith(title) ? why.slice(title.length).trim() : why;
 }
 
@@ -131,18 +179,19 @@ function describeTimes(withStart, severity) {
   return [
     withStart && [describeStart(incident), '. '],
     endedAt && ['Ended at ', when(endedAt), '.'],
-    reopened > 0 && incident.occurrences.length < 2 && ` It came back ${reopened === 1 ? 'once' : `${reopened} times`}.`,
+    reopened > 0 &&
+      incident.occurrences.length < 2 &&
+      ` It came back ${reopened === 1 ? 'once' : `${reopened} times`}.`,
     worst !== severity && ` Its highest severity was “${known(worst)}”.`,
   ].filter(Boolean);
 }
 
-// A fault names only the incident that it caused, so lost quorum and a lost broker are matched by their kind.
-function belongsToIncident(fault) {
-  return fault.incident === id || (fault.kind === 'quorum' && incident.quorum_lost) || (fault.kind === 'controller' && incident.cause.kind === 'controller');
-}
-
 // Advice quotes findings that the explanation above it may already give.
-const withoutRepeats = (text, shown) => text.split(/(?<=\.) /).filter((part) => !shown.includes(part)).join(' ');
+const withoutRepeats = (text, shown) =>
+  text
+    .split(/(?<=\.) /)
+    .filter((part) => !shown.includes(part))
+    .join(' ');
 
 // Return the advice that the `rows` of the machine faults do not already give.
 function advice(faults, rows) {
@@ -161,13 +210,23 @@ function drawCause(fleet) {
   const causesLeft = causesOf(incident) - listedCauses;
   const isListedAbove = listedCauses > 0 && !causes.length;
   const similar = Math.max(causes.length - CAUSES_SHOWN, 0) + causesLeft;
-  const list = (troubles) => troubleList(troubles, fleet, heard, known(incident.state === 'open' ? incident.severity : incident.worst), isDormant(incident), incident.state !== 'open');
+  const list = (troubles) =>
+    troubleList(
+      troubles,
+      fleet,
+      heard,
+      known(incident.state === 'open' ? incident.severity : incident.worst),
+      isDormant(incident),
+      incident.state !== 'open',
+    );
   const left = incident.troubles_total - incident.troubles.length - causesLeft;
   place('cause-card').hidden = isListedAbove && !(others.length + left + similar);
   place('cause-title').textContent = isListedAbove ? 'Other problems' : 'Cause';
   replaceChildren(
     place('cause'),
-    causes.length ? list(causes.slice(0, CAUSES_SHOWN)) : !isListedAbove && h('p.empty', {}, 'The details are no longer stored.'),
+    causes.length
+      ? list(causes.slice(0, CAUSES_SHOWN))
+      : !isListedAbove && h('p.empty', {}, 'The details are no longer stored.'),
     similar > 0 &&
       h(
         'details.consequences',
@@ -191,11 +250,22 @@ function drawCause(fleet) {
 function timelineBody(fleet) {
   const { at, duration_s: durationS, lasted_s: lastedS, reopened, recurring, timeline } = incident;
   const reopenedAt = (reopened || recurring) && lastedS != null ? at + durationS - lastedS - CLOCK_SLACK_S : -Infinity;
-  const [earlier, latest] = [timeline.filter((step) => step.at < reopenedAt), timeline.filter((step) => step.at >= reopenedAt)];
-  const list = (steps) => h('ol.history', {}, groupSteps(steps).map((group, index) => groupLine(group, index, fleet)).reverse());
+  const [earlier, latest] = [
+    timeline.filter((step) => step.at < reopenedAt),
+    timeline.filter((step) => step.at >= reopenedAt),
+  ];
+  const list = (steps) =>
+    h(
+      'ol.history',
+      {},
+      groupSteps(steps)
+        .map((group, index) => groupLine(group, index, fleet))
+        .reverse(),
+    );
   return [
     timeline.length ? list(latest) : h('p.empty', {}, 'Nothing was recorded.'),
-    earlier.length > 0 && h('details.consequences', { 'data-key': 'earlier' }, h('summary', {}, 'Before it came back'), list(earlier)),
+    earlier.length > 0 &&
+      h('details.consequences', { 'data-key': 'earlier' }, h('summary', {}, 'Before it came back'), list(earlier)),
   ];
 }
 
@@ -219,8 +289,18 @@ function groupLine(steps, key, fleet) {
   const main = steps.findLast((step) => step.kind === 'action') ?? steps.at(-1);
   const pairs = new Set(steps.map((step) => step.subject.split('/')[0]));
   const title = `${subjectWords(main.subject)}${pairs.size > 1 ? ` and ${plural(pairs.size - 1, 'more pair')}` : ''}`;
-  const rows = h('ol.history', {}, steps.map((step, index) => stepLine(step, index, fleet)));
-  return h('li', { 'data-key': key }, when(steps[0].at), stepIcon(main), h('details.expands', {}, entrySummary(title, stepText(main)), rows));
+  const rows = h(
+    'ol.history',
+    {},
+    steps.map((step, index) => stepLine(step, index, fleet)),
+  );
+  return h(
+    'li',
+    { 'data-key': key },
+    when(steps[0].at),
+    stepIcon(main),
+    h('details.expands', {}, entrySummary(title, stepText(main)), rows),
+  );
 }
 
 const stepText = (step) => closed(sentence(step.text, step.subject));
@@ -231,17 +311,32 @@ function stepIcon(step) {
 }
 
 function stepLine(step, key, fleet) {
-  const subject = step.kind === 'incident' || step.kind === 'person' || !step.subject ? 'Incident' : step.subject === fleet.fleet ? 'Fleet' : subjectLink(step.subject, fleet);
+  const subject =
+    step.kind === 'incident' || step.kind === 'person' || !step.subject
+      ? 'Incident'
+      : step.subject === fleet.fleet
+        ? 'Fleet'
+        : subjectLink(step.subject, fleet);
   return h('li', { 'data-key': key }, when(step.at), stepIcon(step), entryBody(subject, stepText(step)));
 }
 
 // --- what a person may say -------------------------------------------------------------------------------------------------
 
 function actions(fleet) {
-  const button = (key, words, primary) => h(primary ? 'button.primary' : 'button', { type: 'button', 'data-key': key, 'data-action': key, 'data-command': true }, words);
+  const button = (key, words, primary) =>
+    h(
+      primary ? 'button.primary' : 'button',
+      { type: 'button', 'data-key': key, 'data-action': key, 'data-command': true },
+      words,
+    );
   if (incident.state !== 'open') return [];
   const restart = incident.stuck_tailscaled?.length > 0 && button('restart', 'Restart tailscaled');
-  return [!incident.acknowledged_by && button('acknowledge', 'Acknowledge', true), restart, muteButton(incidentTargets(incident, fleet)), button('resolve', 'Resolve')].filter(Boolean);
+  return [
+    !incident.acknowledged_by && button('acknowledge', 'Acknowledge', true),
+    restart,
+    muteButton(incidentTargets(incident, fleet)),
+    button('resolve', 'Resolve'),
+  ].filter(Boolean);
 }
 
 const commands = {
@@ -257,8 +352,11 @@ const commands = {
     const nodes = incident.stuck_tailscaled;
     ask({
       title: nodes.length === 1 ? `Restart tailscaled on ${labelOf(nodes[0])}` : 'Restart tailscaled',
-      consequence: ['The node restarts tailscaled if its own settings allow that, at most twice in six hours. It refuses while Tailscale carries traffic.'],
-      choice: nodes.length === 1 ? null : { title: 'Node', options: nodes.map((node) => [node, labelOf(node)]), first: 0 },
+      consequence: [
+        'The node restarts tailscaled if its own settings allow that, at most twice in six hours. It refuses while Tailscale carries traffic.',
+      ],
+      choice:
+        nodes.length === 1 ? null : { title: 'Node', options: nodes.map((node) => [node, labelOf(node)]), first: 0 },
       reason: true,
       confirm: 'Restart',
       async act({ reason, choice }) {
@@ -278,7 +376,9 @@ const commands = {
   },
 };
 
-document.addEventListener('click', (event) => commands[event.target.closest('button[data-action]')?.dataset.action]?.());
+document.addEventListener('click', (event) =>
+  commands[event.target.closest('button[data-action]')?.dataset.action]?.(),
+);
 document.addEventListener('click', onMuteClick);
 document.addEventListener('click', onRuleClick);
 
@@ -291,13 +391,17 @@ onSubmit(place('note-form'), async () => {
 
 place('number').after(copyButton(location.href, 'Copy the link'));
 
-page({ draw, opened: () => Promise.all([load(), loadDeliveries()]), title: () => (incident ? `#${id} ${incident.title}` : `#${id}`) });
+page({
+  draw,
+  opened: () => Promise.all([load(), loadDeliveries()]),
+  title: () => (incident ? `#${id} ${incident.title}` : `#${id}`),
+});
 
-// The stored explanation gives the start in UTC, for notifications. Show it in the viewer's zone, like all other times.
+// A stored explanation gives its times in UTC, for notifications. Show them in the viewer's zone, like all other times.
 function inLocalTime({ why, at }) {
-  return why.replace(/\b(\d\d:\d\d:\d\d) UTC\b/g, (_match, time) => {
+  return why.replace(/\b(\d\d:\d\d(?::\d\d)?) UTC\b(?! on )/g, (_match, time) => {
     const sinceMidnight = Date.parse(`1970-01-01T${time}Z`) / 1000;
     const nearest = sinceMidnight + DAY_S * Math.round((at - sinceMidnight) / DAY_S);
-    return new Date(nearest * 1000).toLocaleTimeString('en-GB');
+    return new Date(nearest * 1000).toLocaleTimeString('en-GB').slice(0, time.length);
   });
 }

@@ -1,8 +1,8 @@
 // Lists the incidents of a large fleet. Nodes with the same fault share one entry, which links to their incidents.
 
-import { h, icon, withCode } from './dom.js';
+import { h, withCode } from './dom.js';
 import { closed, plural, sentence } from './format.js';
-import { incidentList, severityOf } from './incidentlines.js';
+import { incidentList, listIcon } from './incidentlines.js';
 
 // Fewer incidents than this get a line each.
 const MIN_GROUP = 3;
@@ -14,7 +14,11 @@ const MIN_GROUP = 3;
 export function faultKey({ id, cause, troubles }) {
   if (cause.kind === 'liveness' || cause.kind === 'load') return cause.kind;
   if (cause.scope !== 'node') return String(id);
-  return [cause.kind, cause.kind === 'link' ? cause.path : cause.state, troubles.find((trouble) => trouble.is_cause)?.name].join('\n');
+  return [
+    cause.kind,
+    cause.kind === 'link' ? cause.path : cause.state,
+    troubles.find((trouble) => trouble.is_cause)?.name,
+  ].join('\n');
 }
 
 /**
@@ -31,24 +35,25 @@ export function groupedList(incidents, none, heard) {
     if (!groups.get(key)?.push(one)) groups.set(key, [one]);
   }
   if (!groups.size) return incidentList([], none, heard);
-  const entries = [...groups].flatMap(([key, same]) => (same.length < MIN_GROUP ? [...incidentList(same, '', heard).children] : [groupLine(key, same)]));
+  const entries = [...groups].flatMap(([key, same]) =>
+    same.length < MIN_GROUP ? [...incidentList(same, '', heard).children] : [groupLine(key, same)],
+  );
   return h('ul.incident-lines', { 'data-key': 'list' }, entries);
 }
 
 /** @param {string} key @param {Api.IncidentView[]} same */
 function groupLine(key, same) {
   const [first] = same;
-  const severity = severityOf(first);
   const acknowledged = same.filter((one) => one.state === 'open' && one.acknowledged_by).length;
   const title = `${sentence(first.title, first.subject)}, and the same in ${plural(same.length - 1, 'more incident')}`;
   return h(
     'li',
     { 'data-key': key },
-    icon(severity, severity, 18),
+    listIcon(first),
     h(
       'div',
       {},
-      h('p', {}, first.state !== 'open' && h('span.muted', {}, 'Closed: '), h('a.title', { href: `/incidents?like=${first.id}` }, withCode(closed(title)))),
+      h('p', {}, h('a.title', { href: `/incidents?like=${first.id}` }, withCode(closed(title)))),
       acknowledged > 0 && h('p.muted', {}, `${acknowledged} of ${same.length} are acknowledged.`),
     ),
   );

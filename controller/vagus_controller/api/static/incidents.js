@@ -5,10 +5,10 @@ import { redraw } from './dom.js';
 import { plural, rank, SMALL_FLEET } from './format.js';
 import { merged } from './history.js';
 import { faultKey, groupedList } from './incidentgroups.js';
-import { incidentList } from './incidentlines.js';
+import { foldMerged, incidentList } from './incidentlines.js';
 import { labelOf, nameOf } from './labels.js';
 import { Period } from './period.js';
-import { drawSearchHint } from './search.js';
+import { drawSearchHint, readFilter } from './search.js';
 import { page } from './shell.js';
 import { drawSoon, listen, store } from './store.js';
 import { toast } from './toast.js';
@@ -36,28 +36,44 @@ let like = Number(new URLSearchParams(location.search).get('like')) || 0;
 
 // The API offers every fleet-wide incident for a node. Keep one only if it involves the node or check, or lists too few problems to tell.
 function isAffected(typed, { subject: about, troubles, troubles_total: total }) {
-  const names = typed.toLowerCase().split(/--|[^\p{L}\p{N}._-]+/u).filter(Boolean);
-  const isTypedCheck = ({ name, title }) => name?.startsWith('check:') && title.toLowerCase().includes(typed.toLowerCase());
-  return about !== '' || !typed || total > troubles.length || troubles.some((one) => isTypedCheck(one) || one.subject.split(/--|\//).some((name) => names.includes(name)));
+  const names = typed
+    .toLowerCase()
+    .split(/--|[^\p{L}\p{N}._-]+/u)
+    .filter(Boolean);
+  const isTypedCheck = ({ name, title }) =>
+    name?.startsWith('check:') && title.toLowerCase().includes(typed.toLowerCase());
+  return (
+    about !== '' ||
+    !typed ||
+    total > troubles.length ||
+    troubles.some((one) => isTypedCheck(one) || one.subject.split(/--|\//).some((name) => names.includes(name)))
+  );
 }
 
 // Those that are open and the newest that were; or, before the id `before`, older ones.
 async function load(before) {
   asked += 1;
   const mine = asked;
-  const words = { subject: nameOf(subject.value.trim()), ...period.query, overlapping: true };
+  const { subject: about = '', text } = await readFilter(store.fleet, subject.value.trim());
+  const words = { subject: about, text, ...period.query, overlapping: true };
   // The newest incidents may all be open, so ask for enough to fill a page of past ones too.
   const openCount = store.fleet?.incidents.length ?? 0;
   const limit = like ? MOST : Math.min(PAGE + (before || openCount < SMALL_FLEET ? 0 : openCount), MOST);
   try {
-    const [open, found] = await Promise.all([before ? [] : api.incidents({ ...words, show: 'open', limit: MOST }), api.incidents({ ...words, show: 'all', limit, before })]);
+    const [open, found] = await Promise.all([
+      before ? [] : api.incidents({ ...words, show: 'open', limit: MOST }),
+      api.incidents({ ...words, show: 'all', limit, before }),
+    ]);
     const key = like && faultKey([...open, ...found].find(({ id }) => id === like) ?? (await api.incident(like)));
     if (mine !== asked) return;
     if (!before) {
       all = [];
       heard = performance.now();
     }
-    all = merged(all, [...found, ...open].filter((one) => (!key || faultKey(one) === key) && isAffected(words.subject, one)));
+    all = merged(
+      all,
+      [...found, ...open].filter((one) => (!key || faultKey(one) === key) && isAffected(words.subject, one)),
+    );
     oldest = found.at(-1)?.id;
     more = found.length === limit;
     trouble = '';
@@ -103,16 +119,26 @@ place('acknowledge-all').addEventListener('click', async () => {
 
 function draw(fleet) {
   const options = place('subjects');
-  if (options.children.length !== fleet.nodes.length) options.replaceChildren(...fleet.nodes.map((node) => new Option(labelOf(node.name))));
+  if (options.children.length !== fleet.nodes.length)
+    options.replaceChildren(...fleet.nodes.map((node) => new Option(labelOf(node.name))));
   place('trouble').textContent = trouble;
   place('trouble').hidden = trouble === '';
   drawSearchHint(fleet, subject.value.trim());
   const about = subject.value.trim() && ` about ${labelOf(subject.value.trim())}`;
-  const open = all.filter((one) => one.state === 'open').sort((a, b) => rank(b.severity) - rank(a.severity) || b.id - a.id);
+  const folded = foldMerged(all);
+  const open = folded
+    .filter((one) => one.state === 'open')
+    .sort((a, b) => rank(b.severity) - rank(a.severity) || b.id - a.id);
   const list = fleet.nodes.length > SMALL_FLEET && !like && !about ? groupedList : incidentList;
   const inputs = [all, list, about, period.suffix];
   redraw(place('open'), inputs, () => [list(open, `No open incidents${about}${period.suffix}.`, heard)]);
-  redraw(place('past'), inputs, () => [list(all.filter((one) => one.state !== 'open'), `No past incidents${about}${period.suffix}.`, heard)]);
+  redraw(place('past'), inputs, () => [
+    list(
+      folded.filter((one) => one.state !== 'open'),
+      `No past incidents${about}${period.suffix}.`,
+      heard,
+    ),
+  ]);
   place('like').hidden = !like;
   place('acknowledge-all').hidden = !like || !unacknowledged().length;
   place('acknowledge-all').textContent = `Acknowledge ${plural(unacknowledged().length, 'incident')}`;

@@ -45,9 +45,20 @@ function askForLine(showLine) {
     ],
     confirm: 'Create line',
     async act() {
-      const made = await call('POST', '/join-lines', { count: Number(count.value), expires_in_s: Number(days.value) * DAY_S, site: site.value.trim(), allow_upgrades: upgrades.box.checked, frugal: frugal.box.checked });
+      const made = await call('POST', '/join-lines', {
+        count: Number(count.value),
+        expires_in_s: Number(days.value) * DAY_S,
+        site: site.value.trim(),
+        allow_upgrades: upgrades.box.checked,
+        frugal: frugal.box.checked,
+      });
       // Wait until this dialog has closed.
-      setTimeout(() => showLine({ name: `up to ${plural(made.count, 'machine')}`, line: made.line }, 'Anyone who has the line can add nodes.'));
+      setTimeout(() =>
+        showLine(
+          { name: `up to ${plural(made.count, 'machine')}`, line: made.line },
+          'Anyone who has the line can add nodes.',
+        ),
+      );
     },
   });
   drawLines(existing);
@@ -68,7 +79,10 @@ async function drawLines(target, change = async () => {}) {
     problems.push(/** @type {Error} */ (error).message);
   }
   const rows = lines.reverse().map((line) => lineRow(line, target));
-  target.replaceChildren(...(rows.length ? [h('h3', {}, 'Existing lines'), ...rows] : []), ...problems.map((problem) => h('p.trouble', {}, problem)));
+  target.replaceChildren(
+    ...(rows.length ? [h('h3', {}, 'Existing lines'), ...rows] : []),
+    ...problems.map((problem) => h('p.trouble', {}, problem)),
+  );
 }
 
 /**
@@ -80,7 +94,14 @@ function lineRow(line, target) {
   const until = new Date(line.ends_at * 1000).toLocaleDateString(undefined, { dateStyle: 'medium' });
   const state = line.state === 'valid' ? `valid until ${until}` : line.state.replace('-', ' ');
   const revoke = h('button.quiet', { type: 'button', 'aria-label': `Revoke line ${line.id}` }, 'Revoke');
-  revoke.addEventListener('click', () => drawLines(target, () => call('DELETE', `/join-lines/${encodeURIComponent(line.id)}`)));
+  revoke.addEventListener('click', () =>
+    drawLines(target, () => call('DELETE', `/join-lines/${encodeURIComponent(line.id)}`)),
+  );
   const facts = [line.site, `${line.nodes.length} of ${line.count} used`, state].filter(Boolean).join(' · ');
-  return h('div.card-head', { 'data-state': line.state }, h('span.grow', {}, h('code', {}, line.id), ' ', facts), isOpen && revoke);
+  return h(
+    'div.card-head',
+    { 'data-state': line.state },
+    h('span.grow', {}, h('code', {}, line.id), ' ', facts),
+    isOpen && revoke,
+  );
 }

@@ -20,7 +20,9 @@ function sessionOf(name) {
 async function isLineUsed(name) {
   /** @type {Api.JoiningView | null} */
   const joining = await call('GET', '/joining').catch(() => null);
-  return Boolean(joining?.nodes.some((node) => node.name === name && node.joined_at !== null && node.line_ends_in_s === null));
+  return Boolean(
+    joining?.nodes.some((node) => node.name === name && node.joined_at !== null && node.line_ends_in_s === null),
+  );
 }
 
 /**
@@ -28,14 +30,28 @@ async function isLineUsed(name) {
  * @param {Api.LineView} line
  */
 export function joinStatus({ name, ends_in_s: endsInS }) {
-  const status = h('p.status-line', { role: 'status' }, icon('unknown', 'unknown'), `Waiting for ${labelOf(name)} to join…`);
+  const status = h(
+    'p.status-line',
+    { role: 'status' },
+    icon('unknown', 'unknown'),
+    `Waiting for ${labelOf(name)} to join…`,
+  );
   const [before, end] = [sessionOf(name), performance.now() + endsInS * 1000];
   // The line of a node that is enrolled again must have been used, because its old machine may merely have restarted.
   const hasJoined = async () => !['', before].includes(sessionOf(name)) && (await isLineUsed(name));
   async function check() {
     if (await hasJoined()) {
       const words = `${labelOf(name)} has joined.`;
-      status.replaceChildren(icon('ok', 'ok'), h('span', {}, h('strong', {}, words), ' ', h('a', { href: `/nodes/${encodeURIComponent(name)}` }, 'Open its page')));
+      status.replaceChildren(
+        icon('ok', 'ok'),
+        h(
+          'span',
+          {},
+          h('strong', {}, words),
+          ' ',
+          h('a', { href: `/nodes/${encodeURIComponent(name)}` }, 'Open its page'),
+        ),
+      );
       if (!status.closest('dialog[open]')) toast(words);
     } else if (performance.now() < end) setTimeout(check, EVERY_MS);
     else status.replaceChildren(icon('warning', 'warning'), 'The line has expired. Create a new one.');

@@ -31,4 +31,9 @@ export const placeLabel = (scope, target) => (scope === 'node' || scope === 'pai
 const findName = (typed) => [...labels].find(([, label]) => label.toLowerCase() === typed.toLowerCase())?.[0];
 
 /** Return a typed node or pair with names instead of labels. @param {string} typed */
-export const nameOf = (typed) => findName(typed) ?? typed.split(/\s*(?:↔|--)\s*/).map((part) => findName(part) ?? part).join('--');
+export const nameOf = (typed) =>
+  findName(typed) ??
+  typed
+    .split(/\s*(?:↔|--)\s*/)
+    .map((part) => findName(part) ?? part)
+    .join('--');

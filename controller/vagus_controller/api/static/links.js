@@ -4,10 +4,24 @@
 import { since } from './ages.js';
 import { phone } from './commands.js';
 import { h, icon, redraw, replaceChildren, withCode } from './dom.js';
-import { covers } from './faults.js';
 import { ABSENT, closed, duration, known, plural, rank, sentence, share, worst } from './format.js';
 import { labelOf, pairLabel } from './labels.js';
-import { figures, idleNote, isAsleep, lastCheck, matches, moved, needsAttention, pairUrl, pathShape, pathState, senders, standing, standingAge, summaryOf } from './pairs.js';
+import {
+  figures,
+  idleNote,
+  isAsleep,
+  lastCheck,
+  matches,
+  moved,
+  needsAttention,
+  pairUrl,
+  pathShape,
+  pathState,
+  senders,
+  standing,
+  standingAge,
+  summaryOf,
+} from './pairs.js';
 import { pathLabel, primaryLabel } from './pathlabels.js';
 import { isShownBySite, OTHER_NODES, siteNames } from './sites.js';
 import { transport, transportLines } from './transports.js';
@@ -23,7 +37,14 @@ const MOST_CELLS = 10_000;
 
 export const hasManyPairs = (fleet) => fleet.pairs.length > (phone.matches ? MANY_PAIRS_ON_PHONE : MANY_PAIRS);
 
-const MOOD_WORDS = { __proto__: null, ok: 'healthy', info: 'moved', warning: 'needs attention', critical: 'critical', unknown: 'unknown' };
+const MOOD_WORDS = {
+  __proto__: null,
+  ok: 'healthy',
+  info: 'moved',
+  warning: 'needs attention',
+  critical: 'critical',
+  unknown: 'unknown',
+};
 
 // Draws into `place(id)` what is another: count, sites, nodes (of two sites) and pairs.
 // `ui`: {filter: text, site: null | site, sites: null | [site, site], all: bool, morePairs: rows}
@@ -33,8 +54,11 @@ export function drawLinks(place, fleet, ui) {
   const isSelection = Boolean(ui.filter || ui.sites) || ui.site !== null;
   learnSites(fleet.nodes);
   // A fault of many pairs is one row, until somebody asks for its pairs.
-  const folded = many && !ui.all && !isSelection ? fleet.faults.filter((fault) => fault.scope !== 'pair' && ['link', 'move', 'liveness'].includes(fault.kind)) : [];
-  const explained = (pair) => folded.some((fault) => covers(fault, pair, sitesOf(pair).replace('\n', '--')));
+  const folded =
+    many && !ui.all && !isSelection
+      ? fleet.faults.filter((fault) => fault.scope !== 'pair' && ['link', 'move', 'liveness'].includes(fault.kind))
+      : [];
+  const explained = (pair) => folded.some(({ id }) => pair.fault_ids.includes(id));
   // A pair of witnesses has no backup by design, which is no reason to list it.
   const isNotable = bySite ? (pair) => rank(pair.severity) > rank('info') || moved(pair) : needsAttention;
   replaceChildren(place('links-faults'), ...folded.map(faultRow));
@@ -52,21 +76,41 @@ export function drawLinks(place, fleet, ui) {
   redraw(place('links-sites'), [cells && signature(cells), String(ui.sites)], () => [cells && siteMatrix(cells, ui)]);
   const two = ui.sites ?? (ui.filter ? null : onlySite(cells));
   const inner = !many || !two ? [] : ui.sites ? wanted : fleet.pairs;
-  redraw(place('links-nodes'), [String(ui.sites), ...inner.map(seen)], () => [inner.length > 0 && nodeMatrix(inner, two), ui.sites && chosen(ui.sites)]);
+  redraw(place('links-nodes'), [String(ui.sites), ...inner.map(seen)], () => [
+    inner.length > 0 && nodeMatrix(inner, two),
+    ui.sites && chosen(ui.sites),
+  ]);
   if (many) wanted.sort((a, b) => rank(b.severity) - rank(a.severity));
   const shown = many ? wanted.slice(0, (bySite ? FEW_ROWS : MOST_ROWS) + ui.morePairs) : wanted;
   const left = wanted.length - shown.length;
   redraw(place('links-pairs'), [many, bySite, isSelection, left, folded.length, ...shown], () => [
     shown.length > 0 && pairTable(shown),
-    left > 0 && bySite && h('button.older', { type: 'button', 'data-key': 'more', 'data-action': 'morePairs' }, `Show more (${left} left)`),
-    left > 0 && !bySite && h('p.empty', { 'data-key': 'rest' }, `${plural(left, 'more pair')} not shown. ${place('links-sites').firstChild ? 'Choose a cell above, or filter' : 'Filter'} by node or site.`),
-    fleet.pairs.length > 0 && !shown.length && !folded.length && h('p.empty', { 'data-key': 'none' }, isSelection ? 'No pair matches the filter.' : 'No pair needs attention.'),
+    left > 0 &&
+      bySite &&
+      h('button.older', { type: 'button', 'data-key': 'more', 'data-action': 'morePairs' }, `Show more (${left} left)`),
+    left > 0 &&
+      !bySite &&
+      h(
+        'p.empty',
+        { 'data-key': 'rest' },
+        `${plural(left, 'more pair')} not shown. ${place('links-sites').firstChild ? 'Choose a cell above, or filter' : 'Filter'} by node or site.`,
+      ),
+    fleet.pairs.length > 0 &&
+      !shown.length &&
+      !folded.length &&
+      h('p.empty', { 'data-key': 'none' }, isSelection ? 'No pair matches the filter.' : 'No pair needs attention.'),
   ]);
 }
 
 function faultRow(fault) {
   const severity = known(fault.severity);
-  return h('p.chosen', {}, icon(severity, severity, 14), h('span.grow', {}, withCode(closed(fault.text))), h('button', { type: 'button', 'data-action': 'pairs' }, 'List pairs'));
+  return h(
+    'p.chosen',
+    {},
+    icon(severity, severity, 14),
+    h('span.grow', {}, withCode(closed(fault.text))),
+    h('button', { type: 'button', 'data-action': 'pairs' }, 'List pairs'),
+  );
 }
 
 // Each node's site by its name, and each pair's two sites by its: they hardly ever change, and are asked for at each draw.
@@ -95,7 +139,13 @@ function sitesOf(pair) {
 
 function chosen([a, b]) {
   const button = h('button', { type: 'button', 'data-action': 'sites', 'data-a': a, 'data-b': b }, 'Show all sites');
-  return h('p.chosen', { 'data-key': 'chosen' }, h('span', {}, `Only ${a === b ? `within ${a}` : `${a} and ${b}`}.`), ' ', button);
+  return h(
+    'p.chosen',
+    { 'data-key': 'chosen' },
+    h('span', {}, `Only ${a === b ? `within ${a}` : `${a} and ${b}`}.`),
+    ' ',
+    button,
+  );
 }
 
 function counted(pairs, shown) {
@@ -126,8 +176,22 @@ function pairTable(pairs) {
   return h(
     'table.pairs',
     { role: 'table', 'aria-label': 'Pairs and their paths', 'data-key': 'pairs' },
-    h('thead', { role: 'rowgroup' }, h('tr', { role: 'row' }, heading('Pair'), paths.map((path) => heading(pathLabel(path))), heading('Traffic'))),
-    h('tbody', { role: 'rowgroup' }, pairs.map((pair) => pairRow(pair, paths))),
+    h(
+      'thead',
+      { role: 'rowgroup' },
+      h(
+        'tr',
+        { role: 'row' },
+        heading('Pair'),
+        paths.map((path) => heading(pathLabel(path))),
+        heading('Traffic'),
+      ),
+    ),
+    h(
+      'tbody',
+      { role: 'rowgroup' },
+      pairs.map((pair) => pairRow(pair, paths)),
+    ),
   );
 }
 
@@ -136,30 +200,64 @@ function pairRow(pair, paths) {
   return h(
     'tr',
     { role: 'row', 'data-key': pair.name },
-    h('th', { scope: 'row', role: 'rowheader' }, h('a.pair-name', { href: pairUrl(pair) }, h('span', {}, labelOf(a)), h('span.between', { 'aria-label': 'and' }, ' ↔ '), h('span', {}, labelOf(b)))),
-    paths.map((name) => pathCell(pair, pair.paths.find((path) => path.path === name), name)),
+    h(
+      'th',
+      { scope: 'row', role: 'rowheader' },
+      h(
+        'a.pair-name',
+        { href: pairUrl(pair) },
+        h('span', {}, labelOf(a)),
+        h('span.between', { 'aria-label': 'and' }, ' ↔ '),
+        h('span', {}, labelOf(b)),
+      ),
+    ),
+    paths.map((name) =>
+      pathCell(
+        pair,
+        pair.paths.find((path) => path.path === name),
+        name,
+      ),
+    ),
     standingCell(pair),
   );
 }
 
 function pathCell(pair, path, name) {
-  if (!path) return h('td.no-path', { role: 'cell' }, h('span.muted', { 'aria-hidden': 'true' }, ABSENT), h('span.sr', {}, 'not set up'));
+  if (!path)
+    return h(
+      'td.no-path',
+      { role: 'cell' },
+      h('span.muted', { 'aria-hidden': 'true' }, ABSENT),
+      h('span.sr', {}, 'not set up'),
+    );
   const { rtt, loss } = figures(path);
   const severity = path.severity;
   const carriers = senders(pair, path.path);
   const carries = carriers.length > 0;
-  const facts = path.verdict.state === 'unknown' ? [] : [duration(rtt), loss > 0 ? `${share(loss)} loss` : ABSENT, transport(path)];
+  const facts =
+    path.verdict.state === 'unknown' ? [] : [duration(rtt), loss > 0 ? `${share(loss)} loss` : ABSENT, transport(path)];
   return h(
     'td',
     { role: 'cell', 'data-label': pathLabel(name), 'data-path': name, 'data-carries': carries ? 'yes' : 'no' },
     h(
       `span.path.${severity}`,
       {},
-      h('span.path-top', {}, icon(pathShape(path), severity, 14), h('span.path-state', {}, sentence(pathState(path))), h('span.path-facts', {}, facts.filter((fact) => fact !== ABSENT).join(' · '))),
+      h(
+        'span.path-top',
+        {},
+        icon(pathShape(path), severity, 14),
+        h('span.path-state', {}, sentence(pathState(path))),
+        h('span.path-facts', {}, facts.filter((fact) => fact !== ABSENT).join(' · ')),
+      ),
       lastCheck(path) && h('span.muted.idle', {}, idleNote(lastCheck(path), pair)),
       carries
-        ? pair.paths.length > 1 && h('span.tag.traffic', {}, carriers.length === 2 ? 'in use' : `${carriers[0]} sends here`)
-        : h(`span.standby${path.proven ? '.proven' : ''}`, {}, path.proven ? '✓ ready for traffic' : severity === 'unknown' ? 'state unknown' : 'not ready for traffic'),
+        ? pair.paths.length > 1 &&
+            h('span.tag.traffic', {}, carriers.length === 2 ? 'in use' : `${carriers[0]} sends here`)
+        : h(
+            `span.standby${path.proven ? '.proven' : ''}`,
+            {},
+            path.proven ? '✓ ready for traffic' : severity === 'unknown' ? 'state unknown' : 'not ready for traffic',
+          ),
     ),
   );
 }
@@ -173,7 +271,13 @@ function standingCell(pair) {
     'td.standing',
     { role: 'cell', 'data-label': 'Traffic' },
     h('span.status-line', {}, icon(shape, severity, 14), h('span', {}, words)),
-    h('span.muted.below', {}, 'for ', since(standingAge(pair), pair.heard), MOVED_BY[pair.origin] && `, moved by ${MOVED_BY[pair.origin]}`),
+    h(
+      'span.muted.below',
+      {},
+      'for ',
+      since(standingAge(pair), pair.heard),
+      MOVED_BY[pair.origin] && `, moved by ${MOVED_BY[pair.origin]}`,
+    ),
     waits && summaryOf(pair).brief && h('span.below.text-warning', {}, closed(sentence(summaryOf(pair).brief))),
   );
 }
@@ -203,14 +307,16 @@ function onlySite(cells) {
   return one === other ? [one, other] : null;
 }
 
-const signature = (cells) => [...cells].map(([key, cell]) => `${key} ${cell.worst} ${cell.troubled} ${cell.total}`).join('\n');
+const signature = (cells) =>
+  [...cells].map(([key, cell]) => `${key} ${cell.worst} ${cell.troubled} ${cell.total}`).join('\n');
 
 function siteMatrix(cells, ui) {
   const names = [...new Set([...cells.keys()].flatMap((key) => key.split('\n')))].sort();
   if (names.length < 2 || names.length > MOST_SITES) return null;
   return matrix({
     key: 'sites',
-    caption: 'Each cell shows the worst state between two sites, and how many pairs have a problem or have moved. Choose a cell to see its nodes.',
+    caption:
+      'Each cell shows the worst state between two sites, and how many pairs have a problem or have moved. Choose a cell to see its nodes.',
     label: 'Sites by sites',
     dense: names.length > 12,
     lines: names,
@@ -230,8 +336,28 @@ function matrix({ key, caption, label, dense, lines, columns, cell }) {
       `table.matrix${dense ? '.dense' : ''}`,
       {},
       h('caption', {}, caption),
-      h('thead', {}, h('tr', {}, h('td', {}), columns.map((name) => h('th', { scope: 'col', 'data-key': name }, h('span', {}, name))))),
-      h('tbody', {}, lines.map((line) => h('tr', { 'data-key': line }, h('th', { scope: 'row' }, line), columns.map((column) => h('td', { 'data-key': column }, cell(line, column)))))),
+      h(
+        'thead',
+        {},
+        h(
+          'tr',
+          {},
+          h('td', {}),
+          columns.map((name) => h('th', { scope: 'col', 'data-key': name }, h('span', {}, name))),
+        ),
+      ),
+      h(
+        'tbody',
+        {},
+        lines.map((line) =>
+          h(
+            'tr',
+            { 'data-key': line },
+            h('th', { scope: 'row' }, line),
+            columns.map((column) => h('td', { 'data-key': column }, cell(line, column))),
+          ),
+        ),
+      ),
     ),
   );
 }
@@ -260,7 +386,19 @@ const seals = new WeakMap();
 function seen(pair) {
   let found = seals.get(pair);
   if (found === undefined) {
-    found = [pair.name, pair.observed, pair.severity, ...pair.paths.map((path) => [path.path, path.verdict.state, path.verdict.severity, path.severity, transport(path), Boolean(lastCheck(path))])].join(' ');
+    found = [
+      pair.name,
+      pair.observed,
+      pair.severity,
+      ...pair.paths.map((path) => [
+        path.path,
+        path.verdict.state,
+        path.verdict.severity,
+        path.severity,
+        transport(path),
+        Boolean(lastCheck(path)),
+      ]),
+    ].join(' ');
     seals.set(pair, found);
   }
   return found;
@@ -299,11 +437,20 @@ function nodeMatrix(pairs, [one, other]) {
 }
 
 function pairLink(pair) {
-  const states = pair.paths.map((path) => `${pathLabel(path.path)} ${path.verdict.state}${lastCheck(path) ? ', idle' : ''}${path.transport ? `, ${transport(path)}` : ''}${senders(pair, path.path).length ? ', traffic' : ''}`);
+  const states = pair.paths.map(
+    (path) =>
+      `${pathLabel(path.path)} ${path.verdict.state}${lastCheck(path) ? ', idle' : ''}${path.transport ? `, ${transport(path)}` : ''}${senders(pair, path.path).length ? ', traffic' : ''}`,
+  );
   const label = `${pairLabel(pair.name)}: ${states.join('; ')}`;
   return h(
     `a.cell.${pair.severity}`,
     { href: pairUrl(pair), 'aria-label': label, title: label },
-    pair.paths.map((path) => h('span.glyph', { 'data-carries': senders(pair, path.path).length ? 'yes' : 'no' }, icon(pathShape(path), path.severity, 12))),
+    pair.paths.map((path) =>
+      h(
+        'span.glyph',
+        { 'data-carries': senders(pair, path.path).length ? 'yes' : 'no' },
+        icon(pathShape(path), path.severity, 12),
+      ),
+    ),
   );
 }

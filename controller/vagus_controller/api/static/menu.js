@@ -7,7 +7,15 @@ import { h } from './dom.js';
  * @param {(Element | false)[]} buttons
  */
 export function actionMenu(buttons) {
-  return buttons.some(Boolean) && h('details.action-menu', { 'data-key': 'menu', 'data-command': true }, h('summary.button', {}, 'Manage'), h('div.menu-body', {}, buttons));
+  return (
+    buttons.some(Boolean) &&
+    h(
+      'details.action-menu',
+      { 'data-key': 'menu', 'data-command': true },
+      h('summary.button', {}, 'Manage'),
+      h('div.menu-body', {}, buttons),
+    )
+  );
 }
 
 const openMenus = () => document.querySelectorAll('.menu[open], .action-menu[open]');

@@ -2,10 +2,19 @@
 
 import { ABSENT } from './format.js';
 
-export const { sensors: SENSORS, limits: LIMITS, subjects: SUBJECTS, clusterNotes: CLUSTER_NOTES } = JSON.parse(document.querySelector('meta[name="metrics"]')?.getAttribute('content') ?? '');
+export const {
+  sensors: SENSORS,
+  limits: LIMITS,
+  subjects: SUBJECTS,
+  clusterNotes: CLUSTER_NOTES,
+  driveGaps: DRIVE_GAPS,
+  updateGaps: UPDATE_GAPS,
+} = JSON.parse(document.querySelector('meta[name="metrics"]')?.getAttribute('content') ?? '');
 
 /** @param {number | null | undefined} value @param {string} symbol */
-export const withUnit = (value, symbol) => (value == null ? ABSENT : `${Number(value.toPrecision(6))} ${symbol}`.trim());
+export const withUnit = (value, symbol) =>
+  value == null ? ABSENT : `${Number(value.toPrecision(6))} ${symbol}`.trim();
 
 /** @param {{symbol: string, step: number}} sensor @param {number | null | undefined} value */
-export const reading = ({ symbol, step }, value) => withUnit(value == null ? null : Math.round(value / step) * step, symbol);
+export const reading = ({ symbol, step }, value) =>
+  withUnit(value == null ? null : Math.round(value / step) * step, symbol);

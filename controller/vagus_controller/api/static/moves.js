@@ -16,13 +16,18 @@ import { toast } from './toast.js';
 // What an operator may do now: switch over to each other path, or fail back. The buttons are for `onMoveClick`.
 export function moveButtons(pair) {
   if (allPathsDown(pair)) return [];
-  const approve = h('button.primary', { type: 'button', 'data-command': true, 'data-action': 'approve', 'data-pair': pair.name, 'data-key': 'approve' }, 'Approve the move');
+  const approve = h(
+    'button.primary',
+    { type: 'button', 'data-command': true, 'data-action': 'approve', 'data-pair': pair.name, 'data-key': 'approve' },
+    'Approve the move',
+  );
   // With two paths, any other button would offer the same move.
   if (pair.status === 'recommended' && pair.paths.length === 2) return [approve];
   const buttons = pair.paths
     .filter((path) => path.path !== pair.assigned && path.path !== home(pair))
     .map((path) => button(pair, path.path, `Switch over to ${pathLabel(path.path)}`));
-  if (pair.assigned !== home(pair) && pathState(pair.paths[0]) !== 'down') buttons.push(button(pair, home(pair), `Fail back to ${pathLabel(home(pair))}`));
+  if (pair.assigned !== home(pair) && pathState(pair.paths[0]) !== 'down')
+    buttons.push(button(pair, home(pair), `Fail back to ${pathLabel(home(pair))}`));
   if (pair.status === 'recommended') buttons.unshift(approve);
   return buttons;
 }
@@ -35,7 +40,15 @@ export function blockedList(fleet) {
   const held = [...fleet.pauses, ...(fleet.windows ?? [])];
   const paused = (pair) => pair.nodes.some((name) => covering(held, named(fleet.nodes, name) ?? { name }).length > 0);
   const waits = ({ status }) => status === 'recommended' || status === 'waiting';
-  const blocked = fleet.pairs.filter((pair) => waits(pair) && !allPathsDown(pair) && (pair.cut_off || !paused(pair)) && !pair.nodes.some((name) => isGone(named(fleet.nodes, name)))).sort((a, b) => b.cut_off - a.cut_off);
+  const blocked = fleet.pairs
+    .filter(
+      (pair) =>
+        waits(pair) &&
+        !allPathsDown(pair) &&
+        (pair.cut_off || !paused(pair)) &&
+        !pair.nodes.some((name) => isGone(named(fleet.nodes, name))),
+    )
+    .sort((a, b) => b.cut_off - a.cut_off);
   // Many share a cause, which the headline has; the Failover page lists them.
   if (!blocked.length || blocked.length > MOST_BLOCKED) return null;
   return h(
@@ -47,7 +60,18 @@ export function blockedList(fleet) {
         'li',
         { 'data-key': pair.name },
         icon(severity, severity, 16),
-        h('p', {}, h('strong', {}, pair.status === 'waiting' ? 'Failover blocked: ' : 'Needs approval: ', h('a', { href: pairUrl(pair) }, pairLabel(pair.name)), '. '), withCode(summaryOf(pair).text)),
+        h(
+          'p',
+          {},
+          h(
+            'strong',
+            {},
+            pair.status === 'waiting' ? 'Failover blocked: ' : 'Needs approval: ',
+            h('a', { href: pairUrl(pair) }, pairLabel(pair.name)),
+            '. ',
+          ),
+          withCode(summaryOf(pair).text),
+        ),
         h('div.actions', { 'data-command': true }, moveButtons(pair)),
       );
     }),
@@ -60,7 +84,11 @@ export function askApproval(name) {
   if (!pair) return;
   ask({
     title: `Approve the move of ${pairLabel(pair.name)}`,
-    consequence: [closed(sentence(pair.reason)), `Traffic leaves ${pathName(pair.assigned)} within about a second. Both nodes test the new path with real packets, and go back if it fails.`, ...moveWarnings([pair])],
+    consequence: [
+      closed(sentence(pair.reason)),
+      `Traffic leaves ${pathName(pair.assigned)} within about a second. Both nodes test the new path with real packets, and go back if it fails.`,
+      ...moveWarnings([pair]),
+    ],
     reason: true,
     confirm: 'Approve',
     async act({ reason }) {
@@ -99,7 +127,18 @@ export function onMoveClick(event) {
 }
 
 function button(pair, path, words) {
-  return h('button', { type: 'button', 'data-command': true, 'data-action': 'move', 'data-pair': pair.name, 'data-path': path, 'data-key': path }, words);
+  return h(
+    'button',
+    {
+      type: 'button',
+      'data-command': true,
+      'data-action': 'move',
+      'data-pair': pair.name,
+      'data-path': path,
+      'data-key': path,
+    },
+    words,
+  );
 }
 
 // Asks, and then moves the pair `name` to the path `to`; a failback, when that is its primary.

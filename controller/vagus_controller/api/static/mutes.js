@@ -11,7 +11,14 @@ import { toast } from './toast.js';
 /** @typedef {Pick<Api.Mute, 'scope' | 'target'>} Target */
 
 /** @type {Record<string, string>} */
-const DURATIONS = { 900: '15 minutes', 3600: '1 hour', 14400: '4 hours', 43200: '12 hours', 86400: '1 day', 604800: '1 week' };
+const DURATIONS = {
+  900: '15 minutes',
+  3600: '1 hour',
+  14400: '4 hours',
+  43200: '12 hours',
+  86400: '1 day',
+  604800: '1 week',
+};
 const HOUR_S = '3600';
 /** @type {Target} */
 const FLEET = { scope: 'fleet', target: '' };
@@ -23,7 +30,8 @@ const FLEET = { scope: 'fleet', target: '' };
 export function mutesOf(fleet, targets) {
   return (fleet.mutes ?? []).filter((mute) =>
     targets.some(({ scope, target }) => {
-      if (mute.scope === 'site' && scope === 'node') return sameName(mute.target, fleet.nodes.find(({ name }) => name === target)?.site ?? '');
+      if (mute.scope === 'site' && scope === 'node')
+        return sameName(mute.target, fleet.nodes.find(({ name }) => name === target)?.site ?? '');
       return mute.scope === 'fleet' || (mute.scope === scope && sameName(mute.target, target));
     }),
   );
@@ -44,7 +52,17 @@ export function incidentTargets({ cause, troubles, quorum_lost: quorumLost, caus
 
 /** @param {Target[]} targets */
 export function muteButton(targets) {
-  return h('button', { type: 'button', 'data-mute': 'choose', 'data-targets': JSON.stringify(targets), 'data-command': true, 'data-key': 'mute' }, 'Mute…');
+  return h(
+    'button',
+    {
+      type: 'button',
+      'data-mute': 'choose',
+      'data-targets': JSON.stringify(targets),
+      'data-command': true,
+      'data-key': 'mute',
+    },
+    'Mute…',
+  );
 }
 
 /** @param {Api.Mute[]} mutes */
@@ -54,8 +72,22 @@ export function muteList(mutes) {
       'li',
       { 'data-key': `${scope} ${target}` },
       icon('info', 'info', 16),
-      h('p', {}, h('strong', {}, `Notifications about ${where({ scope, target })} are muted until `, when(until), '. '), h('span.muted', {}, `Whatever is still wrong is sent then. Muted by ${who}.`)),
-      h('button', { type: 'button', 'data-mute': 'end', 'data-targets': JSON.stringify([{ scope, target }]), 'data-command': true }, 'Unmute'),
+      h(
+        'p',
+        {},
+        h('strong', {}, `Notifications about ${where({ scope, target })} are muted until `, when(until), '. '),
+        h('span.muted', {}, `Whatever is still wrong is sent then. Muted by ${who}.`),
+      ),
+      h(
+        'button',
+        {
+          type: 'button',
+          'data-mute': 'end',
+          'data-targets': JSON.stringify([{ scope, target }]),
+          'data-command': true,
+        },
+        'Unmute',
+      ),
     ),
   );
   return rows.length > 0 && h('ul.pauses', { 'data-key': 'mutes' }, rows);
@@ -80,7 +112,9 @@ function askDuration(targets) {
     title: `Mute ${joinAnd(targets.map(where))}`,
     consequence: [
       'This only holds back notifications. When the mute ends, you are notified of whatever is still wrong.',
-      isFleet ? 'Until then, you get no notifications at all.' : 'A lost etcd quorum and an outage of other nodes are still sent.',
+      isFleet
+        ? 'Until then, you get no notifications at all.'
+        : 'A lost etcd quorum and an outage of other nodes are still sent.',
     ],
     warn: isFleet,
     choice: { title: 'For', options: Object.entries(DURATIONS), first: Object.keys(DURATIONS).indexOf(HOUR_S) },

@@ -7,8 +7,8 @@ import { since } from './ages.js';
 import * as api from './api.js';
 import { withAdvice } from './commands.js';
 import { h, icon, replaceChildren } from './dom.js';
-import { adviceFor, faultList, nodeRows } from './faultlist.js';
-import { covers, isLinkFault, machineOf } from './faults.js';
+import { faultList, nodeRows } from './faultlist.js';
+import { machineOf } from './faults.js';
 import { bytes, duration, known, plural, text, worst } from './format.js';
 import { frugalButton } from './frugal.js';
 import { healthBody, onRuleClick, runningServices } from './health.js';
@@ -21,7 +21,7 @@ import { NodeLimits } from './nodelimits.js';
 import { linksBody } from './nodelinks.js';
 import { labelButton, replaceButton, sameBoardNote } from './nodeprofile.js';
 import { OverTime, beside, ofNode } from './overtime.js';
-import { isCutOff, moved, needsAttention, sitesOf } from './pairs.js';
+import { isCutOff, moved, needsAttention } from './pairs.js';
 import { primaryLabel } from './pathlabels.js';
 import { covering, heldList, onPauseClick, pauseButton } from './pauses.js';
 import { MOODS, page, subject } from './shell.js';
@@ -29,6 +29,8 @@ import { drawSoon, listen, named, store } from './store.js';
 import { whatIsNext } from './summary.js';
 import { Timeline } from './timeline.js';
 import { relayBody } from './transports.js';
+import { drivesBody, RebootAnswer } from './upkeep.js';
+import { Workloads } from './usage.js';
 import { containersBody } from './workloads.js';
 
 const TIMELINE_ENTRIES = 10;
@@ -44,9 +46,20 @@ let askedFor = '';
 let watching = false;
 
 const time = new OverTime(place('range'), { load, subject: () => name, file: api.nodeFile(name) });
-const charts = new NodeCharts({ main: place('main-charts'), more: place('more-charts'), compared: place('compared') }, time);
+const workloads = new Workloads(name, time);
+const reboot = new RebootAnswer();
+const charts = new NodeCharts(
+  { main: place('main-charts'), more: place('more-charts'), compared: place('compared') },
+  time,
+  workloads,
+);
 const limits = new NodeLimits(place('limits'), name);
-const timeline = new Timeline(place('past'), () => ({ subject: name, limit: TIMELINE_ENTRIES, since: time.shown[0], until: time.zoomed ? time.shown[1] : undefined }));
+const timeline = new Timeline(place('past'), () => ({
+  subject: name,
+  limit: TIMELINE_ENTRIES,
+  since: time.shown[0],
+  until: time.zoomed ? time.shown[1] : undefined,
+}));
 // The charts' history when the timeline was last loaded. Both cover the same period, and change together.
 let timelineFor = time.past;
 
@@ -72,7 +85,10 @@ async function ask() {
 const concerns = (entry) => entry.subject.split('/')[0].split('--').includes(name);
 for (const topic of ['event', 'ledger']) listen(topic, (entry) => concerns(entry) && time.again());
 listen('ledger', ({ action }) => watching && action === 'settings' && limits.load());
-listen('incident', (incident) => (!incident.subject || [incident, ...incident.troubles].some(concerns)) && time.again());
+listen(
+  'incident',
+  (incident) => (!incident.subject || [incident, ...incident.troubles].some(concerns)) && time.again(),
+);
 
 function draw(fleet) {
   const node = named(fleet.nodes, name);
@@ -82,12 +98,26 @@ function draw(fleet) {
   place('name').textContent = labelOf(name);
   if (!node) {
     replaceChildren(place('actions'));
-    const words = myPairs(fleet).length ? `${name} has not reported yet, although its peers expect it. Check that the machine is on, and that its agent is installed and running. ` : `There is no node ${name}. A node appears when its agent has reported once. `;
+    const words = myPairs(fleet).length
+      ? `${name} has not reported yet, although its peers expect it. Check that the machine is on, and that its agent is installed and running. `
+      : `There is no node ${name}. A node appears when its agent has reported once. `;
     replaceChildren(place('missing'), h('p.empty', {}, words, h('a', { href: '/' }, 'Back to the fleet')));
     return;
   }
   const pairs = myPairs(fleet);
-  const now = [node.version, node.epoch, node.generation, node.drift.length, node.report?.session, node.report?.units?.revision, node.report?.units?.error, Boolean(node.report?.units?.active), node.report?.workloads?.revision, Boolean(node.report?.workloads?.listed), node.liveness.state].join(' ');
+  const now = [
+    node.version,
+    node.epoch,
+    node.generation,
+    node.drift.length,
+    node.report?.session,
+    node.report?.units?.revision,
+    node.report?.units?.error,
+    Boolean(node.report?.units?.active),
+    node.report?.workloads?.revision,
+    Boolean(node.report?.workloads?.listed),
+    node.liveness.state,
+  ].join(' ');
   if (now !== askedFor) {
     askedFor = now;
     ask();
@@ -110,6 +140,11 @@ function draw(fleet) {
   replaceChildren(place('relay'), ...relayBody(node));
   replaceChildren(place('machine'), ...machineBody(node));
   replaceChildren(place('health'), ...healthBody(node, agent));
+  const drives = drivesBody(node);
+  place('drives-card').hidden = !drives.length;
+  replaceChildren(place('drives'), ...drives);
+  reboot.refresh(fleet, node);
+  replaceChildren(place('upkeep'), reboot.body(node));
   const running = runningServices(node, agent);
   place('running').hidden = !running.rows.length;
   say('running-title', running.title);
@@ -150,24 +185,53 @@ function faultsOf(fleet, pairs) {
   const own = fleet.faults.filter(({ nodes }) => nodes.includes(name));
   const member = fleet.quorum.members.some((one) => one.node === name);
   const related = fleet.faults.filter(
-    (fault) => !own.includes(fault) && (fault.kind === 'controller' || (member && fault.kind === 'quorum') || pairs.some((pair) => needsAttention(pair) && covers(fault, pair, sitesOf(fleet, pair)))),
+    (fault) =>
+      !own.includes(fault) &&
+      (fault.kind === 'controller' ||
+        (member && fault.kind === 'quorum') ||
+        pairs.some((pair) => needsAttention(pair) && pair.fault_ids.includes(fault.id))),
   );
   const recurring = named(fleet.nodes, name)?.dormant_faults.map(({ incident }) => incident) ?? [];
-  return { own, related: [...related, ...fleet.faults.filter(({ dormant, incident }) => dormant && recurring.includes(incident))] };
+  return {
+    own,
+    related: [...related, ...fleet.faults.filter(({ dormant, incident }) => dormant && recurring.includes(incident))],
+  };
 }
 
 function standing(fleet, node, pairs, { own, related }, rows) {
   // A fault that is blamed on another node is that node's mark, not this one's.
-  const severity = worst([node.severity, ...related.filter((fault) => isLinkFault(fault) && !fault.nodes.length).map((fault) => known(fault.severity))]);
+  const severity = worst([
+    node.severity,
+    ...related.filter((fault) => fault.kind === 'link' && !fault.nodes.length).map((fault) => known(fault.severity)),
+  ]);
   // The row of an absent node has its verdict. Advice quotes the verdict of a fault's first node, or each node's own.
-  const quoted = own.filter((fault) => fault.kind === 'liveness' || (fault.advice && (fault.nodes[0] === name || name in fault.advice_by_node))).map(({ kind }) => kind);
-  const remarks = notes(node, [...quoted, 'dormant', ...(node.health.length || own.some(machineOf) ? ['machine'] : [])]);
+  const quoted = own
+    .filter(
+      (fault) =>
+        fault.kind === 'liveness' || (fault.advice && (fault.nodes[0] === name || name in fault.advice_by_node)),
+    )
+    .map(({ kind }) => kind);
+  const remarks = notes(node, [
+    ...quoted,
+    'dormant',
+    ...(node.health.length || own.some(machineOf) ? ['machine'] : []),
+  ]);
   return [
     h('p.state-line', {}, icon(severity, severity, 24), h('span', {}, heading(severity, pairs, node))),
     faultList(rows),
-    h('p', { 'data-key': 'traffic' }, fleet.observer.state === 'blind' ? `The state of ${labelOf(name)} is unknown.` : describe(node, pairs, own)),
-    whatIsNext(pairs, [...own, ...related].filter((fault) => adviceFor(name, fault))),
-    remarks.length > 0 && h('ul.troubles', { 'data-key': 'notes' }, remarks.map(([one, words]) => h('li', {}, icon(one, one, 14), h('span', {}, withAdvice(words))))),
+    h(
+      'p',
+      { 'data-key': 'traffic' },
+      fleet.observer.state === 'blind' ? `The state of ${labelOf(name)} is unknown.` : describe(node, pairs, own),
+    ),
+    whatIsNext(pairs),
+    reboot.warning,
+    remarks.length > 0 &&
+      h(
+        'ul.troubles',
+        { 'data-key': 'notes' },
+        remarks.map(([one, words]) => h('li', {}, icon(one, one, 14), h('span', {}, withAdvice(words)))),
+      ),
   ];
 }
 
@@ -192,26 +256,55 @@ const LIVENESS = {
 function describe({ liveness: { state }, frugal }, pairs, own) {
   const words = LIVENESS[state] ?? (pairs.some(needsAttention) && 'is running and reports to the controller');
   const isListed = own.some(({ kind }) => kind === 'liveness');
-  return [words && !isListed && `${labelOf(name)} ${words}.`, state !== 'node down' && (frugal && !pairs.length ? 'It is frugal, so its connections to other nodes are not checked.' : describeTraffic(pairs))].filter(Boolean).join(' ');
+  return [
+    words && !isListed && `${labelOf(name)} ${words}.`,
+    state !== 'node down' &&
+      (frugal && !pairs.length
+        ? 'It is frugal, so its connections to other nodes are not checked.'
+        : describeTraffic(pairs)),
+  ]
+    .filter(Boolean)
+    .join(' ');
 }
 
 function describeTraffic(pairs) {
   if (!pairs.length) return 'It has no peers.';
-  const peers = (count) => (pairs.length === 1 ? 'its only peer' : count === pairs.length ? (count === 2 ? 'both peers' : `all ${count} peers`) : `${count} of ${plural(pairs.length, 'peer')}`);
+  const peers = (count) =>
+    pairs.length === 1
+      ? 'its only peer'
+      : count === pairs.length
+        ? count === 2
+          ? 'both peers'
+          : `all ${count} peers`
+        : `${count} of ${plural(pairs.length, 'peer')}`;
   const lost = pairs.filter(isCutOff).length;
   const gone = pairs.filter((pair) => pair.unreachable.length).length;
-  if (lost) return `Traffic to ${peers(lost)} is down.${gone ? ` ${plural(gone, 'more peer is', 'more peers are')} unreachable.` : ''}`;
+  if (lost)
+    return `Traffic to ${peers(lost)} is down.${gone ? ` ${plural(gone, 'more peer is', 'more peers are')} unreachable.` : ''}`;
   if (gone) return `Traffic to ${peers(gone)} is down.`;
   const away = pairs.filter(moved).length;
-  return away ? `Traffic to ${peers(away)} is on the backup.` : `Traffic to ${peers(pairs.length)} is on ${primaryLabel()}.`;
+  return away
+    ? `Traffic to ${peers(away)} is on the backup.`
+    : `Traffic to ${peers(pairs.length)} is on ${primaryLabel()}.`;
 }
 
 // The line below the node's name.
 function brief(node) {
   const system = node.report?.system;
-  const facts = [node.display_name && node.name, node.addresses[0], system && plural(system.cores, 'core'), system?.memory_bytes && bytes(system.memory_bytes)];
+  const facts = [
+    node.display_name && node.name,
+    node.addresses[0],
+    system && plural(system.cores, 'core'),
+    system?.memory_bytes && bytes(system.memory_bytes),
+  ];
   const platform = [agent?.model, agent?.os, agent?.kernel && `Linux ${agent.kernel}`].filter(Boolean);
-  return h('span', {}, facts.filter(Boolean).join(' · '), !node.stale && system?.uptime_s != null && [' · up ', since(system.uptime_s, node.heard)], platform.length > 0 && h('span.platform', {}, platform.join(' · ')));
+  return h(
+    'span',
+    {},
+    facts.filter(Boolean).join(' · '),
+    !node.stale && system?.uptime_s != null && [' · up ', since(system.uptime_s, node.heard)],
+    platform.length > 0 && h('span.platform', {}, platform.join(' · ')),
+  );
 }
 
 function who(node) {
@@ -219,7 +312,10 @@ function who(node) {
   const fact = (term, value) => h('div', {}, h('dt', {}, term), h('dd', {}, value));
   return [
     fact('Site', text(node.site)),
-    fact('Failover', node.monitored ? 'off: only monitored' : ['not reported yet', 'no backup'][node.paths.length] ?? 'on'),
+    fact(
+      'Failover',
+      node.monitored ? 'off: only monitored' : (['not reported yet', 'no backup'][node.paths.length] ?? 'on'),
+    ),
     node.frugal && fact('Frugal', 'no peer checks its connections'),
     fact('Service addresses', node.addresses.length ? node.addresses.join(', ') : 'not reported yet'),
     fact('Agent version', text(node.version)),
@@ -237,17 +333,25 @@ function who(node) {
 function drawTime(node, rows) {
   say('charts-trouble', time.trouble && `${time.trouble} Retrying in 15 s.`);
   const empty = time.data && !time.data.at.length;
-  place('charts-words').textContent = time.loading ? 'Loading…' : empty ? 'There is no data for this period. The controller was off, or the node had not joined yet.' : '';
+  place('charts-words').textContent = time.loading
+    ? 'Loading…'
+    : empty
+      ? 'There is no data for this period. The controller was off, or the node had not joined yet.'
+      : '';
   place('charts').classList.toggle('loading', time.loading);
   charts.drawCompared(store.fleet.nodes);
   charts.draw(node);
+  workloads.draw();
   if (timelineFor !== time.past) {
     timelineFor = time.past;
     timeline.load();
   }
   const unlisted = time.past.incidents.filter(({ id }) => !rows.some(({ incident }) => incident === id));
   place('incidents-card').hidden = !unlisted.length;
-  say('incidents-title', `${unlisted.length < time.past.incidents.length ? 'Other incidents' : 'Incidents'} in this period`);
+  say(
+    'incidents-title',
+    `${unlisted.length < time.past.incidents.length ? 'Other incidents' : 'Incidents'} in this period`,
+  );
   replaceChildren(place('incidents'), incidentList(unlisted, '', time.pastHeard));
   timeline.draw('Nothing happened in this period.');
   place('all').href = `/events?${new URLSearchParams({ subject: name })}`;
@@ -267,4 +371,3 @@ page({
   },
   title: () => labelOf(name),
 });
-

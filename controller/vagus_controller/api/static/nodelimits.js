@@ -24,12 +24,21 @@ export class NodeLimits {
   async load() {
     try {
       /** @type {[Api.NodeLimitsView, {role: string}]} */
-      const [{ limits, in_file: inFile }, { role }] = await Promise.all([call('GET', `/nodes/${encodeURIComponent(this.#node)}/thresholds`), call('GET', '/me')]);
+      const [{ limits, in_file: inFile }, { role }] = await Promise.all([
+        call('GET', `/nodes/${encodeURIComponent(this.#node)}/thresholds`),
+        call('GET', '/me'),
+      ]);
       replaceChildren(
         this.#form,
         limits.map((limit) => limitField(limit, inFile || role === 'viewer')),
         h('p.trouble.grow', { role: 'alert', hidden: true }),
-        h('p.grow', {}, inFile ? 'These thresholds are in controller.toml. Change them there.' : h('button', { type: 'submit', 'data-command': true }, 'Save thresholds')),
+        h(
+          'p.grow',
+          {},
+          inFile
+            ? 'These thresholds are in controller.toml. Change them there.'
+            : h('button', { type: 'submit', 'data-command': true }, 'Save thresholds'),
+        ),
       );
     } catch (error) {
       complain(this.#form, /** @type {Error} */ (error).message);
@@ -57,7 +66,14 @@ function limitField({ key, value, inherited, source }, readonly) {
     'label',
     { 'data-key': key },
     symbol ? `${title}, ${symbol} ` : `${title} `,
-    h('input', { name: key, value: fieldText(key, value), placeholder: usual, readonly, autocomplete: 'off', inputmode: 'decimal' }),
+    h('input', {
+      name: key,
+      value: fieldText(key, value),
+      placeholder: usual,
+      readonly,
+      autocomplete: 'off',
+      inputmode: 'decimal',
+    }),
     h('span.muted', {}, `${SOURCES[source]}: ${usual ? `${usual} ${symbol}`.trim() : 'none'}`),
   );
 }

@@ -12,26 +12,41 @@ const allNodes = () => /** @type {Api.FleetView | null} */ (store.fleet)?.nodes 
 const pathOf = (/** @type {string} */ name) => `/nodes/${encodeURIComponent(name)}`;
 
 /** @param {string} action @param {string} name @param {string} words */
-const button = (action, name, words, style = 'quiet') => h(`button.${style}`, { type: 'button', 'data-command': true, 'data-profile': action, 'data-name': name }, words);
+const button = (action, name, words, style = 'quiet') =>
+  h(`button.${style}`, { type: 'button', 'data-command': true, 'data-profile': action, 'data-name': name }, words);
 
 /** @param {Api.NodeView} node */
 export const labelButton = ({ name }) => button('edit', name, 'Change label or site');
 
 /** @param {Api.NodeView} node */
-export const replaceButton = ({ name, stale, report }) => (stale || !report) && allNodes().length > 1 && button('replace', name, 'Replace with another node');
+export const replaceButton = ({ name, stale, report }) =>
+  (stale || !report) && allNodes().length > 1 && button('replace', name, 'Replace with another node');
 
 /** Return the offer to replace a board's old node, on the pages of both nodes. @param {Api.NodeView} node */
 export function sameBoardNote({ name, successor, predecessor }) {
   const other = successor || predecessor;
   if (!other) return false;
   const link = h('a', { href: pathOf(other) }, labelOf(other));
-  const words = successor ? ['This board probably has a new card, and now reports as ', link, '.'] : ['This is probably the same board as ', link, ', with a new card.'];
-  return h('ul.pauses', { 'data-key': 'board' }, h('li', {}, icon('info', 'info', 16), h('p', {}, words), button('replace', successor ? name : other, 'Replace the old node', 'primary')));
+  const words = successor
+    ? ['This board probably has a new card, and now reports as ', link, '.']
+    : ['This is probably the same board as ', link, ', with a new card.'];
+  return h(
+    'ul.pauses',
+    { 'data-key': 'board' },
+    h(
+      'li',
+      {},
+      icon('info', 'info', 16),
+      h('p', {}, words),
+      button('replace', successor ? name : other, 'Replace the old node', 'primary'),
+    ),
+  );
 }
 
 /** @param {Api.NodeView} node */
 function askProfile(node) {
-  const field = (/** @type {object} */ attributes) => /** @type {HTMLInputElement} */ (h('input', { maxlength: 64, autocomplete: 'off', ...attributes }));
+  const field = (/** @type {object} */ attributes) =>
+    /** @type {HTMLInputElement} */ (h('input', { maxlength: 64, autocomplete: 'off', ...attributes }));
   const label = field({ value: node.display_name, placeholder: node.name });
   const site = field({ value: node.site, list: 'known-sites', placeholder: 'as in the node’s own settings' });
   const values = () => ({ label: label.value, site: site.value.trim() || null });
@@ -41,7 +56,11 @@ function askProfile(node) {
     consequence: [
       h('label', {}, 'Label, such as Front door ', label),
       h('label', {}, 'Site ', site),
-      h('datalist', { id: 'known-sites' }, distinct(allNodes().map((each) => each.site)).map((each) => new Option(each))),
+      h(
+        'datalist',
+        { id: 'known-sites' },
+        distinct(allNodes().map((each) => each.site)).map((each) => new Option(each)),
+      ),
       `Commands and metrics keep the name ${node.name}. A new site’s rules, windows, mutes and channels apply at once.`,
     ],
     confirm: 'Save',
@@ -57,7 +76,10 @@ function askProfile(node) {
 /** @param {Api.NodeView} node */
 function askReplacement({ name, successor }) {
   const others = allNodes().filter((each) => each.name !== name);
-  const options = [['', 'Choose a node'], ...others.map((each) => [each.name, labelOf(each.name) + (each.name === successor ? ' (same board)' : '')])];
+  const options = [
+    ['', 'Choose a node'],
+    ...others.map((each) => [each.name, labelOf(each.name) + (each.name === successor ? ' (same board)' : '')]),
+  ];
   ask({
     title: `Replace ${labelOf(name)}`,
     consequence: [

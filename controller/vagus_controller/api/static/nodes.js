@@ -10,6 +10,7 @@ import { isShownBySite, OTHER_NODES, siteNames } from './sites.js';
 import { store } from './store.js';
 import { Table } from './table.js';
 import { unreportedNodes } from './unreported.js';
+import { updatesOf } from './upkeep.js';
 
 // The rows that the table shows at first: of a fleet that is shown by site, and of a smaller fleet or a selection.
 const [PHONE_ROWS, FEW_ROWS, MANY_ROWS] = [6, 12, 40];
@@ -18,7 +19,7 @@ const MOST_FAULTS = 3;
 
 export const nodeUrl = (name) => `/nodes/${encodeURIComponent(name)}`;
 
-const system = (node) => (node.stale ? null : node.report?.system ?? null);
+const system = (node) => (node.stale ? null : (node.report?.system ?? null));
 const perCore = (node) => (system(node) ? system(node).load1 / system(node).cores : null);
 
 const COLUMNS = [
@@ -29,19 +30,46 @@ const COLUMNS = [
   { title: 'Memory', value: (node) => memoryUsed(system(node)), first: 'desc', cell: memory },
   { title: 'Disk', value: (node) => fullest(system(node))?.used ?? null, first: 'desc', cell: disk },
   { title: 'Temperature', value: (node) => system(node)?.temperature_c ?? null, first: 'desc', cell: temperature },
+  { title: 'Updates', value: (node) => updatesOf(node)?.pending ?? null, first: 'desc', cell: updates },
+  {
+    title: 'Reboot',
+    value: (node) => updatesOf(node)?.reboot_s ?? null,
+    first: 'desc',
+    cell: (node) => (updatesOf(node)?.reboot_s == null ? ABSENT : 'needed'),
+  },
 ];
 
 const MORE_COLUMNS = [
-  { title: 'Load, last hour', cell: (node) => (sparks[node.name]?.filter((value) => value !== null).length >= LEAST_SPARK ? spark(sparks[node.name], known(node.load.severity)) : ABSENT) },
-  { title: 'Pressure', value: (node) => greatestPressure(system(node)), first: 'desc', cell: (node) => pressure(system(node)) },
-  { title: 'Power', value: (node) => throttled(system(node)?.throttling), first: 'desc', cell: (node) => power(system(node)?.throttling) },
+  {
+    title: 'Load, last hour',
+    cell: (node) =>
+      sparks[node.name]?.filter((value) => value !== null).length >= LEAST_SPARK
+        ? spark(sparks[node.name], known(node.load.severity))
+        : ABSENT,
+  },
+  {
+    title: 'Pressure',
+    value: (node) => greatestPressure(system(node)),
+    first: 'desc',
+    cell: (node) => pressure(system(node)),
+  },
+  {
+    title: 'Power',
+    value: (node) => throttled(system(node)?.throttling),
+    first: 'desc',
+    cell: (node) => power(system(node)?.throttling),
+  },
   {
     title: 'Uptime',
     value: (node) => system(node)?.uptime_s ?? null,
     cell: (node) => since(system(node)?.uptime_s, node.heard),
   },
   { title: 'Agent', value: (node) => node.version, cell: (node) => text(node.version) },
-  { title: 'Broker', value: (node) => node.broker || node.report?.broker || '', cell: (node) => text(node.broker || node.report?.broker) },
+  {
+    title: 'Broker',
+    value: (node) => node.broker || node.report?.broker || '',
+    cell: (node) => text(node.broker || node.report?.broker),
+  },
 ];
 
 // node → load per core in the last hour, from /sparklines
@@ -65,10 +93,20 @@ export class Nodes {
 
   // Leave out the columns in which no node has a value. A silent node's last report counts, so an outage removes none.
   #chooseColumns(nodes) {
-    const isUsed = ({ value }) => !value || nodes.some((node) => (value(node.stale ? { ...node, stale: false } : node) ?? '') !== '');
-    const columns = (this.#all ? [...COLUMNS, ...MORE_COLUMNS] : COLUMNS).filter((column) => !nodes.length || isUsed(column));
+    const isUsed = ({ value }) =>
+      !value || nodes.some((node) => (value(node.stale ? { ...node, stale: false } : node) ?? '') !== '');
+    const columns = (this.#all ? [...COLUMNS, ...MORE_COLUMNS] : COLUMNS).filter(
+      (column) => !nodes.length || isUsed(column),
+    );
     const titles = columns.map(({ title }) => title).join();
-    if (titles !== this.#titles) this.#table = new Table(this.#root, { label: 'Nodes', className: 'nodes', columns, key: (node) => node.name, below: this.#all ? below : null });
+    if (titles !== this.#titles)
+      this.#table = new Table(this.#root, {
+        label: 'Nodes',
+        className: 'nodes',
+        columns,
+        key: (node) => node.name,
+        below: this.#all ? below : null,
+      });
     this.#titles = titles;
   }
 
@@ -82,13 +120,21 @@ export class Nodes {
     const all = [...fleet.nodes, ...unreportedNodes(fleet)];
     this.#chooseColumns(all);
     const sites = site === null ? null : siteNames(fleet.nodes);
-    const found = all.filter((node) => matches(filter, node.name, labelOf(node.name), node.site) && (!sites || (sites.get(node.name) ?? OTHER_NODES) === site));
+    const found = all.filter(
+      (node) =>
+        matches(filter, node.name, labelOf(node.name), node.site) &&
+        (!sites || (sites.get(node.name) ?? OTHER_NODES) === site),
+    );
     const places = placesOf(all);
     found.sort((a, b) => rank(b.severity) - rank(a.severity) || places.get(a.name) - places.get(b.name));
-    this.#table.none = (filter || sites) && fleet.nodes.length ? 'No node or site matches the filter.' : 'No node has reported yet.';
+    this.#table.none =
+      (filter || sites) && fleet.nodes.length ? 'No node or site matches the filter.' : 'No node has reported yet.';
     // A phone leaves out healthy nodes first.
     const rowsOnPhone = Math.max(PHONE_ROWS, found.filter(({ severity }) => rank(severity) > rank('info')).length);
-    this.#table.first = Math.min(isShownBySite(fleet) && !sites ? FEW_ROWS : MANY_ROWS, phone.matches && !sites ? rowsOnPhone : Infinity);
+    this.#table.first = Math.min(
+      isShownBySite(fleet) && !sites ? FEW_ROWS : MANY_ROWS,
+      phone.matches && !sites ? rowsOnPhone : Infinity,
+    );
     this.#table.show(found);
     const marks = JSON.stringify([fleet.quorum.leader, fleet.quorum.members.map(({ node }) => node)]);
     if (marks !== this.#marks) this.#table.again();
@@ -103,7 +149,9 @@ let order = { of: '', places: null };
 function placesOf(nodes) {
   const of = nodes.map(({ site, name }) => `${site}\n${name}\n${labelOf(name)}`).join('\n');
   if (of !== order.of || !order.places) {
-    const sorted = [...nodes].sort((a, b) => ORDER.compare(a.site, b.site) || ORDER.compare(labelOf(a.name), labelOf(b.name)));
+    const sorted = [...nodes].sort(
+      (a, b) => ORDER.compare(a.site, b.site) || ORDER.compare(labelOf(a.name), labelOf(b.name)),
+    );
     order = { of, places: new Map(sorted.map(({ name }, index) => [name, index])) };
   }
   return order.places;
@@ -112,24 +160,46 @@ function placesOf(nodes) {
 function named(node) {
   const { leader, members } = store.fleet.quorum;
   return [
-    h('a.node-name', { href: nodeUrl(node.name), title: [node.display_name, node.name, ...node.addresses].filter(Boolean).join(', ') }, labelOf(node.name)),
-    members.some((member) => member.node === node.name) && [' ', node.name === leader ? h('span.tag', { title: 'etcd leader' }, '★ etcd') : h('span.chip', { title: 'etcd member' }, 'etcd')],
+    h(
+      'a.node-name',
+      { href: nodeUrl(node.name), title: [node.display_name, node.name, ...node.addresses].filter(Boolean).join(', ') },
+      labelOf(node.name),
+    ),
+    members.some((member) => member.node === node.name) && [
+      ' ',
+      node.name === leader
+        ? h('span.tag', { title: 'etcd leader' }, '★ etcd')
+        : h('span.chip', { title: 'etcd member' }, 'etcd'),
+    ],
   ];
 }
 
 function below(node) {
   const troubles = notes(node);
-  return troubles.length ? h('ul.troubles', {}, troubles.map(([severity, line]) => note(severity, line))) : null;
+  return troubles.length
+    ? h(
+        'ul.troubles',
+        {},
+        troubles.map(([severity, line]) => note(severity, line)),
+      )
+    : null;
 }
 
 function state(node) {
   const { severity, label } = node;
-  const remarks = notes(node).map(([, words]) => words.replaceAll('`', '')).join(' ');
+  const remarks = notes(node)
+    .map(([, words]) => words.replaceAll('`', ''))
+    .join(' ');
   return h(
     'span.status-line',
     { title: remarks || null },
     icon(severity === 'ok' ? 'up' : severity, severity, 14),
-    h(severity === 'ok' ? 'span.muted' : `strong.text-${severity}`, {}, label, severity === 'ok' && remarks && ', see notes'),
+    h(
+      severity === 'ok' ? 'span.muted' : `strong.text-${severity}`,
+      {},
+      label,
+      severity === 'ok' && remarks && ', see notes',
+    ),
   );
 }
 
@@ -142,21 +212,35 @@ export function notes(node, kinds = []) {
   const isListed = (name) => faults.some(({ subject }) => subject === name);
   for (const verdict of [node.liveness, node.load, !faults.length && node.machine].filter(Boolean)) {
     const severity = known(verdict.severity);
-    if (severity !== 'ok' && !kinds.includes(verdict.kind)) found.push([severity, closed(node.stale && verdict !== node.liveness ? `Last known: ${verdict.reason}` : sentence(verdict.reason))]);
+    if (severity !== 'ok' && !kinds.includes(verdict.kind))
+      found.push([
+        severity,
+        closed(node.stale && verdict !== node.liveness ? `Last known: ${verdict.reason}` : sentence(verdict.reason)),
+      ]);
   }
   if (!kinds.includes('machine')) {
-    found.push(...faults.slice(0, MOST_FAULTS).map(({ severity, title }) => [known(severity), closed(sentence(title))]));
-    if (faults.length > MOST_FAULTS) found.push([known(faults[MOST_FAULTS].severity), `${plural(faults.length - MOST_FAULTS, 'more fault')}.`]);
+    found.push(
+      ...faults.slice(0, MOST_FAULTS).map(({ severity, title }) => [known(severity), closed(sentence(title))]),
+    );
+    if (faults.length > MOST_FAULTS)
+      found.push([known(faults[MOST_FAULTS].severity), `${plural(faults.length - MOST_FAULTS, 'more fault')}.`]);
   }
-  if (!kinds.includes('dormant')) found.push(...(node.dormant_faults ?? []).map(({ title }) => ['warning', closed(title)]));
+  if (!kinds.includes('dormant'))
+    found.push(...(node.dormant_faults ?? []).map(({ title }) => ['warning', closed(title)]));
   for (const drift of node.drift) found.push(['warning', `Route drift: ${closed(drift)}`]);
   const tailscale = node.report?.tailscale;
   if (tailscale?.error) found.push(['warning', `Tailscale: ${closed(tailscale.error)}`]);
-  else if (tailscale && tailscale.backend_state !== 'Running') found.push(['warning', `Tailscale is ${tailscale.backend_state}.`]);
-  for (const line of isListed('tailscale') ? [] : (tailscale?.health ?? [])) found.push(['warning', `Tailscale: ${closed(line)}`]);
+  else if (tailscale && tailscale.backend_state !== 'Running')
+    found.push(['warning', `Tailscale is ${tailscale.backend_state}.`]);
+  for (const line of isListed('tailscale') ? [] : (tailscale?.health ?? []))
+    found.push(['warning', `Tailscale: ${closed(line)}`]);
   for (const service of node.report?.services ?? []) {
     // A check from the controller is no matter of the node that happens to run it.
-    if (!service.ok && !service.order && !isListed(`check:${service.name}`)) found.push(['warning', `Service ${service.name}${service.peer ? ` at ${labelOf(service.peer)}` : ''}: ${closed(service.reason || 'no answer')}`]);
+    if (!service.ok && !service.order && !isListed(`check:${service.name}`))
+      found.push([
+        'warning',
+        `Service ${service.name}${service.peer ? ` at ${labelOf(service.peer)}` : ''}: ${closed(service.reason || 'no answer')}`,
+      ]);
   }
   return found;
 }
@@ -168,7 +252,12 @@ function meter(words, filled, severity, title) {
     `span.meter.is-${severity}`,
     { title },
     h('span', {}, words),
-    h(`svg.bar.${severity}`, { 'aria-hidden': 'true' }, h('rect', { class: 'track', width: '100%', height: '100%', rx: 3 }), h('rect', { class: 'level', width, height: '100%', rx: 3 })),
+    h(
+      `svg.bar.${severity}`,
+      { 'aria-hidden': 'true' },
+      h('rect', { class: 'track', width: '100%', height: '100%', rx: 3 }),
+      h('rect', { class: 'level', width, height: '100%', rx: 3 }),
+    ),
   );
 }
 
@@ -187,6 +276,11 @@ const judged = (tooHigh) => (tooHigh ? 'warning' : 'ok');
 function temperature(node) {
   const value = system(node)?.temperature_c;
   return value == null ? ABSENT : meter(celsius(value), value / node.temperature_limit_c, judged(node.hot), null);
+}
+
+function updates(node) {
+  const { pending, security } = updatesOf(node) ?? {};
+  return [text(pending), security > 0 && h('span.muted.below', {}, `${security} security`)];
 }
 
 // A new node's few minutes would be a dot at the edge.
@@ -209,7 +303,12 @@ function spark(values, severity) {
   });
   return h(
     `svg.spark.${severity}`,
-    { viewBox: `0 0 ${SPARK_WIDTH} ${SPARK_HEIGHT}`, width: `${SPARK_WIDTH / 16}rem`, height: `${SPARK_HEIGHT / 16}rem`, 'aria-hidden': 'true' },
+    {
+      viewBox: `0 0 ${SPARK_WIDTH} ${SPARK_HEIGHT}`,
+      width: `${SPARK_WIDTH / 16}rem`,
+      height: `${SPARK_HEIGHT / 16}rem`,
+      'aria-hidden': 'true',
+    },
     h('path', { d: path.join('') || 'M0 0' }),
   );
 }
@@ -221,7 +320,11 @@ function greatestPressure(system) {
 }
 
 function pressure(system) {
-  const kinds = [['cpu', system?.psi_cpu], ['io', system?.psi_io], ['mem', system?.psi_memory]];
+  const kinds = [
+    ['cpu', system?.psi_cpu],
+    ['io', system?.psi_io],
+    ['mem', system?.psi_memory],
+  ];
   if (kinds.every(([, psi]) => !psi)) return [ABSENT];
   return [
     h(
@@ -253,7 +356,11 @@ function power(throttling) {
     throttling.throttled_since_boot && !throttling.throttled && 'throttled',
   ].filter(Boolean);
   return [
-    now.length ? h('span.text-warning', {}, sentence(now.join(', '))) : throttling.heat_known === false ? ABSENT : h('span', {}, 'Fine'),
+    now.length
+      ? h('span.text-warning', {}, sentence(now.join(', ')))
+      : throttling.heat_known === false
+        ? ABSENT
+        : h('span', {}, 'Fine'),
     before.length ? h('span.muted.below', {}, `earlier: ${before.join(', ')}`) : null,
   ];
 }
@@ -267,12 +374,28 @@ function memory(node) {
   const figures = system(node);
   const used = memoryUsed(figures);
   if (used === null) return [ABSENT];
-  return meter(`${Math.round(100 * used)} %`, used, judged(node.low_memory), `${bytes(figures.memory_available_bytes)} available of ${bytes(figures.memory_bytes)}`);
+  return meter(
+    `${Math.round(100 * used)} %`,
+    used,
+    judged(node.low_memory),
+    `${bytes(figures.memory_available_bytes)} available of ${bytes(figures.memory_bytes)}`,
+  );
 }
 
 const fullest = (system) => (system?.disks ?? []).reduce((top, one) => (top && top.used >= one.used ? top : one), null);
 
 function disk(node) {
   const found = fullest(system(node));
-  return found ? meter(`${Math.round(100 * found.used)} %`, found.used, [...node.health, ...node.ignored_faults].some(({ code, severity }) => code === 'full-disk' && severity === 'critical') ? 'critical' : judged(node.full_disk), `${found.mount}: ${bytes(found.free_bytes)} free`) : ABSENT;
+  return found
+    ? meter(
+        `${Math.round(100 * found.used)} %`,
+        found.used,
+        [...node.health, ...node.ignored_faults].some(
+          ({ code, severity }) => code === 'full-disk' && severity === 'critical',
+        )
+          ? 'critical'
+          : judged(node.full_disk),
+        `${found.mount}: ${bytes(found.free_bytes)} free`,
+      )
+    : ABSENT;
 }

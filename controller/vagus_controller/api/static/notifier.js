@@ -1,5 +1,6 @@
 // Notifications of the browser about new incidents, for whoever turns them on here, while no tab of vagus is in front.
 
+import { plain } from './dom.js';
 import { closed, sentence } from './format.js';
 import { listen } from './store.js';
 import { toast } from './toast.js';
@@ -36,7 +37,7 @@ listen('incident', ({ id, state, severity, title, acknowledged_by: taken }) => {
   shown.set(id, severity);
   if (!document.hidden || !wanted()) return;
   // Of several tabs, the browser shows one: they have the same tag.
-  const note = new Notification(closed(sentence(title)), { tag: `vagus ${location.host} ${id}` });
+  const note = new Notification(plain(closed(sentence(title))), { tag: `vagus ${location.host} ${id}` });
   note.onclick = () => {
     window.focus();
     location.assign(`/incidents/${id}`);

@@ -54,7 +54,8 @@ export function ofPair(history) {
   const columns = new Map();
   for (const end of history.ends) {
     for (const link of end.paths) addLink(columns, end.node, link);
-    for (const way of ['direct', 'relayed', 'backup']) columns.set(`way ${end.node} ${way}`, { way, node: end.node, mean: end.ways[way] });
+    for (const way of ['direct', 'relayed', 'backup'])
+      columns.set(`way ${end.node} ${way}`, { way, node: end.node, mean: end.ways[way] });
   }
   return { at: history.at, step: history.step_s, columns };
 }
@@ -90,11 +91,20 @@ export function joined(old, fresh, from) {
 // Moves of a node's pairs, or of a pair, and incidents, as charts draw them.
 export async function happened(subject, since, until) {
   const words = { subject, since, until, limit: MOST_MARKS };
-  const [ledger, incidents] = await Promise.all([api.ledger(words), api.incidents({ subject, until, limit: MOST_MARKS, show: 'all' })]);
+  const [ledger, incidents] = await Promise.all([
+    api.ledger(words),
+    api.incidents({ subject, until, limit: MOST_MARKS, show: 'all' }),
+  ]);
   const moves = ledger.filter((entry) => MOVES.has(entry.action));
-  const marks = moves.map((entry) => ({ at: entry.at, severity: entry.action === 'failback' ? 'ok' : 'info', words: `${actionLabel(entry.action)}: ${subjectWords(entry.subject)}` }));
+  const marks = moves.map((entry) => ({
+    at: entry.at,
+    severity: entry.action === 'failback' ? 'ok' : 'info',
+    words: `${actionLabel(entry.action)}: ${subjectWords(entry.subject)}`,
+  }));
   const during = incidents.filter((one) => one.state !== 'merged' && (one.ended_at ?? until) > since);
-  const spans = during.flatMap((one) => incidentSpans(one, `incident: ${one.title}`)).filter((span) => (span.until ?? until) > since);
+  const spans = during
+    .flatMap((one) => incidentSpans(one, `incident: ${one.title}`))
+    .filter((span) => (span.until ?? until) > since);
   return { marks, spans, incidents: during };
 }
 
@@ -231,12 +241,36 @@ export class OverTime {
 
   draw() {
     const choice = (range) =>
-      h('label', { 'data-key': range }, h('input', { type: 'radio', name: 'range', value: range, checked: !this.#zoom && range === this.range }), NAMES[range]);
+      h(
+        'label',
+        { 'data-key': range },
+        h('input', { type: 'radio', name: 'range', value: range, checked: !this.#zoom && range === this.range }),
+        NAMES[range],
+      );
     replaceChildren(
       this.root,
-      h('fieldset.choice', { 'data-key': 'choice' }, h('legend.sr', {}, 'How far back'), Object.keys(RANGES).map(choice)),
-      this.#zoom && h('p.muted', { 'data-key': 'zoom' }, `${clock(this.#zoom[0])} to ${clock(this.#zoom[1])} `, h('button', { type: 'button' }, `Back to ${NAMES[this.range]}`)),
-      h('a', { 'data-key': 'csv', href: this.file(this.#zoom ? { since: this.#zoom[0], until: this.#zoom[1] } : { range: this.range }), download: '' }, 'CSV'),
+      h(
+        'fieldset.choice',
+        { 'data-key': 'choice' },
+        h('legend.sr', {}, 'How far back'),
+        Object.keys(RANGES).map(choice),
+      ),
+      this.#zoom &&
+        h(
+          'p.muted',
+          { 'data-key': 'zoom' },
+          `${clock(this.#zoom[0])} to ${clock(this.#zoom[1])} `,
+          h('button', { type: 'button' }, `Back to ${NAMES[this.range]}`),
+        ),
+      h(
+        'a',
+        {
+          'data-key': 'csv',
+          href: this.file(this.#zoom ? { since: this.#zoom[0], until: this.#zoom[1] } : { range: this.range }),
+          download: '',
+        },
+        'CSV',
+      ),
     );
     for (const input of this.root.querySelectorAll('input')) input.checked = !this.#zoom && input.value === this.range;
   }

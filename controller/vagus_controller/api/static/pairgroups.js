@@ -1,9 +1,9 @@
 // Groups the pairs of the Failover page by their state and its cause, so that each cause is explained once.
 
 import { h, icon, withCode } from './dom.js';
-import { covers } from './faults.js';
+import { faultsOfPair } from './faults.js';
 import { closed, plural, rank } from './format.js';
-import { isCutOff, sitesOf, standing, summaryOf } from './pairs.js';
+import { isCutOff, standing, summaryOf } from './pairs.js';
 import { faultLink } from './summary.js';
 
 // A larger group has a button that folds its rows.
@@ -12,15 +12,15 @@ const MOST_UNFOLDED = 5;
 /** @typedef {{key: string, fault: Api.FaultView | undefined, pairs: Api.PairView[]}} Group */
 
 /** @param {Api.PairView} pair */
-const isAtRest = (pair) => pair.status === 'settled' && pair.origin === 'default' && !pair.cut_off && !pair.unreachable.length;
+const isAtRest = (pair) =>
+  pair.status === 'settled' && pair.origin === 'default' && !pair.cut_off && !pair.unreachable.length;
 
 /** @param {Api.FleetView} fleet @param {Api.PairView} pair */
 function causeOf(fleet, pair) {
-  if (pair.unreachable.length) return fleet.faults.find(({ kind, nodes }) => kind === 'liveness' && nodes.includes(pair.unreachable[0]));
+  const faults = faultsOfPair(fleet, pair);
+  if (pair.unreachable.length) return faults.find(({ kind }) => kind === 'liveness');
   // A fault of the standby path alone has moved nothing.
-  if (!pair.cut_off && pair.paths[0]?.severity === 'ok') return undefined;
-  const sites = sitesOf(fleet, pair);
-  return fleet.faults.find((fault) => fault.kind !== 'liveness' && covers(fault, pair, sites));
+  return !pair.cut_off && pair.paths[0]?.severity === 'ok' ? undefined : faults.find(({ kind }) => kind !== 'liveness');
 }
 
 /** Return what must be equal for one explanation to fit two pairs. @param {Api.PairView} pair */
@@ -59,7 +59,10 @@ export function groupHeading(group, isFolded) {
   const { key, fault, pairs } = group;
   const [shape, severity, words] = standing(pairs[0]);
   const { text, next } = summaryOf(pairs[0]);
-  const others = pairs.length > 1 ? ` The same applies to the other ${pairs.length > 2 ? plural(pairs.length - 1, 'pair') : 'pair'}.` : '';
+  const others =
+    pairs.length > 1
+      ? ` The same applies to the other ${pairs.length > 2 ? plural(pairs.length - 1, 'pair') : 'pair'}.`
+      : '';
   const explanation = pairs[0].unreachable.length ? next : `${text} ${next}${others}`;
   return h(
     'div.pair-group',
@@ -68,9 +71,19 @@ export function groupHeading(group, isFolded) {
     h(
       'div',
       {},
-      h('p', {}, h('strong', {}, `${words}: ${plural(pairs.length, 'pair')}.`), fault && [' ', withCode(closed(fault.title)), faultLink(fault)]),
+      h(
+        'p',
+        {},
+        h('strong', {}, `${words}: ${plural(pairs.length, 'pair')}.`),
+        fault && [' ', withCode(closed(fault.title)), faultLink(fault)],
+      ),
       !isAtRest(pairs[0]) && h('p.muted', {}, withCode(explanation)),
     ),
-    isFoldable(group) && h('button.small', { type: 'button', 'data-group': key, 'aria-expanded': String(!isFolded) }, isFolded ? 'List pairs' : 'Hide pairs'),
+    isFoldable(group) &&
+      h(
+        'button.small',
+        { type: 'button', 'data-group': key, 'aria-expanded': String(!isFolded) },
+        isFolded ? 'List pairs' : 'Hide pairs',
+      ),
   );
 }

@@ -9,7 +9,8 @@ import { named, serverTime } from './store.js';
 // A pair's primary path.
 export const home = (pair) => pair.paths[0]?.path ?? '';
 
-export const moved = (pair) => pair.assigned !== home(pair) || pair.observed.some((path) => path !== '' && path !== home(pair));
+export const moved = (pair) =>
+  pair.assigned !== home(pair) || pair.observed.some((path) => path !== '' && path !== home(pair));
 
 // A dead link has no round trip, though its agent remembers the last one.
 export const roundTrip = (link) => (link.state === 'down' ? null : link.rtt_s);
@@ -33,7 +34,8 @@ export function figures(path) {
 // its figures are those of that check.
 export function lastCheck(path) {
   const links = path.ends.map((end) => end.link).filter(Boolean);
-  if (!links.length || !links.every((link) => link.asleep) || path.verdict.state === 'unknown' || path.unusable) return null;
+  if (!links.length || !links.every((link) => link.asleep) || path.verdict.state === 'unknown' || path.unusable)
+    return null;
   return links.reduce((newest, link) => ((link.proven_s ?? Infinity) < (newest.proven_s ?? Infinity) ? link : newest));
 }
 
@@ -59,10 +61,8 @@ export function matches(filter, ...names) {
   return wanted === '' || names.some((name) => name.toLowerCase().includes(wanted));
 }
 
-// The pair's two sites, as "x--y".
-export const sitesOf = (fleet, pair) => pair.nodes.map((end) => named(fleet.nodes, end)?.site).sort().join('--');
-
-export const summaryOf = (pair) => pair.summary ?? { text: closed(sentence(pair.reason)), advice: '', next: '', brief: pair.reason };
+export const summaryOf = (pair) =>
+  pair.summary ?? { text: closed(sentence(pair.reason)), advice: '', next: '', brief: pair.reason };
 
 export const pairUrl = (pair) => `/pairs/${encodeURIComponent(pair.name)}`;
 
@@ -71,7 +71,10 @@ export function standing(pair) {
   const severity = pair.status_severity;
   if (pair.unreachable.length) return ['down', severity, 'Node unreachable'];
   if (pair.cut_off) return ['down', severity, 'Cut off'];
-  if (pair.status === 'settled') return pair.assigned === home(pair) ? [severity === 'ok' ? 'up' : severity, severity, `On ${pathLabel(pair.assigned)}`] : [severity, severity, `On ${pathLabel(pair.assigned)}`];
+  if (pair.status === 'settled')
+    return pair.assigned === home(pair)
+      ? [severity === 'ok' ? 'up' : severity, severity, `On ${pathLabel(pair.assigned)}`]
+      : [severity, severity, `On ${pathLabel(pair.assigned)}`];
   return [severity, severity, STANDINGS[pair.status] ?? pair.status];
 }
 
@@ -107,7 +110,8 @@ export const ORIGINS = {
 export function actualPath(fleet, pair) {
   const [first, second] = pair.observed;
   if (first && first === second) return `both nodes use ${pathName(first)}`;
-  const uses = (node, path) => (path ? `uses ${pathName(path)}` : named(fleet.nodes, node) ? 'has no vagus route' : 'has not reported');
+  const uses = (node, path) =>
+    path ? `uses ${pathName(path)}` : named(fleet.nodes, node) ? 'has no vagus route' : 'has not reported';
   return pair.nodes.map((node, end) => `${labelOf(node)} ${uses(node, pair.observed[end])}`).join(', and ');
 }
 

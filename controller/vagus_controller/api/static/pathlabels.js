@@ -5,8 +5,10 @@ export let firstPath = '';
 
 /** @param {Api.NodeView[]} nodes */
 export function learnPathNames(nodes) {
-  overlayIsTailscale ||= nodes.some(({ report, paths }) => report?.tailscale && paths[0] === 'overlay'
-    && (report.tailscale.path ?? 'overlay') === 'overlay');
+  overlayIsTailscale ||= nodes.some(
+    ({ report, paths }) =>
+      report?.tailscale && paths[0] === 'overlay' && (report.tailscale.path ?? 'overlay') === 'overlay',
+  );
   firstPath = nodes.find(({ paths }) => paths.length)?.paths[0] ?? '';
 }
 
@@ -14,7 +16,8 @@ export function learnPathNames(nodes) {
  * For a table or a button: "Tailscale", "backup" or "lte".
  * @param {string} path
  */
-export const pathLabel = (path) => (path === 'tailscale' || (path === 'overlay' && overlayIsTailscale) ? 'Tailscale' : path);
+export const pathLabel = (path) =>
+  path === 'tailscale' || (path === 'overlay' && overlayIsTailscale) ? 'Tailscale' : path;
 
 /**
  * For a sentence: "Tailscale", "the backup" or "path lte".

@@ -10,9 +10,19 @@ import { elapsed, named, store } from './store.js';
 import { toast } from './toast.js';
 import { withZone } from './zones.js';
 
-const SCOPES = { __proto__: null, fleet: () => 'The whole fleet', site: (target) => `Site ${target}`, node: (target) => `Node ${labelOf(target)}` };
+const SCOPES = {
+  __proto__: null,
+  fleet: () => 'The whole fleet',
+  site: (target) => `Site ${target}`,
+  node: (target) => `Node ${labelOf(target)}`,
+};
 // As on the failover console.
-const LASTS = [['900', '15 minutes'], ['3600', '1 hour'], ['14400', '4 hours'], ['86400', '1 day']];
+const LASTS = [
+  ['900', '15 minutes'],
+  ['3600', '1 hour'],
+  ['14400', '4 hours'],
+  ['86400', '1 day'],
+];
 
 export function pausesBody(fleet) {
   return [heldList(fleet) ?? h('p.muted', {}, 'Nothing is paused, and no maintenance window is open.')];
@@ -33,7 +43,13 @@ export function heldList(fleet, node = null) {
           'li',
           { 'data-key': `${scope} ${target} ${at}` },
           icon('warning', 'warning', 16),
-          h('p', {}, h('strong', {}, `${(SCOPES[scope] ?? ((name) => name))(target)} is in a maintenance window. `), reason && `${closed(sentence(reason))} `, h('span.muted', {}, `${sentence(withZone(at))}. Nothing moves automatically until it ends.`)),
+          h(
+            'p',
+            {},
+            h('strong', {}, `${(SCOPES[scope] ?? ((name) => name))(target)} is in a maintenance window. `),
+            reason && `${closed(sentence(reason))} `,
+            h('span.muted', {}, `${sentence(withZone(at))}. Nothing moves automatically until it ends.`),
+          ),
           h('a', { href: '/settings', 'data-command': true }, 'Change'),
         ),
       ),
@@ -63,7 +79,11 @@ function pauseList(fleet, pauses) {
           {},
           h('strong', {}, `Automatic failover is paused for ${where(pause)}. `),
           pause.reason && `Reason: ${closed(pause.reason)} `,
-          h('span.muted', {}, `The pause was set by ${pause.who} and ends in ${duration(Math.max(0, pause.expires_s - elapsed(fleet)))}.`),
+          h(
+            'span.muted',
+            {},
+            `The pause was set by ${pause.who} and ends in ${duration(Math.max(0, pause.expires_s - elapsed(fleet)))}.`,
+          ),
         ),
         h('button', { type: 'button', 'data-action': 'resume', 'data-id': pause.id, 'data-command': true }, 'Resume'),
       ),
@@ -71,7 +91,12 @@ function pauseList(fleet, pauses) {
   );
 }
 
-export const pauseButton = (node) => h('button', { type: 'button', 'data-action': 'pause', 'data-node': node.name, 'data-key': 'pause' }, 'Pause failover');
+export const pauseButton = (node) =>
+  h(
+    'button',
+    { type: 'button', 'data-action': 'pause', 'data-node': node.name, 'data-key': 'pause' },
+    'Pause failover',
+  );
 
 // What a pause of `place` means.
 export const pauseMeans = (place) =>
@@ -86,12 +111,20 @@ export function onPauseClick(event) {
 
 // Say what ending the pause changes. Another pause or a window may cover the same pairs.
 function describeResume(pause, fleet) {
-  const isCovered = (held, pair) => pair.nodes.some((name) => covering(held, named(fleet.nodes, name) ?? { name }).length > 0);
+  const isCovered = (held, pair) =>
+    pair.nodes.some((name) => covering(held, named(fleet.nodes, name) ?? { name }).length > 0);
   const pairs = fleet.pairs.filter((pair) => isCovered([pause], pair));
-  const others = [...fleet.pauses, ...(fleet.windows ?? [])].filter((one) => one !== pause && pairs.some((pair) => isCovered([one], pair)));
-  const names = joinAnd([...new Set(others.map((one) => `${fleet.pauses.includes(one) ? 'another pause' : 'a maintenance window'} of ${where(one)}`))]);
+  const others = [...fleet.pauses, ...(fleet.windows ?? [])].filter(
+    (one) => one !== pause && pairs.some((pair) => isCovered([one], pair)),
+  );
+  const names = joinAnd([
+    ...new Set(
+      others.map((one) => `${fleet.pauses.includes(one) ? 'another pause' : 'a maintenance window'} of ${where(one)}`),
+    ),
+  ]);
   const freed = pairs.filter((pair) => !isCovered(others, pair)).length;
-  const effect = fleet.mode === 'recommend' ? 'Each move still waits for approval.' : 'Traffic may move within seconds.';
+  const effect =
+    fleet.mode === 'recommend' ? 'Each move still waits for approval.' : 'Traffic may move within seconds.';
   if (!others.length) return `Failover of ${where(pause)} starts again at once. ${effect}`;
   if (!freed) return `This pause ends, but automatic failover of ${where(pause)} stays off, because of ${names}.`;
   return `Failover starts again for ${freed} of ${pairs.length} pairs. ${effect} It stays off for the rest, because of ${names}.`;

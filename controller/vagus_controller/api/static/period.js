@@ -6,7 +6,13 @@ import { serverTime } from './store.js';
 const HOUR_S = 3600;
 const CUSTOM = 'custom';
 /** @type {Map<string, [label: string, hours: number]>} */
-const RANGES = new Map([['1h', ['Last hour', 1]], ['12h', ['Last 12 hours', 12]], ['24h', ['Last 24 hours', 24]], ['7d', ['Last 7 days', 168]], ['30d', ['Last 30 days', 720]]]);
+const RANGES = new Map([
+  ['1h', ['Last hour', 1]],
+  ['12h', ['Last 12 hours', 12]],
+  ['24h', ['Last 24 hours', 24]],
+  ['7d', ['Last 7 days', 168]],
+  ['30d', ['Last 30 days', 720]],
+]);
 
 const timeField = () => /** @type {HTMLInputElement} */ (h('input', { type: 'datetime-local' }));
 
@@ -19,7 +25,15 @@ function writeTime(field, at) {
 }
 
 export class Period {
-  #range = /** @type {HTMLSelectElement} */ (h('select', {}, new Option('Any time', ''), [...RANGES].map(([value, [label]]) => new Option(label, value)), new Option('From … to …', CUSTOM)));
+  #range = /** @type {HTMLSelectElement} */ (
+    h(
+      'select',
+      {},
+      new Option('Any time', ''),
+      [...RANGES].map(([value, [label]]) => new Option(label, value)),
+      new Option('From … to …', CUSTOM),
+    )
+  );
   #from = timeField();
   #to = timeField();
   #custom = [h('label', {}, 'From ', this.#from), h('label', {}, 'To ', this.#to)];
@@ -67,8 +81,13 @@ export class Period {
 
   /** Write the period and the subject into the page's address. @param {string} subject */
   remember(subject) {
-    const values = Object.entries({ subject, ...(this.#range.value === CUSTOM ? this.query : { range: this.#range.value }) });
-    const search = String(new URLSearchParams(values.filter(([, value]) => value).map(([name, value]) => [name, String(value)])));
+    const values = Object.entries({
+      subject,
+      ...(this.#range.value === CUSTOM ? this.query : { range: this.#range.value }),
+    });
+    const search = String(
+      new URLSearchParams(values.filter(([, value]) => value).map(([name, value]) => [name, String(value)])),
+    );
     history.replaceState(null, '', search ? `?${search}` : location.pathname);
   }
 }

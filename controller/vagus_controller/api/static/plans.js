@@ -39,7 +39,13 @@ const STATE_LABELS = {
 
 const label = (state) => STATE_LABELS[state] ?? state;
 
-const OVERALL = { __proto__: null, 'under way': ['info', 'info'], done: ['ok', 'ok'], stopped: ['warning', 'warning'], 'dry run': ['info', 'info'] };
+const OVERALL = {
+  __proto__: null,
+  'under way': ['info', 'info'],
+  done: ['ok', 'ok'],
+  stopped: ['warning', 'warning'],
+  'dry run': ['info', 'info'],
+};
 
 // The ones under way, and the last that ended.
 export function progressBody(plans, drills) {
@@ -62,7 +68,18 @@ function frame(kind, one, ...content) {
   return h(
     'details.progress',
     { 'data-key': `${kind} ${one.id}`, open },
-    h('summary', {}, icon(shape, severity, 18), h('span', {}, h('strong', {}, sentence(withPairs(one.what))), `: ${kind === 'drill' && one.state === 'done' ? 'passed' : one.state}`), h('span.muted', {}, `started by ${one.who}, `, since(one.age_s, one.heard, 'ago'))),
+    h(
+      'summary',
+      {},
+      icon(shape, severity, 18),
+      h(
+        'span',
+        {},
+        h('strong', {}, sentence(withPairs(one.what))),
+        `: ${kind === 'drill' && one.state === 'done' ? 'passed' : one.state}`,
+      ),
+      h('span.muted', {}, `started by ${one.who}, `, since(one.age_s, one.heard, 'ago')),
+    ),
     one.reason && h('p.muted', {}, closed(sentence(one.reason))),
     one.outcome && h('p.note.warning', {}, withCode(closed(sentence(one.outcome)))),
     content,
@@ -74,7 +91,11 @@ function planBody(plan) {
 }
 
 function stages(plan) {
-  return h('ol.stages', {}, plan.stages.map((stage, number) => stageBody(stage, number, plan)));
+  return h(
+    'ol.stages',
+    {},
+    plan.stages.map((stage, number) => stageBody(stage, number, plan)),
+  );
 }
 
 function stageBody(stage, number, plan) {
@@ -83,7 +104,18 @@ function stageBody(stage, number, plan) {
   return h(
     'li',
     { 'data-key': number },
-    h('p.stage-title', {}, title, h('span.muted', {}, plan.state === 'dry run' ? ` ${plural(stage.steps.length, 'pair')}` : ` ${done} of ${stage.steps.length} confirmed`)),
+    h(
+      'p.stage-title',
+      {},
+      title,
+      h(
+        'span.muted',
+        {},
+        plan.state === 'dry run'
+          ? ` ${plural(stage.steps.length, 'pair')}`
+          : ` ${done} of ${stage.steps.length} confirmed`,
+      ),
+    ),
     h('ul', {}, stage.steps.map(stepLine)),
   );
 }
@@ -94,12 +126,21 @@ function stepLine(step) {
     'li',
     { 'data-key': step.pair },
     icon(shape, severity, 15),
-    h('span', {}, h('a', { href: `/pairs/${encodeURIComponent(step.pair)}` }, pairLabel(step.pair)), ` ${pathLabel(step.was)} → ${pathLabel(step.path)}: ${label(step.state)}.`, step.reason && h('span.muted', {}, ` ${closed(sentence(step.reason))}`)),
+    h(
+      'span',
+      {},
+      h('a', { href: `/pairs/${encodeURIComponent(step.pair)}` }, pairLabel(step.pair)),
+      ` ${pathLabel(step.was)} → ${pathLabel(step.path)}: ${label(step.state)}.`,
+      step.reason && h('span.muted', {}, ` ${closed(sentence(step.reason))}`),
+    ),
   );
 }
 
 function describeGaps({ gap_s: out, gap_back_s: back }) {
-  const gaps = [[out, 'on the way out'], [back, 'on the way back']].filter(([seconds]) => seconds !== null);
+  const gaps = [
+    [out, 'on the way out'],
+    [back, 'on the way back'],
+  ].filter(([seconds]) => seconds !== null);
   if (!gaps.length) return '';
   const pauses = gaps.filter(([seconds]) => seconds > 0).map(([seconds, leg]) => `for ${duration(seconds)} ${leg}`);
   return pauses.length ? ` Traffic paused ${joinAnd(pauses)}.` : ' There was no gap in traffic.';
@@ -114,7 +155,17 @@ function drillBody(drill) {
       {},
       drill.pairs.map((one) => {
         const [shape, severity] = STATES[one.state] ?? ['unknown', 'unknown'];
-        return h('li', { 'data-key': one.pair }, icon(shape, severity, 15), h('span', {}, `${pairLabel(one.pair)} via ${one.path ? pathName(one.path) : 'the backup'}: ${label(one.state)}.${describeGaps(one)}`, one.reason && h('span.muted', {}, ` ${closed(sentence(one.reason))}`)));
+        return h(
+          'li',
+          { 'data-key': one.pair },
+          icon(shape, severity, 15),
+          h(
+            'span',
+            {},
+            `${pairLabel(one.pair)} via ${one.path ? pathName(one.path) : 'the backup'}: ${label(one.state)}.${describeGaps(one)}`,
+            one.reason && h('span.muted', {}, ` ${closed(sentence(one.reason))}`),
+          ),
+        );
       }),
     ),
   );
@@ -124,7 +175,17 @@ function drillBody(drill) {
 export function rehearsal(plan, action) {
   const count = plan.stages.flatMap((stage) => stage.steps).length;
   const canRun = count > 0 && plan.stops.length === 0;
-  const list = (title, lines) => (lines.length ? [h('h3', {}, title), h('ul.evidence', {}, lines.map((line) => h('li', {}, withCode(closed(sentence(line))))))] : []);
+  const list = (title, lines) =>
+    lines.length
+      ? [
+          h('h3', {}, title),
+          h(
+            'ul.evidence',
+            {},
+            lines.map((line) => h('li', {}, withCode(closed(sentence(line))))),
+          ),
+        ]
+      : [];
   return [
     h(
       'div.rehearsal',

@@ -15,8 +15,12 @@ document.addEventListener('input', ({ target }) => {
 
 /** Return whether a reload would lose an open dialog, an entry, or a secret that is shown only once. */
 function hasUnsavedWork() {
-  const isShown = (/** @type {Element} */ element) => element.isConnected && !element.closest('[hidden], dialog:not([open])');
-  return [...document.querySelectorAll('dialog[open], .secret'), ...[...edited].filter((field) => field.value !== '')].some(isShown);
+  const isShown = (/** @type {Element} */ element) =>
+    element.isConnected && !element.closest('[hidden], dialog:not([open])');
+  return [
+    ...document.querySelectorAll('dialog[open], .secret'),
+    ...[...edited].filter((field) => field.value !== ''),
+  ].some(isShown);
 }
 
 /** Return the controller's release if it has changed since the page was loaded, or else "". */

@@ -30,8 +30,21 @@ let week = 0;
 async function load() {
   try {
     let warnings;
-    [windows, versions, warnings] = await Promise.all([api.windows(), api.versions(), api.settingsWarnings(), loadChannels(), loadThresholds(), loadHeartbeat(), loadUpgrades()]);
-    replaceChildren(place('warnings'), warnings.map((one) => h('p.status-line', {}, icon('warning', 'warning', 14), h('span', {}, withAdvice(closed(sentence(one)))))));
+    [windows, versions, warnings] = await Promise.all([
+      api.windows(),
+      api.versions(),
+      api.settingsWarnings(),
+      loadChannels(),
+      loadThresholds(),
+      loadHeartbeat(),
+      loadUpgrades(),
+    ]);
+    replaceChildren(
+      place('warnings'),
+      warnings.map((one) =>
+        h('p.status-line', {}, icon('warning', 'warning', 14), h('span', {}, withAdvice(closed(sentence(one))))),
+      ),
+    );
     place('warnings').hidden = warnings.length === 0;
     trouble = '';
   } catch (error) {
@@ -54,9 +67,27 @@ const windowTable = new Table(place('windows'), {
     { title: 'When', value: (one) => one.at, cell: hours },
     { title: 'Covers', value: (one) => one.scope + one.target, cell: (one) => sentence(where(one)) },
     { title: 'Reason', cell: (one) => one.reason },
-    { title: 'State', value: (one) => !one.open, cell: (one) => (one.open ? h('span.status-line', {}, icon('warning', 'warning', 14), 'open') : isOver(one) ? 'ended' : 'scheduled') },
+    {
+      title: 'State',
+      value: (one) => !one.open,
+      cell: (one) =>
+        one.open
+          ? h('span.status-line', {}, icon('warning', 'warning', 14), 'open')
+          : isOver(one)
+            ? 'ended'
+            : 'scheduled',
+    },
     { title: 'Set in', value: author, cell: author },
-    { title: 'Actions', cell: (one) => one.id !== null && h('button', { type: 'button', 'data-remove-window': one.id, 'data-command': true, 'aria-label': `Remove: ${hours(one)}` }, 'Remove') },
+    {
+      title: 'Actions',
+      cell: (one) =>
+        one.id !== null &&
+        h(
+          'button',
+          { type: 'button', 'data-remove-window': one.id, 'data-command': true, 'aria-label': `Remove: ${hours(one)}` },
+          'Remove',
+        ),
+    },
   ],
   key: (one) => `${one.id} ${one.at} ${one.scope} ${one.target} ${one.reason}`,
 });
@@ -77,8 +108,21 @@ const versionTable = new Table(place('versions'), {
       title: 'Actions',
       cell: (one) =>
         one === versions[0]
-          ? h('button', { type: 'button', 'data-restore': versions[1]?.number ?? one.number - 1, 'data-command': true }, 'Undo')
-          : h('button', { type: 'button', 'data-restore': one.number, 'data-command': true, 'aria-label': `Restore: version ${one.number}` }, 'Restore'),
+          ? h(
+              'button',
+              { type: 'button', 'data-restore': versions[1]?.number ?? one.number - 1, 'data-command': true },
+              'Undo',
+            )
+          : h(
+              'button',
+              {
+                type: 'button',
+                'data-restore': one.number,
+                'data-command': true,
+                'aria-label': `Restore: version ${one.number}`,
+              },
+              'Restore',
+            ),
     },
   ],
   key: (one) => String(one.number),
@@ -101,7 +145,10 @@ function draw(fleet) {
   drawTargets(place('window-form'), fleet);
 }
 
-for (const [id, step] of [['earlier', -1], ['later', 1]]) {
+for (const [id, step] of [
+  ['earlier', -1],
+  ['later', 1],
+]) {
   place(id).addEventListener('click', () => {
     week += step;
     drawNow();
@@ -149,7 +196,11 @@ onSubmit(form, async () => {
   const { repeats, date, from, to, zone, reason } = form.elements;
   const chosen = repeats.value === 'once' ? date.value : daysOf(days);
   if (!chosen) throw new Error('Choose a day.');
-  const made = await api.addWindow({ at: at(chosen, from.value, to.value, zone.value), reason: reason.value.trim(), ...asked(form) });
+  const made = await api.addWindow({
+    at: at(chosen, from.value, to.value, zone.value),
+    reason: reason.value.trim(),
+    ...asked(form),
+  });
   reason.value = '';
   toast(`Window added: ${hours(made)}.`);
   saved();
@@ -164,7 +215,11 @@ document.addEventListener('click', (event) => {
 function askRemoveWindow(window) {
   ask({
     title: `Remove window: ${hours(window)}`,
-    consequence: [window.open ? `The window is open: traffic of ${where(window)} may move automatically as soon as it is removed.` : `Automatic failover of ${where(window)} will also run at these times.`],
+    consequence: [
+      window.open
+        ? `The window is open: traffic of ${where(window)} may move automatically as soon as it is removed.`
+        : `Automatic failover of ${where(window)} will also run at these times.`,
+    ],
     warn: window.open,
     confirm: 'Remove',
     async act() {
@@ -180,7 +235,15 @@ function askRestore(number) {
   const isUndo = number === versions[1]?.number || versions.length === 1;
   ask({
     title: isUndo ? 'Undo the last change' : `Restore version ${number}`,
-    consequence: ['This undoes:', h('ul.evidence', {}, undone.slice(0, 5).map((one) => h('li', {}, describeChange(one))), undone.length > 5 && h('li', {}, `${undone.length - 5} more`))],
+    consequence: [
+      'This undoes:',
+      h(
+        'ul.evidence',
+        {},
+        undone.slice(0, 5).map((one) => h('li', {}, describeChange(one))),
+        undone.length > 5 && h('li', {}, `${undone.length - 5} more`),
+      ),
+    ],
     confirm: isUndo ? 'Undo' : 'Restore',
     async act() {
       await api.restore(number, undone[0].number);

@@ -3,7 +3,7 @@
 import * as api from './api.js';
 import { since } from './ages.js';
 import { copyButton } from './commands.js';
-import { h, icon, redraw, replaceChildren } from './dom.js';
+import { h, icon, plain, redraw, replaceChildren } from './dom.js';
 import { closed, known, sentence } from './format.js';
 import './menu.js';
 import './notifier.js';
@@ -50,7 +50,7 @@ export function page({ draw, opened, title }) {
     const { fleet } = store;
     if (!fleet) return;
     const name = title?.(fleet) ?? document.body.dataset.title;
-    const words = `${stream.stale ? '(old) ' : ''}${urgent(fleet)}${name} · ${fleet.fleet} · vagus`;
+    const words = plain(`${stream.stale ? '(old) ' : ''}${urgent(fleet)}${name} · ${fleet.fleet} · vagus`);
     if (document.title !== words) document.title = words;
     mark(stream.stale ? 'unknown' : known(fleet.severity));
   }
@@ -82,7 +82,9 @@ export function page({ draw, opened, title }) {
 // A tab in the background has only its title and its icon. The fleet's begins with what is wrong, others with their subject.
 function urgent({ severity, summary, faults }) {
   if (document.body.dataset.page !== 'fleet') return '';
-  return severity === 'critical' || severity === 'warning' ? `${MOODS[severity]}: ${faults[0]?.title ?? summary} · ` : '';
+  return severity === 'critical' || severity === 'warning'
+    ? `${MOODS[severity]}: ${faults[0]?.title ?? summary} · `
+    : '';
 }
 
 const MARKS = { __proto__: null, critical: 'mark-critical.svg', warning: 'mark-warning.svg' };
@@ -101,17 +103,24 @@ function drawTop() {
   if (!fleet) return;
   document.body.classList.toggle('monitor-only', Boolean(fleet.monitor_only));
   drawBadges(fleet);
-  redraw(place('identity'), [fleet.fleet, fleet.mode, fleet.monitor_only, fleet.severity, fleet.summary, fleet.pauses.length, fleet.windows], () => identity(fleet));
+  redraw(
+    place('identity'),
+    [fleet.fleet, fleet.mode, fleet.monitor_only, fleet.severity, fleet.summary, fleet.pauses.length, fleet.windows],
+    () => identity(fleet),
+  );
 }
 
 function identity(fleet) {
   const severity = known(fleet.severity);
   const held = !fleet.monitor_only && [...fleet.pauses, ...(fleet.windows ?? [])].some((one) => one.scope === 'fleet');
-  const [mode, meaning] = held ? ['failover paused', 'A pause or a maintenance window covers the whole fleet: automatic failover is off'] : MODES[fleet.monitor_only ? 'monitor' : fleet.mode] ?? [fleet.mode, ''];
+  const [mode, meaning] = held
+    ? ['failover paused', 'A pause or a maintenance window covers the whole fleet: automatic failover is off']
+    : (MODES[fleet.monitor_only ? 'monitor' : fleet.mode] ?? [fleet.mode, '']);
   return [
     h('span.fleet-name', {}, fleet.fleet),
     h('span.chip', { title: meaning }, mode),
-    document.body.dataset.page !== 'fleet' && h(`a.pulse.${severity}`, { href: '/', title: fleet.summary }, icon(severity, severity, 14), MOODS[severity]),
+    document.body.dataset.page !== 'fleet' &&
+      h(`a.pulse.${severity}`, { href: '/', title: fleet.summary }, icon(severity, severity, 14), MOODS[severity]),
   ];
 }
 
@@ -120,19 +129,46 @@ function drawBanners() {
   const banners = [];
   if (refusal) banners.push(banner('refused', 'critical', 'The controller refuses to send live data.', refusal));
   else if (stream.stale) {
-    const lost = ['No connection to the controller', aside('for ', since(stream.silence, performance.now())), fleet ? ': this data is old.' : '.'];
-    banners.push(banner('stale', 'warning', lost, ['Reconnecting. Agents and controller work without this page. ', tunnelAdvice()]));
+    const lost = [
+      'No connection to the controller',
+      aside('for ', since(stream.silence, performance.now())),
+      fleet ? ': this data is old.' : '.',
+    ];
+    banners.push(
+      banner('stale', 'warning', lost, [
+        'Reconnecting. Agents and controller work without this page. ',
+        tunnelAdvice(),
+      ]),
+    );
   } else if (fleet?.observer.state === 'blind') {
     const { observer } = fleet;
     const lost = fleet.broker
       ? 'Too few nodes reach the controller, so it cannot move traffic.'
-      : ['Controller lost its MQTT broker', aside(since(observer.since_s, fleet.heard, 'ago')), '. It cannot move traffic.'];
+      : [
+          'Controller lost its MQTT broker',
+          aside(since(observer.since_s, fleet.heard, 'ago')),
+          '. It cannot move traffic.',
+        ];
     const words = `Agents still move their own traffic if a path goes down. The data below is out of date. Details: ${closed(observer.reason)}`;
     banners.push(banner('blind', 'critical', lost, words));
   } else if (fleet && !fleet.leads) {
-    banners.push(banner('standby', 'info', 'This controller is on standby.', `${closed(sentence(fleet.standing))} Use the page of the leading controller for commands.`));
+    banners.push(
+      banner(
+        'standby',
+        'info',
+        'This controller is on standby.',
+        `${closed(sentence(fleet.standing))} Use the page of the leading controller for commands.`,
+      ),
+    );
   }
-  if (newRelease()) banners.push(banner('release', 'info', `The controller now runs release ${newRelease()}.`, ['Finish what you are entering, then ', h('a', { href: location.pathname + location.search }, 'reload this page'), '.']));
+  if (newRelease())
+    banners.push(
+      banner('release', 'info', `The controller now runs release ${newRelease()}.`, [
+        'Finish what you are entering, then ',
+        h('a', { href: location.pathname + location.search }, 'reload this page'),
+        '.',
+      ]),
+    );
   document.body.classList.toggle('blind', fleet?.observer.state === 'blind');
   replaceChildren(place('banners'), ...banners);
 }
@@ -140,9 +176,17 @@ function drawBanners() {
 // The tunnel comes with the page's HTML, because nothing can be fetched when it is needed.
 function tunnelAdvice() {
   const { tunnelCommand, tunnelUrl, lanUrl } = place('banners').dataset;
-  const link = (/** @type {string | undefined} */ url) => h('a', { href: url + location.pathname + location.search }, url);
+  const link = (/** @type {string | undefined} */ url) =>
+    h('a', { href: url + location.pathname + location.search }, url);
   if (lanUrl) return ['If Tailscale is down, open ', link(lanUrl), ' on the controller’s network.'];
-  return ['If Tailscale is down, run ', h('code', {}, tunnelCommand), copyButton(tunnelCommand, 'Copy the command'), ' and open ', link(tunnelUrl), '.'];
+  return [
+    'If Tailscale is down, run ',
+    h('code', {}, tunnelCommand),
+    copyButton(tunnelCommand, 'Copy the command'),
+    ' and open ',
+    link(tunnelUrl),
+    '.',
+  ];
 }
 
 // Not read aloud again every second: it is hidden from screen readers, the words around it are not.
@@ -197,7 +241,8 @@ document.addEventListener('forbidden', async () => {
 document.addEventListener(
   'click',
   (event) => {
-    if (event.detail < 2 || !(/** @type {Element} */ (event.target).closest('button')?.closest('[data-command], form'))) return;
+    if (event.detail < 2 || !(/** @type {Element} */ (event.target).closest('button')?.closest('[data-command], form')))
+      return;
     event.preventDefault();
     event.stopPropagation();
   },

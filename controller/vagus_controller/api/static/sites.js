@@ -41,7 +41,11 @@ function stateOf(pair) {
     else if (!path || path.verdict.state === 'unknown') state = 'unknown';
     else if (moved(pair)) state = 'backup';
     else if (rank(severity) >= rank('warning')) state = 'impaired';
-    found = { state, severity: state === 'direct' || state === 'relayed' ? 'ok' : severity, rtt: path && state !== 'unknown' ? figures(path).rtt : null };
+    found = {
+      state,
+      severity: state === 'direct' || state === 'relayed' ? 'ok' : severity,
+      rtt: path && state !== 'unknown' ? figures(path).rtt : null,
+    };
     states.set(pair, found);
   }
   return found;
@@ -52,7 +56,8 @@ function stateOf(pair) {
  * monitored node of a large fleet has only a few.
  * @param {Api.FleetView} fleet
  */
-export const isShownBySite = ({ nodes, pairs }) => nodes.length > SMALL_FLEET && pairs.length < (nodes.length * (nodes.length - 1)) / 4;
+export const isShownBySite = ({ nodes, pairs }) =>
+  nodes.length > SMALL_FLEET && pairs.length < (nodes.length * (nodes.length - 1)) / 4;
 
 /**
  * Map each node's name to the site under which it is shown.
@@ -77,7 +82,7 @@ export function sitesOf(reported, unreported) {
   /** @type {Map<string, Site>} */
   const found = new Map();
   for (const node of nodes) {
-    const name = single ? labelOf(node.name) : names.get(node.name) ?? OTHER_NODES;
+    const name = single ? labelOf(node.name) : (names.get(node.name) ?? OTHER_NODES);
     const site = found.get(name) ?? { name, nodes: [] };
     site.nodes.push(node);
     found.set(name, site);
@@ -106,7 +111,9 @@ export function linksOf(fleet, sites) {
     const gone = isGone(a.node) || isGone(b.node);
     // A stopped agent answers no probes, but its routes still carry traffic.
     const untested = blind || (gone && a.node.liveness.state !== 'node down' && b.node.liveness.state !== 'node down');
-    found[gone ? 'gone' : 'present'].push(untested ? { state: 'unknown', severity: 'unknown', rtt: null } : stateOf(pair));
+    found[gone ? 'gone' : 'present'].push(
+      untested ? { state: 'unknown', severity: 'unknown', rtt: null } : stateOf(pair),
+    );
   }
   return [...between].map(([key, { present, gone }]) => {
     const pairs = present.length ? present : gone;
@@ -116,7 +123,13 @@ export function linksOf(fleet, sites) {
       const severity = same.reduce((top, pair) => (rank(pair.severity) > rank(top) ? pair.severity : top), 'ok');
       return same.length ? { state, severity, pairs: same.length } : [];
     });
-    return { a: sites[Math.floor(key / sites.length)].name, b: sites[key % sites.length].name, strands, pairs: pairs.length, rtt: trips[trips.length >> 1] ?? null };
+    return {
+      a: sites[Math.floor(key / sites.length)].name,
+      b: sites[key % sites.length].name,
+      strands,
+      pairs: pairs.length,
+      rtt: trips[trips.length >> 1] ?? null,
+    };
   });
 }
 
@@ -133,13 +146,23 @@ export function ring(count, width, height, box) {
   const angles = Array.from({ length: count }, (_, index) => start + (2 * Math.PI * index) / count);
   const spread = (/** @type {number[]} */ values, /** @type {number} */ size, /** @type {number} */ own) => {
     const [low, high] = [Math.min(...values), Math.max(...values)];
-    return values.map((value) => Math.round(high - low < 0.01 ? size / 2 : own / 2 + 2 + ((value - low) / (high - low)) * (size - own - 4)));
+    return values.map((value) =>
+      Math.round(high - low < 0.01 ? size / 2 : own / 2 + 2 + ((value - low) / (high - low)) * (size - own - 4)),
+    );
   };
   // Evenly spaced rows leave the lines between neighbours long enough for a label.
-  const ys = spread(angles.map((angle) => Math.round(100 * Math.acos(Math.cos(angle)))), height, box.height);
+  const ys = spread(
+    angles.map((angle) => Math.round(100 * Math.acos(Math.cos(angle)))),
+    height,
+    box.height,
+  );
   // On a phone, push the boxes towards the edges to leave room for the labels.
   const xs = angles.map(Math.sin).map((x) => Math.sign(x) * Math.abs(x) ** (width < NARROW ? 0.4 : 0.85));
-  return spread(xs.map((x) => Math.round(100 * x)), width, box.width).map((x, index) => ({ x, y: ys[index] }));
+  return spread(
+    xs.map((x) => Math.round(100 * x)),
+    width,
+    box.width,
+  ).map((x, index) => ({ x, y: ys[index] }));
 }
 
 /**
@@ -153,12 +176,27 @@ export function ring(count, width, height, box) {
  */
 export function labelPlace(from, to, size, taken, lines) {
   const overlap = (/** @type {Box} */ one) =>
-    taken.reduce((sum, other) => sum + Math.max(0, (one.width + other.width) / 2 + 2 - Math.abs(one.x - other.x)) * Math.max(0, (one.height + other.height) / 2 + 2 - Math.abs(one.y - other.y)), 0);
+    taken.reduce(
+      (sum, other) =>
+        sum +
+        Math.max(0, (one.width + other.width) / 2 + 2 - Math.abs(one.x - other.x)) *
+          Math.max(0, (one.height + other.height) / 2 + 2 - Math.abs(one.y - other.y)),
+      0,
+    );
   const crosses = (/** @type {Box} */ one, /** @type {[Box, Box]} */ [a, b]) => {
     const [dx, dy] = [b.x - a.x, b.y - a.y];
-    return Math.abs(dx * (one.y - a.y) - dy * (one.x - a.x)) < (Math.abs(dy) * one.width * 0.7 + Math.abs(dx) * one.height) / 2;
+    return (
+      Math.abs(dx * (one.y - a.y) - dy * (one.x - a.x)) <
+      (Math.abs(dy) * one.width * 0.7 + Math.abs(dx) * one.height) / 2
+    );
   };
   const cost = (/** @type {Box} */ one) => overlap(one) + 30 * lines.filter((line) => crosses(one, line)).length;
-  const places = [0.5, 0.46, 0.54, 0.42, 0.58, 0.38, 0.62, 0.34, 0.66, 0.3, 0.7, 0.26, 0.74, 0.22, 0.78].map((along) => ({ ...size, x: Math.round(from.x + along * (to.x - from.x)), y: Math.round(from.y + along * (to.y - from.y)) }));
+  const places = [0.5, 0.46, 0.54, 0.42, 0.58, 0.38, 0.62, 0.34, 0.66, 0.3, 0.7, 0.26, 0.74, 0.22, 0.78].map(
+    (along) => ({
+      ...size,
+      x: Math.round(from.x + along * (to.x - from.x)),
+      y: Math.round(from.y + along * (to.y - from.y)),
+    }),
+  );
   return places.reduce((best, place) => (cost(place) < cost(best) ? place : best));
 }

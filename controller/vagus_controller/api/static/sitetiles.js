@@ -21,8 +21,13 @@ export function drawSiteTiles(target, fleet, ui) {
   redraw(target, [JSON.stringify(tiles), ui.site, ui.allSites], () => {
     const shown = tiles.filter(({ name }, index) => ui.allSites || index < MOST_TILES || name === ui.site);
     return [
-      h('div.site-grid', { role: 'group', 'aria-label': 'All sites' }, shown.map((each) => tile(each, ui.site))),
-      shown.length < tiles.length && h('button.older', { type: 'button', 'data-action': 'allSites' }, `Show all ${tiles.length} sites`),
+      h(
+        'div.site-grid',
+        { role: 'group', 'aria-label': 'All sites' },
+        shown.map((each) => tile(each, ui.site)),
+      ),
+      shown.length < tiles.length &&
+        h('button.older', { type: 'button', 'data-action': 'allSites' }, `Show all ${tiles.length} sites`),
     ];
   });
 }
@@ -39,7 +44,11 @@ function tilesOf(fleet) {
     found.nodes += 1;
     if (node.severity === 'ok') continue;
     found.troubled += 1;
-    found.labels = [...new Set(rank(node.severity) > rank(found.severity) ? [node.label, ...found.labels] : [...found.labels, node.label])];
+    found.labels = [
+      ...new Set(
+        rank(node.severity) > rank(found.severity) ? [node.label, ...found.labels] : [...found.labels, node.label],
+      ),
+    ];
     found.severity = worst([found.severity, node.severity]);
   }
   // A fault between two healthy nodes belongs to no node, so it marks the sites at both ends.
@@ -47,10 +56,13 @@ function tilesOf(fleet) {
   for (const pair of fleet.pairs) {
     if (rank(pair.severity) < rank('warning') || !pair.nodes.every((name) => healthy.has(name))) continue;
     for (const found of pair.nodes.map((name) => tiles.get(sites.get(name) ?? OTHER_NODES))) {
-      if (found && rank(pair.severity) > rank(found.severity)) Object.assign(found, { severity: pair.severity, labels: ['Link problem', ...found.labels] });
+      if (found && rank(pair.severity) > rank(found.severity))
+        Object.assign(found, { severity: pair.severity, labels: ['Link problem', ...found.labels] });
     }
   }
-  return [...tiles.values()].sort((a, b) => rank(b.severity) - rank(a.severity) || b.troubled - a.troubled || ORDER.compare(a.name, b.name));
+  return [...tiles.values()].sort(
+    (a, b) => rank(b.severity) - rank(a.severity) || b.troubled - a.troubled || ORDER.compare(a.name, b.name),
+  );
 }
 
 /**
@@ -60,9 +72,26 @@ function tilesOf(fleet) {
 function tile({ name, nodes, troubled, severity, labels }, chosen) {
   return h(
     `button.site.tile.${severity}`,
-    { type: 'button', 'data-key': name, 'data-action': 'site', 'data-site': name, 'aria-pressed': String(name === chosen) },
-    h('span.site-head', {}, icon(severity === 'ok' ? 'up' : severity, severity, 14), h('strong', { title: name }, name)),
+    {
+      type: 'button',
+      'data-key': name,
+      'data-action': 'site',
+      'data-site': name,
+      'aria-pressed': String(name === chosen),
+    },
+    h(
+      'span.site-head',
+      {},
+      icon(severity === 'ok' ? 'up' : severity, severity, 14),
+      h('strong', { title: name }, name),
+    ),
     h('span.site-note.muted', {}, troubled ? `${troubled} of ${plural(nodes, 'node')}` : plural(nodes, 'node')),
-    labels.length > 0 && h(`span.site-note.text-${severity}`, { title: labels.join(', ') }, labels[0], labels.length > 1 && ` +${labels.length - 1}`),
+    labels.length > 0 &&
+      h(
+        `span.site-note.text-${severity}`,
+        { title: labels.join(', ') },
+        labels[0],
+        labels.length > 1 && ` +${labels.length - 1}`,
+      ),
   );
 }

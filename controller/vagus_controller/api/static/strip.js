@@ -75,10 +75,28 @@ export class Strip {
       const span = data.step_s * data.slots.length;
       const { observed_s: observed, pairs_moved: moved } = data.total;
       const failovers = moved ? `${plural(moved, 'pair')} failed over` : this.#onlyMonitors ? '' : 'No failovers';
-      const summary = !observed ? 'Nothing observed' : failovers ? `${failovers} in ${duration(observed)}` : `${duration(observed)} observed`;
+      const summary = !observed
+        ? 'Nothing observed'
+        : failovers
+          ? `${failovers} in ${duration(observed)}`
+          : `${duration(observed)} observed`;
       return [
-        ...rows.flatMap((row) => [h('span.strip-name', {}, row.name), beats(data, row), h('strong.strip-total', { 'data-field': row.field }, observed || data.total[row.field] ? duration(data.total[row.field]) : '—')]),
-        h('p.strip-axis.muted', {}, h('span', {}, span > 86400 ? `${duration(span)} ago` : '24 h ago'), h('span', {}, summary), h('span', {}, 'now')),
+        ...rows.flatMap((row) => [
+          h('span.strip-name', {}, row.name),
+          beats(data, row),
+          h(
+            'strong.strip-total',
+            { 'data-field': row.field },
+            observed || data.total[row.field] ? duration(data.total[row.field]) : '—',
+          ),
+        ]),
+        h(
+          'p.strip-axis.muted',
+          {},
+          h('span', {}, span > 86400 ? `${duration(span)} ago` : '24 h ago'),
+          h('span', {}, summary),
+          h('span', {}, 'now'),
+        ),
       ];
     });
   }
@@ -94,10 +112,27 @@ function beats({ slots, step_s: step }, { name, field, severity }) {
   const bad = slots.filter((slot) => slot[field] > 0);
   return h(
     'svg.beats',
-    { viewBox: `0 0 ${slots.length * 10} ${FULL}`, preserveAspectRatio: 'none', role: 'img', 'aria-label': `${name}: ${bad.map(words).join('; ') || 'no outage observed'}` },
+    {
+      viewBox: `0 0 ${slots.length * 10} ${FULL}`,
+      preserveAspectRatio: 'none',
+      role: 'img',
+      'aria-label': `${name}: ${bad.map(words).join('; ') || 'no outage observed'}`,
+    },
     slots.map((slot, index) => {
       const state = slot[severity] ?? 'unknown';
-      return h('g', {}, h('title', {}, words(slot)), h('rect.slot', { x: 10 * index, width: 10, height: FULL }), h(`rect.is-${state}`, { x: 10 * index + 1, y: (FULL - HEIGHTS[state]) / 2, width: 7.5, height: HEIGHTS[state], rx: 1.5 }));
+      return h(
+        'g',
+        {},
+        h('title', {}, words(slot)),
+        h('rect.slot', { x: 10 * index, width: 10, height: FULL }),
+        h(`rect.is-${state}`, {
+          x: 10 * index + 1,
+          y: (FULL - HEIGHTS[state]) / 2,
+          width: 7.5,
+          height: HEIGHTS[state],
+          rx: 1.5,
+        }),
+      );
     }),
   );
 }

@@ -16,7 +16,8 @@ const MAX_FAULTS = 3;
 export const labelled = (label, ...content) => h('p', { 'data-key': label }, h('strong', {}, `${label}: `), ...content);
 
 /** @param {string | undefined} advice empty if the user need not act */
-export const whatToDo = (advice) => (advice ? foldedAdvice(advice) || labelled('What to do', withCommands(advice)) : null);
+export const whatToDo = (advice) =>
+  advice ? foldedAdvice(advice) || labelled('What to do', withCommands(advice)) : null;
 
 /**
  * Return a link to the page that has more on a fault, with a space before it.
@@ -33,19 +34,28 @@ export function faultLink(fault) {
  */
 export function faultLines(faults) {
   const shown = faults.slice(0, MAX_FAULTS);
-  if (shown.length === 1) return [h('p', {}, withCode(closed(shown[0].text)), faultLink(shown[0])), whatToDo(shown[0].advice)];
-  return shown.map((fault) => h('p', { 'data-key': fault.id }, withCode(closed(fault.text)), faultLink(fault), ' ', foldedAdvice(fault.advice, true)));
+  if (shown.length === 1)
+    return [h('p', {}, withCode(closed(shown[0].text)), faultLink(shown[0])), whatToDo(shown[0].advice)];
+  return shown.map((fault) =>
+    h(
+      'p',
+      { 'data-key': fault.id },
+      withCode(closed(fault.text)),
+      faultLink(fault),
+      ' ',
+      foldedAdvice(fault.advice, true),
+    ),
+  );
 }
 
 /**
  * Return what vagus does next for these pairs, or null. If the answers differ, the worst pair's answer is shown.
  * @param {Api.PairView[]} pairs
- * @param {Api.FaultView[]} faults the faults whose advice the page shows
  */
-export function whatIsNext(pairs, faults) {
-  // The advice for a link fault already says when traffic moves back.
-  const omitted = faults.some(({ kind }) => kind === 'link') ? ['ok', 'failed-over'] : ['ok'];
-  const pending = pairs.filter((pair) => pair.summary?.next && !omitted.includes(pair.summary.state)).sort((a, b) => rank(b.severity) - rank(a.severity));
+export function whatIsNext(pairs) {
+  const pending = pairs
+    .filter((pair) => pair.summary?.next && pair.summary.state !== 'ok')
+    .sort((a, b) => rank(b.severity) - rank(a.severity));
   if (!pending.length) return null;
   const next = pending[0].summary?.next;
   const shared = pending.every((pair) => pair.summary?.next === next);

@@ -44,13 +44,28 @@ async function load() {
 /** @param {Api.RiskView[]} risks */
 function riskList(risks) {
   if (!risks.length) return null;
-  const lines = risks.map((risk) => h('li', {}, icon(risk.severity, risk.severity), h('p', {}, withAdvice(risk.text), h('span.muted', {}, foldedAdvice(risk.remedy) || withAdvice(risk.remedy)))));
+  const lines = risks.map((risk) =>
+    h(
+      'li',
+      {},
+      icon(risk.severity, risk.severity),
+      h('p', {}, withAdvice(risk.text), h('span.muted', {}, foldedAdvice(risk.remedy) || withAdvice(risk.remedy))),
+    ),
+  );
   return h('ul.risks', {}, lines);
 }
 
 /** @param {string} name @param {Api.RemainingView | null} left */
 function fact(name, left) {
-  return left && h('div', {}, h('dt', {}, name), h(left.severity === 'ok' ? 'dd' : `dd.text-${left.severity}`, {}, left.text === '-' ? ABSENT : left.text));
+  return (
+    left &&
+    h(
+      'div',
+      {},
+      h('dt', {}, name),
+      h(left.severity === 'ok' ? 'dd' : `dd.text-${left.severity}`, {}, left.text === '-' ? ABSENT : left.text),
+    )
+  );
 }
 
 /** @param {Api.ScenarioView} scenario */
@@ -59,8 +74,19 @@ function card(scenario) {
   return h(
     'section.card',
     { 'data-key': `${scenario.kind} ${scenario.name}`, 'aria-label': scenario.title },
-    h('div.card-head', {}, h('h2', {}, scenario.title), h(`p.status-line.text-${severity}`, {}, icon(severity, severity), scenario.verdict)),
-    h('dl.facts', {}, fact('Pairs still connected', scenario.pairs), fact('Pairs whose pods connect', scenario.pods), fact('etcd quorum', scenario.quorum)),
+    h(
+      'div.card-head',
+      {},
+      h('h2', {}, scenario.title),
+      h(`p.status-line.text-${severity}`, {}, icon(severity, severity), scenario.verdict),
+    ),
+    h(
+      'dl.facts',
+      {},
+      fact('Pairs still connected', scenario.pairs),
+      fact('Pairs whose pods connect', scenario.pods),
+      fact('etcd quorum', scenario.quorum),
+    ),
     riskList(scenario.risks),
   );
 }
@@ -71,16 +97,32 @@ const MOST_CARDS = 6;
 /** @param {Api.ScenarioView[]} scenarios */
 function scenarioCards(scenarios) {
   if (scenarios.length <= SMALL_FLEET) return scenarios.map(card);
-  const cards = scenarios.toSorted((a, b) => rank(b.severity) - rank(a.severity) || b.risks.length - a.risks.length).map(card);
+  const cards = scenarios
+    .toSorted((a, b) => rank(b.severity) - rank(a.severity) || b.risks.length - a.risks.length)
+    .map(card);
   const rest = cards.splice(MOST_CARDS);
-  return [...cards, h('details.fold', { 'data-key': 'rest' }, h('summary', {}, plural(rest.length, 'more scenario')), h('div.scenarios', {}, rest))];
+  return [
+    ...cards,
+    h(
+      'details.fold',
+      { 'data-key': 'rest' },
+      h('summary', {}, plural(rest.length, 'more scenario')),
+      h('div.scenarios', {}, rest),
+    ),
+  ];
 }
 
 /** @type {{title: string, cell: (node: Api.KubernetesNodeView) => unknown}[]} */
 const columns = [
   {
     title: 'Node',
-    cell: ({ name, node, severity }) => h('span.status-line', {}, icon(severity, severity), node ? h('a', { href: `/nodes/${encodeURIComponent(node)}` }, name) : name),
+    cell: ({ name, node, severity }) =>
+      h(
+        'span.status-line',
+        {},
+        icon(severity, severity),
+        node ? h('a', { href: `/nodes/${encodeURIComponent(node)}` }, name) : name,
+      ),
   },
   { title: 'Kubernetes', cell: (node) => node.status },
   { title: 'vagus', cell: (node) => node.seen },
@@ -100,7 +142,9 @@ function draw() {
   place('trouble').hidden = trouble === '';
   if (!survival || !kubernetes) return;
   const [{ severity, summary, scenarios, notes }, cluster] = [survival, kubernetes];
-  redraw(place('answer'), [survival], () => [h(`p.note.${severity}`, {}, icon(severity, severity, 20), h('span', {}, withCode(summary)))]);
+  redraw(place('answer'), [survival], () => [
+    h(`p.note.${severity}`, {}, icon(severity, severity, 20), h('span', {}, withCode(summary))),
+  ]);
   redraw(place('scenarios'), [survival], () => scenarioCards(scenarios));
   const hasKubernetes = cluster.nodes.length + cluster.errors.length > 0;
   const hasCluster = hasKubernetes || scenarios.some(({ pods, quorum }) => pods || quorum);

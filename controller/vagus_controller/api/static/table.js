@@ -25,7 +25,11 @@ export class Table {
     this.#columns = columns;
     this.#key = key;
     this.#below = below;
-    this.head = h('tr', { role: 'row' }, columns.map((column, index) => this.#heading(column, index)));
+    this.head = h(
+      'tr',
+      { role: 'row' },
+      columns.map((column, index) => this.#heading(column, index)),
+    );
     this.table = h('table.cards', { role: 'table', 'aria-label': label }, h('thead', { role: 'rowgroup' }, this.head));
     if (className) this.table.classList.add(className);
     this.rest = h('p.empty', { hidden: true });
@@ -82,7 +86,10 @@ export class Table {
     };
     const headingBody = ({ key, heading }) => {
       const { element } = rowNamed(`heading ${key}`, 'tbody.heading');
-      replaceChildren(element, h('tr', { role: 'row' }, h('td', { role: 'cell', colspan: this.#columns.length }, heading())));
+      replaceChildren(
+        element,
+        h('tr', { role: 'row' }, h('td', { role: 'cell', colspan: this.#columns.length }, heading())),
+      );
       return element;
     };
     const itemBody = (item) => {
@@ -140,7 +147,14 @@ export class Table {
     const [first, ...others] = this.#columns;
     const cells = others.map((column) => h('td', { role: 'cell', 'data-label': column.title }, column.cell(item)));
     const below = this.#below?.(item);
-    const row = h('tr', { role: 'row', class: below ? 'has-below' : null }, h('th', { scope: 'row', role: 'rowheader' }, first.cell(item)), cells);
-    return below ? [row, h('tr.below-row', { role: 'row' }, h('td', { role: 'cell', colspan: this.#columns.length }, below))] : [row];
+    const row = h(
+      'tr',
+      { role: 'row', class: below ? 'has-below' : null },
+      h('th', { scope: 'row', role: 'rowheader' }, first.cell(item)),
+      cells,
+    );
+    return below
+      ? [row, h('tr.below-row', { role: 'row' }, h('td', { role: 'cell', colspan: this.#columns.length }, below))]
+      : [row];
   }
 }

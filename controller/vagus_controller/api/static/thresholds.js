@@ -12,7 +12,12 @@ import { toast } from './toast.js';
 
 const form = document.getElementById('threshold-form');
 const inputs = LIMITS.map(({ key, title, symbol, factor, default: usual }) =>
-  h('label', {}, symbol ? `${title}, ${symbol} ` : `${title} `, h('input', { name: key, placeholder: usual ? usual * factor : '', autocomplete: 'off', inputmode: 'decimal' })),
+  h(
+    'label',
+    {},
+    symbol ? `${title}, ${symbol} ` : `${title} `,
+    h('input', { name: key, placeholder: usual ? usual * factor : '', autocomplete: 'off', inputmode: 'decimal' }),
+  ),
 );
 form.querySelector('.trouble').before(...inputs);
 const fields = [...form.querySelectorAll('input')];
@@ -28,21 +33,49 @@ const table = new Table(document.getElementById('thresholds'), {
   label: 'Thresholds',
   none: 'No thresholds are set. The defaults apply.',
   columns: [
-    { title: 'Scope', value: where, cell: (one) => [sentence(where(one)), one.isUnused && h('span.muted.below', {}, 'matches no node')] },
-    ...LIMITS.map(({ key, name, title, symbol, factor }) => ({ title: title.toLowerCase() === name ? title : sentence(name), cell: (one) => withUnit(one[key] && one[key] * factor, symbol) })),
-    { title: 'Set in', value: (one) => one.in_file, cell: (one) => (one.in_file ? 'settings file' : 'page or vagusctl') },
+    {
+      title: 'Scope',
+      value: where,
+      cell: (one) => [sentence(where(one)), one.isUnused && h('span.muted.below', {}, 'matches no node')],
+    },
+    ...LIMITS.map(({ key, name, title, symbol, factor }) => ({
+      title: title.toLowerCase() === name ? title : sentence(name),
+      cell: (one) => withUnit(one[key] && one[key] * factor, symbol),
+    })),
+    {
+      title: 'Set in',
+      value: (one) => one.in_file,
+      cell: (one) => (one.in_file ? 'settings file' : 'page or vagusctl'),
+    },
     {
       title: 'Actions',
       cell: (one) =>
         !one.in_file &&
-        h('div.actions', {}, (one.isUnused ? ['Remove'] : ['Change', 'Remove']).map((words) => h('button', { type: 'button', 'data-threshold': words, 'data-of': where(one), 'data-command': true, 'aria-label': `${words}: ${where(one)}` }, words))),
+        h(
+          'div.actions',
+          {},
+          (one.isUnused ? ['Remove'] : ['Change', 'Remove']).map((words) =>
+            h(
+              'button',
+              {
+                type: 'button',
+                'data-threshold': words,
+                'data-of': where(one),
+                'data-command': true,
+                'aria-label': `${words}: ${where(one)}`,
+              },
+              words,
+            ),
+          ),
+        ),
     },
   ],
   key: where,
 });
 
 export function drawThresholds(fleet) {
-  const applies = ({ scope, target }) => scope === 'fleet' || fleet.nodes.some((node) => sameName(scope === 'site' ? node.site : node.name, target));
+  const applies = ({ scope, target }) =>
+    scope === 'fleet' || fleet.nodes.some((node) => sameName(scope === 'site' ? node.site : node.name, target));
   table.show(thresholds.map((one) => (applies(one) ? one : { ...one, isUnused: true })));
   drawTargets(form, fleet);
 }
@@ -90,7 +123,8 @@ document.getElementById('thresholds').addEventListener('click', (event) => {
   }
   form.elements.scope.value = one.scope;
   drawTargets(form, store.fleet);
-  form.elements.target.value = [...form.elements.target.options].find((option) => sameName(option.value, one.target))?.value ?? '';
+  form.elements.target.value =
+    [...form.elements.target.options].find((option) => sameName(option.value, one.target))?.value ?? '';
   fill();
   fields[0].focus();
 });

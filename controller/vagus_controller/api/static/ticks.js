@@ -13,16 +13,20 @@ const SLACK = 0.01;
 function shownUnit(unit, top) {
   if (unit === 'share') return [100, '%'];
   if (unit === 's') return top < 1 ? [1000, 'ms'] : [1, 's'];
-  if (unit !== 'B/s') return [1, unit];
-  const symbols = ['B/s', 'KiB/s', 'MiB/s', 'GiB/s', 'TiB/s'];
+  if (unit === 'cores') return [1, ''];
+  if (unit !== 'B' && unit !== 'B/s') return [1, unit];
+  const symbols = ['', 'Ki', 'Mi', 'Gi', 'Ti'].map((prefix) => prefix + unit);
   // From 800 on, the ticks would reach four digits.
-  const power = Math.max(symbols.findIndex((_, at) => top / KIB ** at <= 800), 0);
+  const power = Math.max(
+    symbols.findIndex((_, at) => top / KIB ** at <= 800),
+    0,
+  );
   return [1 / KIB ** power, symbols[power]];
 }
 
 /**
  * Return ticks that cover the values from `least` to `most`, and their labels.
- * @param {string} unit "share", "s", "B/s", or the symbol of any other unit
+ * @param {string} unit "share", "s", "cores", "B", "B/s", or the symbol of any other unit
  * @param {number} least @param {number} most greater than `least`
  */
 export function ticks(unit, least, most) {

@@ -42,7 +42,10 @@ export class Timeline {
     const request = ++this.#request;
     const given = Object.entries(this.#query()).filter(([, value]) => value);
     try {
-      const entries = await call('GET', `/timeline?${new URLSearchParams(given.map(([name, value]) => [name, String(value)]))}`);
+      const entries = await call(
+        'GET',
+        `/timeline?${new URLSearchParams(given.map(([name, value]) => [name, String(value)]))}`,
+      );
       if (request !== this.#request) return;
       this.#entries = entries;
       this.#error = '';
@@ -67,7 +70,12 @@ export class Timeline {
     redraw(this.#root, [entries, this.#expanded, this.#error, emptyText], () => [
       this.#error && h('p.trouble', { role: 'alert', 'data-key': 'error' }, this.#error),
       entries?.length === 0 && h('p.empty', {}, emptyText),
-      entries?.length && h('ol.history', { 'data-key': 'list' }, entries.map((entry) => line(entry, this.#showTitles ? entry.title : '', this.#expanded.has(entry.key)))),
+      entries?.length &&
+        h(
+          'ol.history',
+          { 'data-key': 'list' },
+          entries.map((entry) => line(entry, this.#showTitles ? entry.title : '', this.#expanded.has(entry.key))),
+        ),
     ]);
   }
 
@@ -90,12 +98,23 @@ function line(entry, title, expanded) {
   const severity = known(entry.severity);
   // A change of the settings has nothing more to show.
   const hasDetails = (entry.ledger.length > 0 && entry.kind !== 'settings') || entry.events.length > 1;
-  const body = (hasDetails ? entrySummary : entryBody)(title, entry.text, entry.who && !entry.text.startsWith(`${entry.who} `) && `By ${entry.who}.`);
+  const body = (hasDetails ? entrySummary : entryBody)(
+    title,
+    entry.text,
+    entry.who && !entry.text.startsWith(`${entry.who} `) && `By ${entry.who}.`,
+  );
   return h(
     'li',
     { 'data-key': entry.key },
     when(entry.at),
     icon(severity === 'ok' ? 'up' : severity, severity, 14),
-    hasDetails ? h('details.expands', { 'data-entry': entry.key, open: expanded }, body, expanded && rowList(entry.events, entry.ledger)) : body,
+    hasDetails
+      ? h(
+          'details.expands',
+          { 'data-entry': entry.key, open: expanded },
+          body,
+          expanded && rowList(entry.events, entry.ledger),
+        )
+      : body,
   );
 }

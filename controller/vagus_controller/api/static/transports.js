@@ -32,9 +32,20 @@ export function transportLines(fleet) {
     const parts = kinds.map((how) => `${count[how]} ${HOW[how]}`);
     const total = kinds.reduce((sum, how) => sum + count[how], 0);
     const relays = fleet.nodes.flatMap(({ name, relaying }) =>
-      relaying.filter((one) => one.path === path && one.pairs.length).map((one) => [' ', h('a', { href: nodeUrl(name) }, labelOf(name)), ` relays ${load(one)}.`]),
+      relaying
+        .filter((one) => one.path === path && one.pairs.length)
+        .map((one) => [' ', h('a', { href: nodeUrl(name) }, labelOf(name)), ` relays ${load(one)}.`]),
     );
-    return parts.length > 0 && h('p.muted.transports', { 'data-key': path }, h('strong', {}, sentence(pathName(path))), ` is up for ${plural(total, 'pair')}${parts.length > 1 ? `: ${joinAnd(parts)}` : `, ${HOW[kinds[0]]}`}.`, relays);
+    return (
+      parts.length > 0 &&
+      h(
+        'p.muted.transports',
+        { 'data-key': path },
+        h('strong', {}, sentence(pathName(path))),
+        ` is up for ${plural(total, 'pair')}${parts.length > 1 ? `: ${joinAnd(parts)}` : `, ${HOW[kinds[0]]}`}.`,
+        relays,
+      )
+    );
   });
 }
 
@@ -43,12 +54,25 @@ const load = ({ pairs, bps }) => `${plural(pairs.length, 'pair')}${bps === null 
 export function relayBody(node) {
   const fact = (term, value) => h('div', {}, h('dt', {}, term), h('dd', {}, value));
   return node.relaying.map(({ path, pairs, bps, bytes: total }) => {
-    const list = h('ul.relayed-pairs', {}, pairs.map((name) => h('li', { 'data-key': name }, h('a', { href: pairUrl({ name }) }, pairLabel(name)))));
+    const list = h(
+      'ul.relayed-pairs',
+      {},
+      pairs.map((name) => h('li', { 'data-key': name }, h('a', { href: pairUrl({ name }) }, pairLabel(name)))),
+    );
     return h(
       'div',
       { 'data-key': path },
-      h('dl.facts', {}, fact('Path', path), fact('Pairs', pairs.length), fact('Rate', bps === null ? ABSENT : `${bytes(bps)}/s`), fact('Total', bytes(total))),
-      pairs.length > MOST_PAIRS ? h('details.rest', {}, h('summary', {}, `Show ${pairs.length} pairs`), list) : pairs.length > 0 && list,
+      h(
+        'dl.facts',
+        {},
+        fact('Path', path),
+        fact('Pairs', pairs.length),
+        fact('Rate', bps === null ? ABSENT : `${bytes(bps)}/s`),
+        fact('Total', bytes(total)),
+      ),
+      pairs.length > MOST_PAIRS
+        ? h('details.rest', {}, h('summary', {}, `Show ${pairs.length} pairs`), list)
+        : pairs.length > 0 && list,
     );
   });
 }

@@ -23,8 +23,27 @@ export function unreportedNodes(fleet) {
  * @returns {Api.NodeView}
  */
 function placeholder(name, faults) {
-  const severity = worst(['unknown', ...faults.filter(({ nodes }) => nodes.includes(name)).map((fault) => fault.severity)]);
-  const liveness = { kind: 'liveness', state: 'unknown', severity, reason: 'its peers expect it, but its agent has never reported' };
-  const node = { name, site: '', severity, label: 'No report yet', report: null, liveness, load: { severity: 'ok' }, addresses: [], drift: [], version: '' };
+  const severity = worst([
+    'unknown',
+    ...faults.filter(({ nodes }) => nodes.includes(name)).map((fault) => fault.severity),
+  ]);
+  const liveness = {
+    kind: 'liveness',
+    state: 'unknown',
+    severity,
+    reason: 'its peers expect it, but its agent has never reported',
+  };
+  const node = {
+    name,
+    site: '',
+    severity,
+    label: 'No report yet',
+    report: null,
+    liveness,
+    load: { severity: 'ok' },
+    addresses: [],
+    drift: [],
+    version: '',
+  };
   return /** @type {Api.NodeView} */ (/** @type {unknown} */ (node));
 }

@@ -13,7 +13,11 @@ import { toast } from './toast.js';
 const place = (id) => /** @type {HTMLElement} */ (document.getElementById(id));
 const REFRESH_MS = 2000;
 /** @type {Record<string, [string, string]>} */
-const STATES = { running: ['unknown', 'The rollout is running'], done: ['ok', 'The last rollout is done'], failed: ['warning', 'The last rollout is incomplete'] };
+const STATES = {
+  running: ['unknown', 'The rollout is running'],
+  done: ['ok', 'The last rollout is done'],
+  failed: ['warning', 'The last rollout is incomplete'],
+};
 const NAMES_SHOWN = 12;
 
 /** @type {Api.UpgradesView | null} */
@@ -28,7 +32,9 @@ export async function loadUpgrades() {
 setInterval(() => shown?.version && !document.hidden && loadUpgrades().catch(() => {}), REFRESH_MS);
 
 /** @param {string[]} names */
-const listed = (names) => names.slice(0, NAMES_SHOWN).map(labelOf).join(', ') + (names.length > NAMES_SHOWN ? ` and ${names.length - NAMES_SHOWN} more` : '');
+const listed = (names) =>
+  names.slice(0, NAMES_SHOWN).map(labelOf).join(', ') +
+  (names.length > NAMES_SHOWN ? ` and ${names.length - NAMES_SHOWN} more` : '');
 /** @type {(severity: string, words: string) => HTMLElement} */
 const status = (severity, words) => h('p.status-line', {}, icon(severity, severity, 14), closed(words));
 
@@ -45,12 +51,26 @@ export function drawUpgrades(fleet) {
   const remedy = 'Run `sudo vagus-agent upgrade --allow-remote` there, which gives this controller root access.';
   replaceChildren(
     place('upgrades'),
-    behind.length ? status('unknown', `Not on release ${version}: ${listed(behind)}`) : status('ok', `All nodes run release ${version}`),
-    closedOff.length > 0 && h('p.muted', {}, `Not accepting remote upgrades: ${listed(closedOff)}. `, foldedAdvice(remedy) || withCommands(remedy)),
+    behind.length
+      ? status('unknown', `Not on release ${version}: ${listed(behind)}`)
+      : status('ok', `All nodes run release ${version}`),
+    closedOff.length > 0 &&
+      h(
+        'p.muted',
+        {},
+        `Not accepting remote upgrades: ${listed(closedOff)}. `,
+        foldedAdvice(remedy) || withCommands(remedy),
+      ),
     waiting.length > 0 && h('p.muted', {}, `Upgrading on return: ${listed(waiting)}.`),
     forgetful.length > 0 && status('warning', `Losing each upgrade at boot, and left out: ${listed(forgetful)}`),
     rollout && status(...STATES[rollout.state]),
-    (running || waiting.length > 0) && h('p', {}, h('progress', { value: done, max: fleet.nodes.length, 'aria-label': 'Upgraded nodes' }), ` ${done} of ${fleet.nodes.length} nodes run ${version}.`),
+    (running || waiting.length > 0) &&
+      h(
+        'p',
+        {},
+        h('progress', { value: done, max: fleet.nodes.length, 'aria-label': 'Upgraded nodes' }),
+        ` ${done} of ${fleet.nodes.length} nodes run ${version}.`,
+      ),
   );
   const output = place('rollout');
   const text = rollout?.lines.join('\n') ?? '';
@@ -59,10 +79,14 @@ export function drawUpgrades(fleet) {
     output.textContent = text;
     output.scrollTop = output.scrollHeight;
   }
-  const canWait = fleet.nodes.some((node) => node.monitored && !node.online && node.version !== version && !waiting.includes(node.name));
-  place('upgrade').hidden = running || !(canWait || nodes.some(({ state }) => state.active !== version || state.on_trial));
+  const canWait = fleet.nodes.some(
+    (node) => node.monitored && !node.online && node.version !== version && !waiting.includes(node.name),
+  );
+  place('upgrade').hidden =
+    running || !(canWait || nodes.some(({ state }) => state.active !== version || state.on_trial));
   place('cancel-upgrades').hidden = running || waiting.length === 0;
-  place('roll-back').hidden = running || !nodes.some(({ state }) => !state.controller && state.previous && state.previous !== state.active);
+  place('roll-back').hidden =
+    running || !nodes.some(({ state }) => !state.controller && state.previous && state.previous !== state.active);
   place('stop-rollout').hidden = !running;
 }
 
@@ -96,5 +120,9 @@ place('roll-back').addEventListener('click', () =>
   }),
 );
 
-place('cancel-upgrades').addEventListener('click', () => api.cancelWaitingUpgrades().then(loadUpgrades, (error) => toast(error.message, 'critical')));
-place('stop-rollout').addEventListener('click', () => api.stopRollout().then(loadUpgrades, (error) => toast(error.message, 'critical')));
+place('cancel-upgrades').addEventListener('click', () =>
+  api.cancelWaitingUpgrades().then(loadUpgrades, (error) => toast(error.message, 'critical')),
+);
+place('stop-rollout').addEventListener('click', () =>
+  api.stopRollout().then(loadUpgrades, (error) => toast(error.message, 'critical')),
+);

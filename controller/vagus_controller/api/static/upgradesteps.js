@@ -22,7 +22,10 @@ export async function loadUpgradeSteps() {
   }
   const steps = view.steps ?? [];
   section.hidden = steps.length === 0;
-  redraw(section, [JSON.stringify(steps)], () => [h('h2', {}, 'Left to do after the upgrade'), h('ul', {}, steps.map(item))]);
+  redraw(section, [JSON.stringify(steps)], () => [
+    h('h2', {}, 'Left to do after the upgrade'),
+    h('ul', {}, steps.map(item)),
+  ]);
   clearTimeout(timer);
   if (steps.length > 0 || view.is_complete === false) timer = window.setTimeout(loadUpgradeSteps, POLL_MS);
 }
@@ -40,7 +43,11 @@ function item({ code, nodes, text, command, alternative }) {
       alternative ? h('p.muted', {}, withCommands(alternative)) : null,
       isCounted ? h('details', {}, h('summary', {}, 'Which nodes?'), h('p.muted', {}, nodes.join(', '))) : null,
     ),
-    h('button', { type: 'button', 'data-dismiss': code, 'data-command': true, title: 'Hide this step until the next upgrade' }, 'Dismiss'),
+    h(
+      'button',
+      { type: 'button', 'data-dismiss': code, 'data-command': true, title: 'Hide this step until the next upgrade' },
+      'Dismiss',
+    ),
   );
 }
 

@@ -8,7 +8,8 @@ const marked = new Set();
 function describe({ validity, type, min, max, step, minLength, dataset }) {
   if (validity.patternMismatch) return dataset.format ?? '';
   if (validity.tooShort) return `Use at least ${minLength} characters.`;
-  if (type === 'number') return `Enter a ${step ? '' : 'whole '}number${min && ` from ${min}`}${max && ` up to ${max}`}.`;
+  if (type === 'number')
+    return `Enter a ${step ? '' : 'whole '}number${min && ` from ${min}`}${max && ` up to ${max}`}.`;
   if (validity.badInput) return `Enter a complete ${type === 'datetime-local' ? 'date and time' : type}.`;
   return validity.valueMissing ? 'Fill in this field.' : '';
 }

@@ -12,7 +12,8 @@ const formats = new Map();
  */
 function browserName(zone) {
   try {
-    const format = formats.get(zone) ?? new Intl.DateTimeFormat('en-US', { timeZone: zone, timeZoneName: 'longOffset' });
+    const format =
+      formats.get(zone) ?? new Intl.DateTimeFormat('en-US', { timeZone: zone, timeZoneName: 'longOffset' });
     formats.set(zone, format);
     return format.resolvedOptions().timeZone;
   } catch {
@@ -27,7 +28,11 @@ function browserName(zone) {
  */
 export function onClock(minute, zone) {
   if (!zone || !browserName(zone)) return minute;
-  const name = formats.get(zone)?.formatToParts(minute * 60_000).find(({ type }) => type === 'timeZoneName')?.value ?? '';
+  const name =
+    formats
+      .get(zone)
+      ?.formatToParts(minute * 60_000)
+      .find(({ type }) => type === 'timeZoneName')?.value ?? '';
   const [, sign = '+', hours = 0, minutes = 0] = /([+-])(\d\d):(\d\d)/.exec(name) ?? [];
   return minute + Number(`${sign}1`) * (60 * Number(hours) + Number(minutes));
 }
@@ -69,7 +74,10 @@ export async function offerZones(lists) {
   // Browsers keep old names, such as Asia/Calcutta, that the controller may lack.
   const mine = zones.includes(own) ? own : own.includes('/') && zones.find((zone) => browserName(zone) === own);
   for (const list of lists) {
-    list.replaceChildren(new Option('UTC', ''), ...zones.map((zone) => new Option(zone.replaceAll('_', ' '), zone, zone === mine, zone === mine)));
+    list.replaceChildren(
+      new Option('UTC', ''),
+      ...zones.map((zone) => new Option(zone.replaceAll('_', ' '), zone, zone === mine, zone === mine)),
+    );
     if (list.dataset.saved !== undefined) showZone(list, list.dataset.saved);
   }
 }

@@ -54,7 +54,9 @@ class Absence(Struct, frozen=True, kw_only=True):
     others: dict[str, float]
     kept_running: tuple[str, ...]
     missing: tuple[str, ...]
+    # For how long the controller was certainly down. This replaces a length that the clocks do not show at all.
+    min_length_s: float = 0.0
 
     @property
     def length_s(self) -> float:
-        return max(self.ended_at - self.began_at, 0.0)
+        return max(self.ended_at - self.began_at, self.min_length_s)

@@ -8,14 +8,12 @@ from typing import Final, NamedTuple
 from msgspec.structs import replace
 
 from vagus_controller.core.absence.facts import Absence, AbsenceKind, Gap
-from vagus_controller.core.clock import SAVE_INTERVAL_S
+from vagus_controller.core.clock import SAVE_INTERVAL_S, SET_S
 from vagus_controller.core.fleet.fleet import Fleet
 from vagus_controller.core.fleet.node import NodeState
 
 # Machines that boot within this many seconds of each other have got their power back together.
 TOGETHER_S: Final = 180.0
-# A clock that moves by more than this many seconds has been set. Even a quick reboot loses more time.
-SET_S: Final = 5.0
 # A clock that stands still without power shows a gap of at most this many seconds: one save interval, and one boot.
 STALE_GAP_S: Final = SAVE_INTERVAL_S + 180.0
 
@@ -43,6 +41,8 @@ def explain(gap: Gap, fleet: Fleet, clock: StartClock) -> Absence:
             missing.append(name)
     together = sorted({gap.host, *(name for name, by_s in later_s.items() if abs(by_s) <= TOGETHER_S)})
     began_at, ended_at, is_timed = _times(gap, back, clock, [fleet.nodes[name] for name in stayed])
+    # A clock that was restored from an older save shows no gap, but the machine needed time to boot.
+    down_s = max(clock.started + clock.offset - began_at, 0.0) or clock.started - back
     return Absence(
         kind=AbsenceKind.POWER_CUT if len(together) > 1 else AbsenceKind.CRASH,
         host=gap.host,
@@ -55,13 +55,14 @@ def explain(gap: Gap, fleet: Fleet, clock: StartClock) -> Absence:
         others={name: later_s[name] for name in sorted(later_s) if name not in together},
         kept_running=tuple(stayed),
         missing=tuple(sorted(missing)),
+        min_length_s=min(down_s, STALE_GAP_S) if not is_timed and ended_at - began_at < SET_S else 0.0,
     )
 
 
 def retimed(absence: Absence, gap: Gap, before: StartClock, clock: StartClock) -> Absence:
     """Return the absence with the times of a clock that has been set since `before`."""
     began_at, ended_at, is_timed = _times(gap, absence.ended_at - before.offset, clock, [])
-    return replace(absence, began_at=began_at, ended_at=ended_at, is_timed=is_timed)
+    return replace(absence, began_at=began_at, ended_at=ended_at, is_timed=is_timed, min_length_s=0.0)
 
 
 def has_kept_running(gap: Gap, state: NodeState) -> bool:

@@ -14,14 +14,16 @@ from typing import Final
 
 from vagus_controller.core.absence.facts import Gap
 from vagus_controller.core.absence.findings import booted_at, has_kept_running, may_share_power
-from vagus_controller.core.assessment.problem import Key, classify_verdict, parse_link
+from vagus_controller.core.assessment.kinds import row_of
+from vagus_controller.core.assessment.problem import Key, classify_verdict
 from vagus_controller.core.assessment.reboots import SHARED_FAULTS
 from vagus_controller.core.detect.liveness.facts import LivenessState
+from vagus_controller.core.detect.subject import LinkId
 from vagus_controller.core.detect.verdict import LinkFacts, Verdict
 from vagus_controller.core.fleet.fleet import Fleet, Pair
 from vagus_controller.core.fleet.node import NodeState
 from vagus_controller.models.records import Severity
-from vagus_protocol.machine.specs import hardware, memory, redundancy, space
+from vagus_faults.specs import hardware, memory, redundancy, space
 
 # Seconds that the home gets to come up, from the controller's start.
 STARTUP_S: Final = 300.0
@@ -81,14 +83,14 @@ class HomeStartup:
         if has_worked and verdict.kind in ("liveness", "link", "quorum"):
             self._never_held.add(verdict.key)
         if has_worked and verdict.kind == "link":
-            pair, path = parse_link(verdict.subject)
+            pair, path = verdict.link
             for node in pair:
                 self._up_at.setdefault((node, path), self._now)
-        if verdict.key in self._never_held or verdict.kind == "store" or classify_verdict(verdict) != "bad":
+        if verdict.key in self._never_held or row_of(verdict.kind).is_local or classify_verdict(verdict) != "bad":
             return False
         if self.is_over:
             # A tailscaled that starts without its coordination server reaches no peer, not even on the LAN.
-            return verdict.kind == "link" and self._is_primary(*parse_link(verdict.subject))
+            return verdict.kind == "link" and self._is_primary(*verdict.link)
         return self._explains(verdict)
 
     def _explains(self, verdict: Verdict) -> bool:
@@ -99,9 +101,9 @@ class HomeStartup:
                 return self._is_reconnecting or self._may_have_booted(verdict.subject)
             case "link":
                 relays = verdict.facts.relays if isinstance(verdict.facts, LinkFacts) else ()
-                return self._is_coming_up(*parse_link(verdict.subject), relays)
+                return self._is_coming_up(*verdict.link, relays)
             case "stuck":
-                pair = parse_link(verdict.subject)[0]
+                pair = verdict.link.pair
                 return any(self._is_coming_up(pair, path) for path in self._fleet.paths_of(pair))
             case "quorum" if verdict.state == "lost":
                 return self._is_quorum_booting()
@@ -124,7 +126,7 @@ class HomeStartup:
         return ("liveness", node) not in self._never_held and self._may_have_booted(node)
 
     def _is_coming_up(self, pair: Pair, path: str, relays: Iterable[str] = ()) -> bool:
-        if ("link", f"{'--'.join(pair)}/{path}") in self._never_held:
+        if ("link", LinkId(pair, path)) in self._never_held:
             return False
         booted = filter(self._may_have_booted, (*pair, *relays))
         up_at = (self._up_at.get((node, path), self._now) for node in booted)

@@ -15,7 +15,6 @@ _MAX_NAMES: Final = 5
 _HALF_A_DAY_S: Final = 43_200.0
 # Unix time begins on a Thursday.
 _WEEKDAYS: Final = ("Thursday", "Friday", "Saturday", "Sunday", "Monday", "Tuesday", "Wednesday")
-_LAST_LOG: Final = "`sudo journalctl -b -1 -e`"
 REBOOTED: Final = "it has a new boot ID, and had not announced a shutdown"
 
 
@@ -28,7 +27,7 @@ def title(absence: Absence) -> str:
     if absence.kind is AbsenceKind.POWER_CUT:
         what = f"were off{length}" if length else "rebooted unexpectedly"
         return f"probable power cut: {_names(absence.together)} {what}"
-    return f"{node_label(absence.host)} rebooted unexpectedly" + f", and vagus was down{length}" * bool(length)
+    return f"{node_label(absence.host)} {f'went down unexpectedly{length}' if length else 'rebooted unexpectedly'}"
 
 
 def story(absence: Absence) -> str:
@@ -66,15 +65,13 @@ def _other_reboots(absence: Absence) -> list[str]:
 
 
 def advice(absence: Absence) -> str:
-    host = node_label(absence.host)
     if absence.kind is AbsenceKind.POWER_CUT:
         return "If the home had power, check the power strip or the power supply that these nodes share."
-    return f"Check the power supply and the disk of {host}. There, {_LAST_LOG} may show a freeze or a crash."
+    return f"Check the power supply and the disk of {node_label(absence.host)}."
 
 
 def doubts(absence: Absence) -> tuple[str, ...]:
-    host = node_label(absence.host)
-    cause = f"whether {host} froze, crashed or lost its power. To find out, run {_LAST_LOG} there"
+    cause = f"whether {node_label(absence.host)} froze, crashed or lost its power"
     if absence.kind is AbsenceKind.POWER_CUT:
         cause = "whether the whole home lost its power, or only these nodes did"
     return (cause,) if absence.is_timed else ("how long this really lasted, which may be much longer", cause)
@@ -99,5 +96,5 @@ def _length(absence: Absence) -> str:
 
 def _time(at: float, absence: Absence) -> str:
     days, minutes = divmod(round(at / 60), 24 * 60)
-    weekday = f" on {_WEEKDAYS[days % 7]}" * (absence.length_s > _HALF_A_DAY_S)
+    weekday = f" on {_WEEKDAYS[days % 7]}" if absence.length_s > _HALF_A_DAY_S else ""
     return f"{minutes // 60:02}:{minutes % 60:02} UTC{weekday}"

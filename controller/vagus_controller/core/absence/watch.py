@@ -17,8 +17,9 @@ from msgspec.structs import replace
 
 from vagus_controller.core.absence import findings
 from vagus_controller.core.absence.facts import Absence, Gap, SavedRun
-from vagus_controller.core.absence.findings import SET_S, StartClock
+from vagus_controller.core.absence.findings import StartClock
 from vagus_controller.core.absence.startup import MAX_S, HomeStartup
+from vagus_controller.core.clock import SET_S
 from vagus_controller.core.detect.verdict import Verdict
 from vagus_controller.core.fleet.fleet import Fleet
 from vagus_controller.core.fleet.line import LineIndicator
@@ -42,7 +43,7 @@ class AbsenceWatch:
         self._fleet = fleet
         self._save = save
         self._is_saved = not boot
-        self._started = now
+        self.started = now
         self._startup: HomeStartup | None = None
         self._connected_at = math.inf
         # When the line was last down, and whether the owner's channels were out of reach without it.
@@ -69,7 +70,7 @@ class AbsenceWatch:
             gap = before if gap is None else replace(gap, times=gap.times + 1, last_ran_at=ran_at)
         self.run, self._may_lag = replace(self.run, gap=gap), has_rebooted
         if has_rebooted or gap is not None:
-            self._startup = HomeStartup(self._fleet, gap or before, self._started)
+            self._startup = HomeStartup(self._fleet, gap or before, self.started)
             self._fleet.has_missed_boots = True
 
     def on_restored_from_backup(self) -> None:
@@ -119,7 +120,7 @@ class AbsenceWatch:
             self._startup.update(self._offline_at, now)
             self._startup = self._startup if self._startup.is_needed else None
         is_starting = self._startup is not None and not self._startup.is_over
-        clock = StartClock(self._started, self._first_offset, wall - now)
+        clock = StartClock(self.started, self._first_offset, wall - now)
         if (gap := self.run.gap) is None:
             return self._corrected(clock, now)
         if now - self._connected_at < _LISTEN_S or (is_holding and is_starting):
@@ -132,10 +133,10 @@ class AbsenceWatch:
 
     def _awaits_ntp(self, now: float) -> bool:
         limit_s = _MAX_UNSENDABLE_S if self._cannot_send else MAX_S
-        return now - self._offline_at < _NTP_S and now - self._started < limit_s
+        return now - self._offline_at < _NTP_S and now - self.started < limit_s
 
     def _corrected(self, clock: StartClock, now: float) -> Absence | None:
-        if self._explained is None or now - self._started > _CORRECT_S:
+        if self._explained is None or now - self.started > _CORRECT_S:
             self._explained = None
             return None
         gap, absence, earlier_clock = self._explained

@@ -12,9 +12,8 @@ from vagus_controller.core.failover.decision import Decision
 from vagus_controller.core.failover.guards import GuardName
 from vagus_controller.core.fleet.fleet import Pair
 from vagus_controller.models.labels import node_label
-from vagus_controller.models.phrases import join_limited
+from vagus_controller.models.phrases import IN_TERMINAL, join_limited, pair_name
 
-NO_ACTION: Final = "No action is needed."
 NOT_URGENT: Final = "This is not urgent."
 CONTROLLER: Final = (
     "Check that the MQTT broker is running (`systemctl status vagus-broker`), and that the controller can reach it."
@@ -32,9 +31,7 @@ _LIVENESS: Final[dict[str, str]] = {
     LivenessState.OFFLINE: "On {node}, run `sudo systemctl start vagus-agent`, unless you stopped it on purpose.",
     LivenessState.CUT_OFF: _AGENT_LOG,
     LivenessState.UNKNOWN: f"Check the power and {{network}} of {{place}}. {_AGENT_LOG}",
-    LivenessState.REBOOTED: (
-        "Check the power supply of {place}. On {node}, `sudo journalctl -b -1 -e` shows the last log."
-    ),
+    LivenessState.REBOOTED: "Check the power supply of {place}.",
 }
 
 
@@ -48,15 +45,15 @@ def liveness(state: str, place: str, node: str) -> str:
 
 def shared(nodes: Iterable[str], *, power: bool = True, network: bool = True) -> str:
     """Return advice about neighbours that failed together."""
-    *parts, last = ["charger", "power strip"] * power + ["switch", "Wi-Fi access point"] * network
+    *parts, last = (["charger", "power strip"] if power else []) + (["switch", "Wi-Fi access point"] if network else [])
     return f"Check what {node_list(nodes)} share, such as a {', '.join(parts)} or {last}."
 
 
-def after_long_reboot(place: str, node: str) -> str:
+def after_long_reboot(place: str) -> str:
     """Return advice about nodes that were silent for a while, and have booted without announcing a shutdown."""
     return (
         f"vagus saw no shutdown, so {place} lost power, froze, or lost the network before the reboot. "
-        f"On {node_label(node)}, `sudo journalctl -b -1 -e` shows the last log."
+        "Check the power supply and the network there."
     )
 
 
@@ -82,17 +79,17 @@ def link(
 
 def approve(pairs: Sequence[str]) -> str:
     """Return how to approve the moves that `pairs`, named as "a--b", are waiting for."""
-    others = f" Do the same for {join_limited(pairs[1:])}." if pairs[1:] else ""
+    names = join_limited([pair_name(each.split("--")) for each in pairs])
     return (
-        f"Traffic does not move until you approve: run `sudo vagusctl approve {pairs[0]}`, or use the Failover "
-        f"page.{others}"
+        f"The traffic of {names} does not move until you approve it on the Failover page. "
+        f"{IN_TERMINAL} `sudo vagusctl approve {pairs[0]}`."
     )
 
 
 def blocked(waiting: Decision) -> str:
     """Return why a pair does not fail over, and how to let it."""
     if waiting.kind == "recommend":
-        return "Approve the failover on the Failover page, or run `sudo vagusctl approve PAIR` for each waiting pair."
+        return f"Approve each waiting pair on the Failover page. {IN_TERMINAL} `sudo vagusctl approve PAIR`."
     if waiting.guard is GuardName.PAUSE:
         return "Automatic failover is paused. End the pause on the Failover page to let the traffic move."
     if not waiting.guard:
@@ -108,5 +105,5 @@ def start_etcd(nodes: str, *, is_k3s: bool) -> str:
 
 
 def load(node: str, *, may_be_intended: bool = False) -> str:
-    alternative = " If the load is intended, raise the load threshold on the node's page." * may_be_intended
+    alternative = " If the load is intended, raise the load threshold on the node's page." if may_be_intended else ""
     return f"Reduce the load on {node}.{alternative}"

@@ -11,27 +11,21 @@ from collections.abc import Collection, Iterator, Mapping
 from typing import Final
 
 from vagus_controller.core.assessment import conditions_text as text
-from vagus_controller.core.assessment.problem import ALERTING, NODE_CONDITIONS, Key, parse_link
+from vagus_controller.core.assessment.kinds import NODE_CONDITIONS, SPECIAL_KINDS, row_of
+from vagus_controller.core.assessment.problem import ALERTING, Key
 from vagus_controller.core.assessment.traffic import cut_by_move
 from vagus_controller.core.detect.kubernetes.detector import KubernetesDetector
-from vagus_controller.core.detect.kubernetes.facts import DifferenceKind
 from vagus_controller.core.detect.machine.fault import REMOVED
-from vagus_controller.core.detect.verdict import Facts, Verdict, VerdictKind, next_verdict
+from vagus_controller.core.detect.subject import LinkId, Subject, as_link
+from vagus_controller.core.detect.verdict import Facts, Verdict, next_verdict
 from vagus_controller.core.failover.policy import FailoverPolicy
 from vagus_controller.core.fleet import access
 from vagus_controller.core.fleet.fleet import Fleet, Pair
 from vagus_controller.core.skipping import Results
 from vagus_controller.models.records import Severity
 
-# The two other differences are no problems of their own: an unreachable node has a verdict already, and a Node without
-# an agent is only information.
-KUBERNETES_KINDS: Final[dict[DifferenceKind, VerdictKind]] = {
-    DifferenceKind.PODS_UNREACHABLE: "pods",
-    DifferenceKind.MISSING_ROUTE: "pods",
-    DifferenceKind.NOT_READY: "kubelet",
-    DifferenceKind.STALE_ROUTE: "cluster",
-    DifferenceKind.UNPROTECTED: "cluster",
-}
+# Two differences have no kind: an unreachable node has a verdict already, and a Node without an agent is only news.
+KUBERNETES_KINDS: Final = {each: kind for kind, row in SPECIAL_KINDS.items() for each in row.differences}
 # After a gap in the evidence, such as a restart of the agent or the controller, a node's condition may take this many
 # seconds to be found again. It does not end before then.
 _REDISCOVERY_S: Final = 60.0
@@ -60,11 +54,11 @@ class Conditions:
         """
         for verdict in restored:
             if verdict.kind in ("stuck", *NODE_CONDITIONS):
-                self._verdicts[verdict.kind, verdict.subject] = verdict
-                self._unobserved_at[verdict.kind, verdict.subject] = now
+                self._verdicts[verdict.key] = verdict
+                self._unobserved_at[verdict.key] = now
         found: dict[Key, Verdict] = {}
         for verdict in (*self._of_pairs(unfit, now), *self._of_nodes(now)):
-            found.setdefault((verdict.kind, verdict.subject), verdict)
+            found.setdefault(verdict.key, verdict)
         for key, previous in self._verdicts.items():
             if key not in found:
                 found[key] = self._when_not_found(previous, unconfirmed, now)
@@ -74,61 +68,54 @@ class Conditions:
         return changed
 
     def _verdict(
-        self,
-        kind: VerdictKind,
-        subject: str,
-        state: str,
-        severity: Severity,
-        facts: Facts,
-        now: float,
-        reason: str = "",
+        self, kind: str, subject: Subject, state: str, severity: Severity, facts: Facts, now: float, reason: str = ""
     ) -> Verdict:
         previous = self._verdicts.get((kind, subject))
         return next_verdict(previous, kind, subject, state, severity, reason or facts.brief, (), now, facts)
 
     def _when_not_found(self, previous: Verdict, unconfirmed: Collection[Pair], now: float) -> Verdict:
         """End a condition if it would have been found, and otherwise call it unknown."""
-        kind, subject = key = previous.kind, previous.subject
+        kind, subject = key = previous.kind, previous.about
         if kind == "stuck":
             # A pair also stops waiting for a move when its nodes fall silent, which is no recovery.
-            pair = parse_link(subject)[0]
+            pair = as_link(subject).pair
             links = (self._failover.links.verdicts.get((pair, path)) for path in self._fleet.paths_of(pair))
             is_failing = pair in unconfirmed and any(link and link.severity is not Severity.OK for link in links)
             is_unknown = previous.state in ("stuck", "unknown") and is_failing
         else:
-            if not self._is_observed(kind, subject, now):
+            if not self._is_observed(kind, previous.subject, now):
                 self._unobserved_at[key] = now
             is_unknown = now - self._unobserved_at.get(key, -math.inf) < _REDISCOVERY_S
         if is_unknown:
             return self._verdict(kind, subject, "unknown", Severity.UNKNOWN, Facts(), now, text.UNKNOWN)
-        state = REMOVED if self._has_vanished(kind, subject) else "well"
+        state = REMOVED if self._has_vanished(kind, previous.subject) else "well"
         return self._verdict(kind, subject, state, Severity.OK, Facts(), now, text.ended(previous.state))
 
     def _has_vanished(self, kind: str, node: str) -> bool:
         """Return whether a condition has ended only because its Node was deleted, or its feature was turned off."""
         if kind == "access":
             return (report := self._fleet.nodes[node].report) is None or report.access is None
-        if kind not in KUBERNETES_KINDS.values() or not self._cluster.current:
+        if not row_of(kind).differences or not self._cluster.current:
             return False
-        peers = self._pod_peers.get(node, ()) if kind == "pods" else ()
+        peers = self._pod_peers.get(node, ()) if row_of(kind).loses_traffic else ()
         return node not in self._cluster.nodes or (bool(peers) and self._cluster.nodes.keys().isdisjoint(peers))
 
     def _is_observed(self, kind: str, node: str, now: float) -> bool:
         fleet = self._fleet
-        reporters = (node, *self._pod_peers.get(node, ())) if kind == "pods" else (node,)
+        reporters = (node, *self._pod_peers.get(node, ())) if row_of(kind).loses_traffic else (node,)
         if not all(name in fleet.nodes and fleet.is_fresh(fleet.nodes[name], now) for name in reporters):
             return False
-        if kind == "pods":
+        if row_of(kind).loses_traffic:
             # The detector ignores the pods of a Node that is not Ready.
             return all(self._cluster.nodes[name].ready for name in reporters if name in self._cluster.nodes)
-        return self._cluster.current or kind not in ("kubelet", "cluster")
+        return self._cluster.current or not row_of(kind).differences
 
     def _of_pairs(self, unfit: Mapping[Pair, str], now: float) -> Iterator[Verdict]:
         """Yield the conditions of pairs, the most serious first."""
         failover = self._failover
 
         def verdict(pair: Pair, state: str, severity: Severity, facts: Facts, reason: str = "") -> Verdict:
-            return self._verdict("stuck", "--".join(pair), state, severity, facts, now, reason)
+            return self._verdict("stuck", LinkId(pair), state, severity, facts, now, reason)
 
         for pair in failover.stuck():
             is_unseen = (pair, failover.intent(self._fleet, pair).path) in failover.links.unseen
@@ -152,7 +139,7 @@ class Conditions:
     def _of_nodes(self, now: float) -> Iterator[Verdict]:
         for each in self._cluster.differences:
             if (kind := KUBERNETES_KINDS.get(each.kind)) is not None:
-                if kind == "pods":
+                if row_of(kind).loses_traffic:
                     self._pod_peers[each.node] = each.subjects
                 yield self._verdict(kind, each.node, each.kind.value, each.severity, text.difference(each), now)
         nodes, inputs = self._fleet.nodes, self._fleet.state_inputs

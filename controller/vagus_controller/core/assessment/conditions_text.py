@@ -40,18 +40,22 @@ def forwarding_cut(cut: UnprotectedAt) -> Facts:
 
 
 def difference(found: Difference) -> Facts:
-    return Facts(brief=_clause(kubernetes.describe(found)), remedy=kubernetes.remedy(found))
+    return Facts(
+        brief=_clause(kubernetes.describe(found)), remedy=kubernetes.remedy(found), label=kubernetes.LABEL[found.kind]
+    )
 
 
 def drift(node: str, change: str) -> Facts:
     return Facts(
-        brief=f"routes were changed on {node_label(node)}", remedy=f"Check the routes of {node_label(node)}: {change}."
+        brief=f"routes were changed on {node_label(node)}",
+        remedy=f"Check the routes of {node_label(node)}: {change}.",
+        label="Route drift",
     )
 
 
 def access(problem: AccessProblem, node: str, report: Access) -> tuple[Facts, str]:
     wording = access_text.describe(problem, {node: report})
-    return Facts(brief=_clause(wording.cause), remedy=wording.advice), wording.detail
+    return Facts(brief=_clause(wording.cause), remedy=wording.advice, label=wording.label), wording.detail
 
 
 def _clause(sentence: str) -> str:

@@ -7,8 +7,9 @@ from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
-from vagus_controller.core.assessment.problem import FleetProblem, Key, parse_link
+from vagus_controller.core.assessment.problem import FleetProblem, Key
 from vagus_controller.core.assessment.traffic import ARRIVING, LOSING, PairImpact
+from vagus_controller.core.detect.subject import as_link
 from vagus_controller.core.fleet.fleet import Fleet, Pair
 
 # An outage that returns within this many seconds counts as uninterrupted.
@@ -50,8 +51,8 @@ class OutageClocks:
                 continue
             since, returns = problem.since, 0
             if problem.traffic in LOSING and not problem.is_masked:
-                since = min(since, self._lost_since[parse_link(key[1])[0]])
-            elif key[0] == "liveness" and (node := self._fleet.nodes.get(key[1])) and node.stopped_cleanly:
+                since = min(since, self._lost_since[as_link(key[1]).pair])
+            elif key[0] == "liveness" and (node := self._fleet.nodes.get(str(key[1]))) and node.stopped_cleanly:
                 # The node's links were unseen while it had time to reboot, but its traffic was already lost.
                 losses = filter(None, map(self._lost_since.get, self._fleet.pairs_of(node.name)))
                 since = min(since, max(min(losses, default=since), node.presence_at or 0.0))

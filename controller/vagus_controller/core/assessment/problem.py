@@ -8,18 +8,16 @@ from typing import Final, Literal
 
 from msgspec import Struct
 
+from vagus_controller.core.assessment.kinds import SELF_REPORTED
+from vagus_controller.core.detect.subject import LinkId, Subject, as_fault, as_link
 from vagus_controller.core.detect.verdict import LinkFacts, LivenessFacts, Verdict
 from vagus_controller.core.fleet.fleet import Pair
 from vagus_controller.core.fleet.unprotected import UnprotectedAt
 from vagus_controller.models.records import Severity
 
-# Identifies a problem as (kind, subject), such as ("link", "austin--tokyo/backup").
-Key = tuple[str, str]
+# Identifies a problem as (kind, subject).
+Key = tuple[str, Subject]
 ALERTING: Final = (Severity.WARNING, Severity.CRITICAL)
-# The kinds of verdict that `conditions.py` creates about a node. Their `brief` is a whole clause that names the node.
-NODE_CONDITIONS: Final = ("pods", "kubelet", "cluster", "drift", "access")
-# The kinds of verdict that are out of date once their node stops reporting.
-SELF_REPORTED: Final = ("load", "machine", *NODE_CONDITIONS)
 
 
 class PairTraffic(Enum):
@@ -104,7 +102,7 @@ class Assessment(Struct, frozen=True):
 
     def doubts(self, key: Key) -> bool:
         """Return whether the subject has a problem now, or cannot be seen."""
-        return key in self.problems or (key[0] == "stuck" and parse_link(key[1])[0] in self.unconfirmed)
+        return key in self.problems or (key[0] == "stuck" and as_link(key[1]).pair in self.unconfirmed)
 
     def of_kind(self, *kinds: str) -> Iterator[FleetProblem]:
         return (problem for key, problem in self.problems.items() if key[0] in kinds)
@@ -132,16 +130,9 @@ def classify_verdict(verdict: Verdict) -> Literal["bad", "good", "unsure"]:
     return "good" if verdict.severity in (Severity.OK, Severity.INFO) else "bad"
 
 
-def parse_link(subject: str) -> tuple[Pair, str]:
-    """Split a link name "a--b/path" into its pair and path."""
-    name, _, path = subject.partition("/")
-    a, _, b = name.partition("--")
-    return (a, b), path
-
-
 def nodes_of(key: Key) -> tuple[str, ...]:
     """Return the nodes that a problem is about, or () if it concerns the whole fleet."""
     kind, subject = key
-    if kind in ("link", "stuck"):
-        return parse_link(subject)[0]
-    return (subject.partition("/")[0],) if kind == "liveness" or kind in SELF_REPORTED else ()
+    if isinstance(subject, LinkId):
+        return subject.pair
+    return (as_fault(subject).node,) if kind == "liveness" or kind in SELF_REPORTED else ()

@@ -14,22 +14,22 @@ from typing import Final
 from msgspec.structs import replace
 
 from vagus_controller.core.assessment.isolation import Isolation
+from vagus_controller.core.assessment.kinds import CONTROLLER_KINDS, SELF_REPORTED, row_of
 from vagus_controller.core.assessment.outages import OutageClocks
 from vagus_controller.core.assessment.problem import (
-    SELF_REPORTED,
     Assessment,
     FleetProblem,
     Key,
     PairTraffic,
     classify_verdict,
     nodes_of,
-    parse_link,
 )
 from vagus_controller.core.assessment.reboots import CleanReboots
 from vagus_controller.core.assessment.traffic import ARRIVING, LOSING, PairImpact, PairImpacts
 from vagus_controller.core.detect.link.status import DEAD, UNUSABLE, Condition
 from vagus_controller.core.detect.liveness.evidence import unwitnessed_since
 from vagus_controller.core.detect.liveness.facts import LivenessState
+from vagus_controller.core.detect.subject import as_link
 from vagus_controller.core.detect.verdict import LinkFacts, Verdict
 from vagus_controller.core.failover.policy import FailoverPolicy
 from vagus_controller.core.fleet import monitoring
@@ -99,15 +99,13 @@ class Assessor:
         self.planned = self._reboots.explained(bad, now) if self._reboots is not None else set()
         if (own := verdicts.get(("controller", fleet.config.name))) is not None and own.state != "connected":
             # Without contact, only the controller's own problems and a reported loss of quorum are certain.
-            certain = (
-                each for each in bad if each.kind in ("controller", "store", "certificate") or each.state == "lost"
-            )
+            certain = (each for each in bad if each.kind in CONTROLLER_KINDS or each.state == "lost")
             problems = _dated(map(FleetProblem.of, certain), previous, now)
             self._clocks.date(problems, previous.problems, {}, now)
             return Assessment(problems, unconfirmed=previous.unconfirmed)
         liveness = {each.subject: each for each in bad if each.kind == "liveness"}
         absent = {node for node, verdict in liveness.items() if verdict.state in NOT_REPORTING}
-        pairs = {parse_link(subject)[0] for kind, subject in verdicts if kind in ("link", "stuck")}
+        pairs = {as_link(subject).pair for kind, subject in verdicts if kind in ("link", "stuck")}
         impacts = {
             pair: self._impacts.measure(verdicts, pair, now)
             for pair in pairs
@@ -130,10 +128,12 @@ class Assessor:
                 problems[key] = _with_mask(problem, problems, fleet)
         self._clocks.date(problems, previous.problems, impacts, now)
         problems |= {key: replace(problems[key], is_planned=True) for key in self.planned & problems.keys()}
-        doubtful = (key for key in verdicts if key[0] == "liveness" and not monitoring.is_peripheral(fleet, key[1]))
+        doubtful = (
+            key for key in verdicts if key[0] == "liveness" and not monitoring.is_peripheral(fleet, str(key[1]))
+        )
         traffic_flows = (
             all(_loses_nothing(fleet, pair, impact) for pair, impact in impacts.items())
-            and not any(problem.is_outage for key, problem in problems.items() if key[0] == "pods")
+            and not any(problem.is_outage for key, problem in problems.items() if row_of(key[0]).loses_traffic)
             and all(key in problems and not problems[key].is_outage for key in doubtful)
         )
         unconfirmed = frozenset(pair for pair, impact in impacts.items() if impact.traffic not in ARRIVING)
@@ -144,7 +144,7 @@ def is_removed(fleet: Fleet, key: Key) -> bool:
     """Return whether `key` names a link or pair that the fleet does not have."""
     if key[0] not in ("link", "stuck"):
         return False
-    pair, path = parse_link(key[1])
+    pair, path = as_link(key[1])
     return not fleet.has(pair) or (path != "" and path not in fleet.paths_of(pair))
 
 
@@ -164,7 +164,7 @@ def _cut_off_pairs(problems: Mapping[Key, FleetProblem]) -> Iterator[Pair]:
             is_node_down = bool(problem.masked_by) and problems["liveness", problem.masked_by].is_outage
             is_unmeasured = problem.traffic in (PairTraffic.UNKNOWN, PairTraffic.IDLE)
             if problem.traffic in LOSING or problem.isolated or (is_unmeasured and is_node_down):
-                yield parse_link(subject)[0]
+                yield as_link(subject).pair
 
 
 def _rate(
@@ -172,14 +172,14 @@ def _rate(
 ) -> Iterator[FleetProblem]:
     for verdict in verdicts:
         if verdict.kind in ("link", "stuck"):
-            impact = impacts.get(parse_link(verdict.subject)[0], PairImpact(PairTraffic.UNKNOWN, frozenset(), ()))
+            impact = impacts.get(verdict.link.pair, PairImpact(PairTraffic.UNKNOWN, frozenset(), ()))
             yield _rate_link(verdict, impact, isolation)
         elif verdict.kind not in SELF_REPORTED or verdict.subject not in absent:
             yield FleetProblem.of(verdict)
 
 
 def _rate_link(verdict: Verdict, impact: PairImpact, isolation: Isolation) -> FleetProblem:
-    in_use = parse_link(verdict.subject)[1] in impact.paths_in_use
+    in_use = verdict.link.path in impact.paths_in_use
     left_primary = isinstance(verdict.facts, LinkFacts) and bool(verdict.facts.lost_in_a_move) and not in_use
     cut = impact.cut_by_move if left_primary or verdict.state == "forwarding-cut" else ()
     is_dead = verdict.state in DEAD and impact.traffic in (PairTraffic.LOST, PairTraffic.IDLE)
@@ -252,10 +252,10 @@ def _date_dead_nodes(problems: dict[Key, FleetProblem], fleet: Fleet) -> None:
         if problem.traffic is PairTraffic.IDLE or (problem.traffic is PairTraffic.LOST and problem.is_outage):
             for node in nodes_of(problem.key):
                 links[node].append(problem)
-    for (kind, node), outage in problems.items():
+    for (kind, _), outage in problems.items():
         if kind != "liveness" or not outage.is_outage or outage.verdict.state != LivenessState.DOWN:
             continue
-        starts, noticed_from = [outage.since], outage.verdict.since - _NOTICED_WITHIN_S
+        node, starts, noticed_from = outage.verdict.subject, [outage.since], outage.verdict.since - _NOTICED_WITHIN_S
         report_at = (fleet.nodes[node].report_at if links[node] else None) or 0.0
         if lost := [link for link in links[node] if link.traffic is PairTraffic.LOST]:
             last = max(lost, key=lambda link: (link.in_use, link.since))

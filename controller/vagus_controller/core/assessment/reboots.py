@@ -9,7 +9,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final
 
-from vagus_controller.core.assessment.problem import Key, parse_link
+from vagus_controller.core.assessment.kinds import row_of
+from vagus_controller.core.assessment.problem import Key
 from vagus_controller.core.detect.kubernetes.detector import KubernetesDetector
 from vagus_controller.core.detect.liveness.detector import ARRIVAL_S
 from vagus_controller.core.detect.liveness.evidence import OFFLINE_S, is_restarting
@@ -19,7 +20,7 @@ from vagus_controller.core.detect.verdict import QuorumFacts, Verdict
 from vagus_controller.core.fleet.fleet import Fleet
 from vagus_controller.core.fleet.node import NodeState
 from vagus_controller.models.records import Severity
-from vagus_protocol.machine.check_results import FailingCheck
+from vagus_faults.check_results import FailingCheck
 
 # Seconds after a boot by which everything must run. On an SD card, k3s and its pods need two to four minutes.
 STARTUP_S: Final = 300.0
@@ -56,7 +57,7 @@ class CleanReboots:
         if verdict.kind == "quorum":
             return self._explains_quorum(verdict, now)
         if verdict.kind == "link":
-            boots = (self._booted_at(node, now) for node in parse_link(verdict.subject)[0])
+            boots = (self._booted_at(node, now) for node in verdict.link.pair)
             return any(at is not None and verdict.since < at + _FIRST_PROBES_S for at in boots)
         # The incident of a crash covers its links and its Kubernetes Node, but not the services that start after it.
         crashes = verdict.kind == "machine"
@@ -64,10 +65,10 @@ class CleanReboots:
 
     def _suspects(self, verdict: Verdict) -> list[str]:
         """Return the nodes whose reboot can cause the problem."""
-        fleet, node, facts = self._fleet, verdict.subject, verdict.facts
-        if verdict.kind == "pods":
+        fleet, node, facts, kind = self._fleet, verdict.subject, verdict.facts, verdict.kind
+        if row_of(kind).loses_traffic:
             return [node, *fleet.watchers(node)]
-        if verdict.kind in ("load", "kubelet") or (verdict.kind == "machine" and verdict.state in _OWN_FAULTS):
+        if kind == "load" or row_of(kind).needs_network or (kind == "machine" and verdict.state in _OWN_FAULTS):
             return [node]
         if not (isinstance(facts, MachineFault) and verdict.state in SHARED_FAULTS and node in fleet.nodes):
             return []

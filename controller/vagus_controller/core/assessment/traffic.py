@@ -12,6 +12,7 @@ from typing import Final, NamedTuple
 from vagus_controller.core.assessment.problem import Key, PairTraffic
 from vagus_controller.core.detect.link.status import ANSWERING, DEAD, UNUSABLE, Condition
 from vagus_controller.core.detect.liveness.evidence import expects_ping_replies, has_tried_pings
+from vagus_controller.core.detect.subject import LinkId
 from vagus_controller.core.detect.verdict import Verdict
 from vagus_controller.core.failover.policy import FailoverPolicy
 from vagus_controller.core.fleet import monitoring
@@ -46,7 +47,7 @@ class PairImpacts:
     def measure(self, verdicts: Mapping[Key, Verdict], pair: Pair, now: float) -> PairImpact:
         """Return the state of the pair's traffic. A link that is missing from `verdicts` is up."""
         fleet, failover, (a, b) = self._fleet, self._failover, pair
-        links = {path: verdicts.get(("link", f"{a}--{b}/{path}")) for path in fleet.paths_of(pair)}
+        links = {path: verdicts.get(("link", LinkId((a, b), path))) for path in fleet.paths_of(pair)}
         may_move = failover.waiting(pair) is None
         inputs = fleet.inputs_of(pair), links, failover.intents.get(pair), may_move
         impact = self._results.get(pair, inputs, now)

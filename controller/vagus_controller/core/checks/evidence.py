@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable
 from typing import Final, NamedTuple
 
-from vagus_protocol.machine.check_results import NO_ANSWER, TOGETHER_S
+from vagus_faults.check_results import NO_ANSWER, TOGETHER_S
 from vagus_protocol.messages import CheckFailure, Service
 
 # After these failures, no request was made, so the URL's path and host name play no part.

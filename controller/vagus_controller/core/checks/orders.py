@@ -5,6 +5,7 @@ The orders travel in each node's `Desired` message. A result counts only if it n
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Final, NamedTuple
@@ -17,10 +18,10 @@ from vagus_controller.core.checks.status import CheckOptions, CheckState, CheckS
 from vagus_controller.core.fleet.fleet import Fleet
 from vagus_controller.core.moves.assignments import NodeChecks
 from vagus_controller.models.records import Refused
+from vagus_faults.check_names import file_check_id, use_check_names
+from vagus_faults.check_results import CheckContext, is_evidence
 from vagus_protocol import checks
-from vagus_protocol.machine.check_names import file_check_id, use_check_names
-from vagus_protocol.machine.check_results import CheckContext, is_evidence
-from vagus_protocol.messages import CHECK_LEVEL, CheckOrder, CheckTrial, Report, Service
+from vagus_protocol.messages import CheckOrder, CheckTrial, Report, Service
 
 # Seconds that a node gets for a trial besides its timeout: for lookups, its other checks and its next report.
 _TRIAL_MARGIN_S: Final = checks.LOOKUPS_S + 8.0
@@ -71,8 +72,6 @@ class FleetChecks:
         self._revisions: dict[str, dict[str, str]] | None = None
         # Each node's orders, including those that it runs as a second node.
         self._orders: dict[str, tuple[CheckOrder, ...]] = {}
-        # The agent's session in the last report of each node that has orders.
-        self._sessions: dict[str, str] = {}
         self._ids: dict[str, str] = {}
         # The names by ID. A removed check keeps its entry, because its incident is still to be closed.
         self._names: dict[str, str] = {}
@@ -123,38 +122,31 @@ class FleetChecks:
 
     def _review(self, now: float) -> None:
         self._review_at = now + _REVIEW_S
+        for check in self._running.values():
+            for node in filter(None, (check.node, check.second)):
+                if (result := self._result_of(check, node)) is not None:
+                    (check.refused_by.discard if is_evidence(result) else check.refused_by.add)(node)
         if self._runners.update(self._running.values(), now):
             self._distribute()
         self._unwatched = {}
         for key, check in self._running.items():
-            if self._state_of(key, check.node, self._result_of(check), now) in _UNWATCHED:
+            state = self._state_of(key, check.node, self._result_of(check), now)
+            # A check that goes from one refusal to the next is not being run either.
+            if state in _UNWATCHED or (state is CheckState.PENDING and check.refused_by):
                 self._unwatched[check.usual] = (*self._unwatched.get(check.usual, ()), check.order.name)
 
-    def _can_run(self, node: str, order: CheckOrder, now: float) -> bool:
-        return self.obstacle(node, now, order) is None
-
-    def _is_too_old(self, node: str, order: CheckOrder) -> bool:
-        """An agent would ignore an option that it does not know, and so must not get the order at all."""
-        state = self._fleet.nodes.get(node)
-        presence = None if state is None else state.presence
-        if presence is None or not presence.online or presence.check_level >= CHECK_LEVEL:
-            return False
-        return presence.check_level < checks.level_of(order)
+    def _can_run(self, node: str, now: float) -> bool:
+        return self.obstacle(node, now) is None
 
     def for_node(self, node: str) -> NodeChecks:
         if node in self._removed:
             return NodeChecks((), (), node in self._involved)
-        known = tuple(each for each in self._orders.get(node, ()) if not self._is_too_old(node, each))
-        orders = None if self._revisions is None else known
+        orders = None if self._revisions is None else self._orders.get(node, ())
         trials = tuple(each.order for each in self._trials.values() if each.node == node and each.is_open)
         return NodeChecks(orders, trials, node in self._involved)
 
     def on_report(self, report: Report) -> None:
         node = report.node
-        if node in self._orders and self._sessions.get(node) != report.session:
-            # The new agent may be of another release.
-            self._sessions[node] = report.session
-            self._send(node)
         for result in report.check_trials:
             trial = self._trials.get(result.order)
             if trial is not None and trial.node == node and trial.is_open:
@@ -185,7 +177,7 @@ class FleetChecks:
             raise Refused(problem.message)
         if not self._can_publish():
             raise Refused(text.STANDBY)
-        if obstacle := self.obstacle(node, now, order):
+        if obstacle := self.obstacle(node, now):
             raise Refused(text.describe_state(obstacle, node))
         if len(self.for_node(node).trials) >= checks.MAX_TRIALS:
             raise Refused(text.too_many_trials(node))
@@ -218,15 +210,13 @@ class FleetChecks:
 
     # --- results -----------------------------------------------------------------------------------------------------
 
-    def obstacle(self, node: str, now: float, order: CheckOrder | None = None) -> CheckState | None:
-        """Return why a node cannot run `order` or any ordered check now, or None if it can."""
+    def obstacle(self, node: str, now: float) -> CheckState | None:
+        """Return why a node cannot run ordered checks now, or None if it can."""
         state = self._fleet.nodes.get(node)
         if state is None or node in self._removed:
             return CheckState.NO_NODE
         if state.presence is None or state.lost_connection or not self._fleet.sight(state, now).has_evidence:
             return CheckState.UNSEEN
-        if order is not None and state.presence.accepts_checks and self._is_too_old(node, order):
-            return CheckState.TOO_OLD
         return {True: None, False: CheckState.REFUSED, None: CheckState.TOO_OLD}[state.presence.accepts_checks]
 
     def statuses(self, now: float) -> list[CheckStatus]:
@@ -255,8 +245,6 @@ class FleetChecks:
         """Follow the results in a report, and return what the table of faults needs to know about them."""
         node, presence = report.node, self._fleet.nodes[report.node].presence
         is_accepted = True if presence is None else presence.accepts_checks
-        if is_accepted and any(self._is_too_old(node, order) for order in self._orders.get(node, ())):
-            is_accepted = None
         context = CheckContext(
             orders=self._revisions,
             ids=self._ids,
@@ -271,10 +259,12 @@ class FleetChecks:
         for key, result in results.items():
             if result.order and (check := self._running.get(key)):
                 check.failing_since = own.failed[key].since if key in own.failed else None
-                check.passed_from.update([node] * result.ok)
+                check.passed_from.update([node] if result.ok else [])
+                check.second_failed_at = -math.inf if result.ok else check.second_failed_at
         current = [each for each in self._results.by_node if self.obstacle(each, now) not in _UNWATCHED]
         return context._replace(
             hosts={key: run.host for key, run in own.failed.items()},
+            failing_since={key: run.since for key, run in own.failed.items() if not run.result.peer},
             unseen=own.blind,
             notes=self._results.notes(report, self._running, current, now),
         )
@@ -285,8 +275,7 @@ class FleetChecks:
         return next((each for each in results if each.order == check.revision), None)
 
     def _state_of(self, key: str, node: str, result: Service | None, now: float) -> CheckState:
-        check = self._running.get(key) if result is None or result.order else None
-        obstacle = self.obstacle(node, now, None if check is None else check.order)
+        obstacle = self.obstacle(node, now)
         # An agent that accepts no orders still runs the checks from its agent.toml.
         if obstacle and (obstacle in _UNWATCHED or result is None or result.order):
             return obstacle
@@ -303,10 +292,11 @@ class FleetChecks:
         is_seen = state in (CheckState.UP, CheckState.DOWN, CheckState.NOT_ALLOWED)
         status = CheckStatus(node, source.name, source.target, order, state, result if is_seen else None)
         own = self._results.by_node.get(node)
+        if state is CheckState.UP and own is not None and key in own.recovered_at:
+            return status._replace(since=own.recovered_at[key])
         if state is not CheckState.DOWN or own is None or key not in own.failed:
             return status
         check = self._running[key] if order else None
         second = self._result_of(check, check.second) if check and check.second else None
-        return status._replace(
-            host=own.failed[key].host, passes_from=check.second if check and second and second.ok else ""
-        )
+        passes_from = check.second if check and second and second.ok else ""
+        return status._replace(host=own.failed[key].host, passes_from=passes_from, since=own.failed[key].since)

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+from collections import defaultdict
 from enum import Enum, auto
+from functools import cached_property
 from ipaddress import ip_address, ip_network
 from typing import Final
 
@@ -40,13 +42,34 @@ def reach_of(host: str) -> Reach:
     return Reach.LAN if any(address in network for network in _PRIVATE) else Reach.INTERNET
 
 
-def are_neighbours(fleet: Fleet, node: str, other: str) -> bool:
-    """Return whether `node` is known to share a home with `other`, which may have left the fleet."""
-    home = fleet.homes.of(node)
-    if fleet.nodes[node].on_lan.get(other):
-        return True
-    on_its_lan = (name for name, state in fleet.nodes.items() if name == other or state.on_lan.get(other))
-    return bool(home) and any(fleet.homes.of(name) == home for name in on_its_lan)
+class Neighbours:
+    """An index of the nodes that share a home. It is built at its first use, and does not follow later changes."""
+
+    def __init__(self, fleet: Fleet) -> None:
+        self._fleet = fleet
+
+    @cached_property
+    def _index(self) -> tuple[dict[str, set[str]], dict[str, set[str]]]:
+        by_home, on_its_lan = defaultdict(set), defaultdict(set)
+        for name, state in self._fleet.nodes.items():
+            by_home[self._fleet.homes.of(name)].add(name)
+            for peer in (name, *filter(state.on_lan.get, state.on_lan)):
+                on_its_lan[peer].add(name)
+        return by_home, on_its_lan
+
+    def of(self, node: str) -> set[str]:
+        """Return `node` and the nodes that are known to share its home. `node` may have left the fleet."""
+        by_home, on_its_lan = self._index
+        homes = set(map(self._fleet.homes.of, on_its_lan[node])) - {""}
+        return on_its_lan[node].union(*(by_home[home] for home in homes))
+
+
+def lan_of(address: str) -> str:
+    """Return the home network of an address, or "" for a name."""
+    try:
+        return str(ip_network((address, LAN_PREFIX[ip_address(address).version]), strict=False))
+    except ValueError:
+        return ""
 
 
 def has_route(fleet: Fleet, node: str, address: str) -> bool:
@@ -54,11 +77,6 @@ def has_route(fleet: Fleet, node: str, address: str) -> bool:
 
     A private address outside its own network may belong to another node's containers, or lie behind a firewall.
     """
-    if reach_of(address) is not Reach.LAN:
-        return True
     presence = fleet.nodes[node].presence
-    try:
-        network = ip_network((address, LAN_PREFIX[ip_address(address).version]), strict=False)
-        return presence is not None and any(ip_address(own) in network for own in presence.lan)
-    except ValueError:
-        return False
+    own = filter(None, map(lan_of, presence.lan if presence else ()))
+    return reach_of(address) is not Reach.LAN or lan_of(address) in own

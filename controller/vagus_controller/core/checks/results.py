@@ -2,18 +2,19 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable, Collection, Mapping
 from typing import Final, TypeVar
 
 from vagus_controller.core.checks.evidence import FailedRun, SeenCertificate, failing_together, sharing
 from vagus_controller.core.checks.hosts import find_host
-from vagus_controller.core.checks.reach import Reach, are_neighbours, has_route, reach_of
+from vagus_controller.core.checks.reach import Neighbours, Reach, has_route, reach_of
 from vagus_controller.core.checks.runners import RunningCheck
 from vagus_controller.core.checks.status import CheckState
 from vagus_controller.core.fleet.fleet import Fleet
+from vagus_faults.check_results import NO_ANSWER, CheckNote, is_evidence, is_unreachable
 from vagus_protocol import checks
 from vagus_protocol.health import CERTIFICATE_NOTICE_S
-from vagus_protocol.machine.check_results import NO_ANSWER, CheckNote, is_evidence, is_unreachable
 from vagus_protocol.messages import CheckFailure, Report, Service
 
 # Seconds after the end of an outage of DNS or the line until each check has run again.
@@ -27,6 +28,8 @@ class NodeResults:
 
     def __init__(self) -> None:
         self.failed: dict[str, FailedRun] = {}
+        # When each check that has failed began to pass again.
+        self.recovered_at: dict[str, float] = {}
         self.certificates: dict[str, SeenCertificate] = {}
         # The failures that say nothing about the service, each with the reason and when that last applied.
         self.blind: dict[str, tuple[CheckState, float]] = {}
@@ -46,7 +49,7 @@ class FleetResults:
         self, report: Report, results: Mapping[str, Service], running: Mapping[str, RunningCheck], now: float
     ) -> None:
         """`results` holds the node's results by ID, without those that it gives as a second node."""
-        node, own = report.node, NodeResults()
+        node, own, neighbours = report.node, NodeResults(), Neighbours(self._fleet)
         before = self.by_node.pop(node, own)
         for key, result in results.items():
             check = running.get(key) if result.order else None
@@ -54,10 +57,12 @@ class FleetResults:
                 lifetime_s, ends_at = result.certificate_lifetime_s, now + result.certificate_expires_s
                 own.certificates[key] = SeenCertificate(result.name, lifetime_s, ends_at)
             if result.ok:
+                if key in before.failed or key in before.recovered_at:
+                    own.recovered_at[key] = before.recovered_at.get(key, now)
                 continue
             target = checks.parse_target(check.order.target if check else result.target)
             name, port = ("", 0) if isinstance(target, checks.InvalidCheck) else (target.host, target.port)
-            if reason := self._find_blindness(report, result, check, name, now):
+            if reason := self._find_blindness(report, result, check, name, neighbours, now):
                 own.blind[key] = reason, now
             elif key in before.blind and now - before.blind[key][1] < _NEXT_RUN_S:
                 own.blind[key] = before.blind[key]
@@ -73,7 +78,7 @@ class FleetResults:
             self.by_node[node] = own
 
     def _find_blindness(
-        self, report: Report, result: Service, check: RunningCheck | None, name: str, now: float
+        self, report: Report, result: Service, check: RunningCheck | None, name: str, neighbours: Neighbours, now: float
     ) -> CheckState | None:
         node, is_lookup = report.node, result.failure == CheckFailure.NO_ADDRESS
         is_outside = not result.peer and reach_of(result.address or name) is Reach.INTERNET
@@ -87,7 +92,7 @@ class FleetResults:
             return CheckState.NO_DNS
         if check is not None and node != check.usual and node not in check.passed_from:
             # From another home, even a public name may lead into the home that has just gone dark.
-            is_near = are_neighbours(self._fleet, node, check.usual)
+            is_near = node in neighbours.of(check.usual)
             if not is_near and (is_unanswered or reach_of(result.address or name) is Reach.LAN):
                 return CheckState.OUT_OF_REACH
             if result.address and result.failure in NO_ANSWER and not has_route(self._fleet, node, result.address):
@@ -111,7 +116,8 @@ class FleetResults:
         for key, run in own.failed.items():
             check = running.get(key) if run.result.order else None
             second = self._second_result(check) if check else None
-            if check and second and not second.ok:
+            # A failure from a second node holds until the next second node has a result.
+            if check and (check.second_failed_at > -math.inf if second is None else not second.ok):
                 check.second_failed_at = now
             # When a service recovers, the second node may notice it first.
             is_passing = check is not None and now - check.second_failed_at >= _NEXT_RUN_S

@@ -48,3 +48,5 @@ class CheckStatus(NamedTuple):
     # For a check that is down: the target's node if it is known, and the second node if the check passes from there.
     host: str = ""
     passes_from: str = ""
+    # When the check began to fail, or to pass again.
+    since: float | None = None

@@ -16,7 +16,7 @@ _STATES: Final = {
     CheckState.PENDING: "{node} has not run this check yet",
     CheckState.UNSEEN: "{node} is not reporting, so the state of its checks is unknown",
     CheckState.REFUSED: "{node} refuses checks. Choose another node, or set accept_checks = true in its agent.toml",
-    CheckState.TOO_OLD: "The agent on {node} is too old for this check. Upgrade it, or choose another node",
+    CheckState.TOO_OLD: "The agent on {node} is too old to run checks. Upgrade it, or choose another node",
     CheckState.NOT_ALLOWED: "{node} cannot run this check",
     CheckState.NO_NODE: "{node} is not in the fleet. Choose another node",
     CheckState.NO_LINE: "{node} may have no internet connection, so the state of this site is unknown",
@@ -33,7 +33,7 @@ def describe_state(state: CheckState, node: str) -> str:
 def describe_failure(status: CheckStatus, *, is_host_silent: bool) -> str:
     clauses = (
         (status.result and status.result.reason) or "no answer",
-        f"{node_label(status.host)} is not reporting" * is_host_silent,
+        f"{node_label(status.host)} is not reporting" if is_host_silent else "",
         status.passes_from and f"it answers {node_label(status.passes_from)}",
     )
     return "; ".join(filter(None, clauses))

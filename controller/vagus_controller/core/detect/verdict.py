@@ -11,28 +11,10 @@ from typing import Final, Literal, NamedTuple
 
 import msgspec
 
+from vagus_controller.core.detect.subject import LinkId, NodeFault, Subject, as_link
 from vagus_controller.core.fleet.unprotected import UnprotectedAt
 from vagus_controller.models.records import Severity
-from vagus_protocol.messages import Relay
 
-# `assessment/conditions.py` creates "stuck" and the kinds after it. "stuck" is for a pair that has a problem with a
-# move, such as a failover that is blocked or a failed drill.
-VerdictKind = Literal[
-    "liveness",
-    "controller",
-    "link",
-    "quorum",
-    "load",
-    "machine",
-    "store",
-    "certificate",
-    "stuck",
-    "pods",
-    "kubelet",
-    "cluster",
-    "drift",
-    "access",
-]
 # After this many seconds, the severity "unknown" is raised to "warning". By default, "unknown" sends no notification,
 # so nobody would notice a state that stays unknown.
 UNKNOWN_S: Final = 60.0
@@ -49,6 +31,8 @@ class Facts(msgspec.Struct, frozen=True, gc=False, kw_only=True):
     brief: str = ""
     remedy: str = ""
     problems: tuple[str, ...] = ()
+    # The state of the node in a word or two, if the verdict's state does not already stand for one.
+    label: str = ""
 
     @property
     def outline(self) -> object:
@@ -105,14 +89,10 @@ class RepairableFacts(Facts, frozen=True, gc=False, kw_only=True):
 class LinkFacts(RepairableFacts, frozen=True, gc=False, kw_only=True):
     """Facts about a link.
 
-    `step` is set only while the round-trip time is far higher than usual. `step` then holds the usual and the current
-    round-trip time, in seconds. `relays` names the relays that carry the link now, or that carried the link when it
-    last worked.
+    `relays` names the relays that carry the link now, or that carried the link when it last worked.
     """
 
-    relay: Relay | None = None
     relays: tuple[str, ...] = ()
-    step: tuple[float, float] | None = None
     # True if the link is new or an agent has just started, and its probes need time to get their first reply.
     starting: bool = False
     # The nodes of the pair that might lose some of their traffic if the pair moved to another path. This field is set
@@ -209,7 +189,7 @@ class LoadFacts(Facts, frozen=True, gc=False, kw_only=True):
     def outline(self) -> object:
         causes = {*self.kinds, *self.takers} - {"process", "cpu"}
         # The peak counts in steps of half a task per core.
-        return self.problems, self.is_lasting, int(2 * self.per_core), causes or super().outline
+        return self.problems, self.is_lasting, self.subsiding, int(2 * self.per_core), causes or super().outline
 
 
 class AcceptedLoad(Facts, frozen=True, gc=False, kw_only=True):
@@ -252,6 +232,10 @@ class QuorumFacts(Facts, frozen=True, gc=False, kw_only=True):
     oom_killed: tuple[str, ...] = ()
     # The members whose node reports, but has no etcd any more.
     uninstalled: tuple[str, ...] = ()
+    # A clause for each reason why voting members do not count towards the quorum.
+    member_problems: tuple[str, ...] = ()
+    # Whether any voting member is known to run.
+    has_running_member: bool = False
     # Whether the members' names show that etcd is embedded in k3s.
     is_k3s: bool = False
     # What vagus cannot see: a "majority" that may still be together, or the members that would give a "margin".
@@ -261,7 +245,14 @@ class QuorumFacts(Facts, frozen=True, gc=False, kw_only=True):
 
     @property
     def outline(self) -> object:
-        return super().outline, self.finding_leads, self.write_alarms, self.oom_killed, self.doubt
+        return (
+            super().outline,
+            self.finding_leads,
+            self.write_alarms,
+            self.oom_killed,
+            self.doubt,
+            self.has_running_member,
+        )
 
 
 _NO_FACTS: Final = Facts()
@@ -271,30 +262,37 @@ _PROBLEMS: Final = (Severity.WARNING, Severity.CRITICAL)
 class Verdict(msgspec.Struct, frozen=True, gc=False):
     """A detector's conclusion about one subject.
 
-    `subject` is a node name, a link ("a--b/path"), or the name of the fleet or controller. `since` is the monotonic
-    time at which the current state began. A machine has a verdict for each of its faults, which `fault` tells apart.
+    `assessment/kinds.py` lists the kinds. `since` is the monotonic time at which the current state began. A machine has
+    a verdict for each of its faults.
     """
 
-    kind: VerdictKind
-    subject: str
+    kind: str
+    about: Subject
     state: str
     severity: Severity
     reason: str
     evidence: tuple[str, ...]
     since: float
     facts: Facts = _NO_FACTS
-    fault: str = ""
 
     @property
-    def key(self) -> tuple[str, str]:
-        """What the verdict is about, such as ("link", "a--b/backup") or ("machine", "a/missing-mount:/mnt/usb")."""
-        return self.kind, f"{self.subject}/{self.fault}" if self.fault else self.subject
+    def key(self) -> tuple[str, Subject]:
+        return self.kind, self.about
+
+    @property
+    def subject(self) -> str:
+        """The name of the node, link, pair, controller or fleet that has the problem."""
+        return self.about.node if isinstance(self.about, NodeFault) else str(self.about)
+
+    @property
+    def link(self) -> LinkId:
+        return as_link(self.about)
 
 
 def next_verdict(
     previous: Verdict | None,
-    kind: VerdictKind,
-    subject: str,
+    kind: str,
+    subject: Subject,
     state: str,
     severity: Severity,
     reason: str,

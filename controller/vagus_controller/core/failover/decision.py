@@ -9,7 +9,7 @@ from msgspec import Struct
 
 from vagus_controller.core.detect.link.status import LinkStatus
 from vagus_controller.core.detect.verdict import Verdict
-from vagus_controller.core.failover.pauses import Pause
+from vagus_controller.core.failover.pause import Pause
 from vagus_controller.core.fleet.fleet import Pair
 from vagus_protocol.messages import Origin
 

@@ -16,7 +16,7 @@ from vagus_controller import config
 from vagus_controller.core.detect.verdict import Verdict
 from vagus_controller.core.failover.damping import FlapDamper, Flaps
 from vagus_controller.core.failover.decision import CoolDown, Decision, PlanSummary, Situation
-from vagus_controller.core.failover.pauses import Pause
+from vagus_controller.core.failover.pause import Pause
 from vagus_controller.core.failover.windows import Windows
 from vagus_controller.core.fleet.fleet import Fleet, Pair
 from vagus_controller.core.fleet.unprotected import UnprotectedAt, open_sessions

@@ -21,7 +21,7 @@ from vagus_controller.core.failover.guards import (
     MoveCount,
     OptOut,
 )
-from vagus_controller.core.failover.pauses import Pause
+from vagus_controller.core.failover.pause import Pause
 from vagus_controller.core.failover.windows_text import maintenance
 from vagus_controller.core.fleet import unprotected_text
 from vagus_controller.core.fleet.unprotected import UnprotectedAt

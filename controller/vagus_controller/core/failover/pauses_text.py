@@ -2,14 +2,12 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
+from vagus_controller.core.failover.pause import Pause
 from vagus_controller.models.labels import scope_label
 from vagus_controller.models.records import MIN_PAUSE_S
 from vagus_protocol.durations import seconds
-
-if TYPE_CHECKING:
-    from vagus_controller.core.failover.pauses import Pause
 
 BAD_DURATION: Final = f"a pause must last between {MIN_PAUSE_S:.0f} s and 30 days"
 EXPIRED: Final = "the pause expired"

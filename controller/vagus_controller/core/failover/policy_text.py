@@ -77,7 +77,7 @@ def _cannot_take_over(candidate: Candidate, *, also: bool) -> str:
     """Explain why traffic cannot move to a path. `also` is true if the path in use is down."""
     name = path_name(candidate.link.path)
     if candidate.link.usability is Usability.DEAD and not candidate.backs_off:
-        down = f"{name} is {'also ' * also}down and cannot take over"
+        down = f"{name} is {'also ' if also else ''}down and cannot take over"
         return ". ".join(filter(None, (down, link.obstacles(candidate.link))))
     return f"{name} cannot take over, because {unproven(candidate)}"
 

@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Mapping
+from dataclasses import dataclass
 from typing import Final
 
 from vagus_controller import config
@@ -29,19 +30,17 @@ _MAX_DWELL_ELECTIONS: Final = 10.0
 _MAX_STEP_S: Final = 60.0
 
 
+@dataclass(slots=True, eq=False)
 class _PathQuality:
-    __slots__ = ("at", "better", "compared_to", "kinds", "reading", "trouble")
-
-    def __init__(self) -> None:
-        self.at = -math.inf
-        self.reading: Reading | None = None
-        # `kinds` lists the path's current problems, such as loss or delay. `trouble` becomes active when the problems
-        # have lasted long enough to justify a move.
-        self.kinds: tuple[Impairment, ...] = ()
-        self.trouble: Hysteresis | None = None
-        # `better` tracks whether this path has been better than the path `compared_to` by the configured margin.
-        self.better: Hysteresis | None = None
-        self.compared_to = ""
+    at: float = -math.inf
+    reading: Reading | None = None
+    # `kinds` lists the path's current problems, such as loss or delay. `trouble` becomes active when the problems
+    # have lasted long enough to justify a move.
+    kinds: tuple[Impairment, ...] = ()
+    trouble: Hysteresis | None = None
+    # `better` tracks whether this path has been better than the path `compared_to` by the configured margin.
+    better: Hysteresis | None = None
+    compared_to: str = ""
 
     def reset(self) -> None:
         self.reading, self.kinds, self.trouble, self.better = None, (), None, None

@@ -53,7 +53,7 @@ from vagus_controller.core.fleet.rtt_baseline import RttBaseline
 from vagus_controller.core.fleet.sight import Sight
 from vagus_controller.models.profiles import NO_PROFILE, NodeProfile
 from vagus_controller.models.records import Severity
-from vagus_protocol.machine.observation import ClaimRefusal, RepairNote
+from vagus_faults.observation import ClaimRefusal, RepairNote
 from vagus_protocol.messages import ClaimCode, Event, EventKind, LinkState, Observed, Presence, Report
 from vagus_protocol.path_names import OVERLAY
 from vagus_protocol.usability import ALIVE
@@ -114,7 +114,7 @@ class Fleet:
         self._profiles: Mapping[str, NodeProfile] = {}
         # Incremented whenever the set of pairs or paths changes, or a node moves to another site or LAN.
         self.topology = 0
-        self.homes = Homes(self)
+        self.homes: Homes = Homes(self)
         self.line = OwnLine(self)
         # The latest loss of contact that the network has caused. `ContactDetector` keeps it up to date.
         self.contact_loss: ContactLoss | None = None
@@ -289,7 +289,7 @@ class Fleet:
         previous = state.presence
         if state.duplicates is not None and presence.online and presence.session == state.session:
             state.duplicates.sent_last = False
-        if previous == presence:
+        if previous == presence or _repeats_goodbye(state, presence):
             return tuple(notices)
         if presence.session in state._old_sessions and not presence.online:
             # The message comes from an old agent process that a newer process has replaced. The node is not offline
@@ -421,6 +421,14 @@ class Fleet:
             for state in self._nodes.values()
             if state.report and state.report.tailscale and state.presence and state.presence.paths
         )
+
+    @property
+    def expected(self) -> frozenset[str]:
+        return self._expected
+
+    @property
+    def profiles(self) -> Mapping[str, NodeProfile]:
+        return self._profiles
 
     def profile_of(self, node: str) -> NodeProfile:
         return self._profiles.get(node, NO_PROFILE)
@@ -813,6 +821,13 @@ class Fleet:
         if first is None or second is None:
             return list(first or second or ())
         return [path for path in first if path in second]
+
+
+def _repeats_goodbye(state: NodeState, presence: Presence) -> bool:
+    """Return whether this is the offline message that the broker sends again whenever the controller connects."""
+    known = state.presence
+    is_same = known is not None and (known.session, known.reason) == (presence.session, presence.reason)
+    return is_same and not presence.online and (state.stopped_cleanly or state.lost_connection)
 
 
 def _still_listed(state: NodeState) -> dict[str, tuple[str, ...]]:

@@ -5,16 +5,32 @@ A node's home is its site. Nodes without a site name share a home if their tunne
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from typing import Protocol
 
+from vagus_controller.core.fleet.node import NodeState
 from vagus_controller.models.labels import UNNAMED_HOME
 
-if TYPE_CHECKING:
-    from vagus_controller.core.fleet.fleet import Fleet
+
+class FleetNodes(Protocol):
+    """What `Homes` and the watch of the line need of the `Fleet`, which owns both."""
+
+    topology: int
+    online_at: float
+    offline_at: float
+    homes: Homes
+
+    @property
+    def nodes(self) -> dict[str, NodeState]: ...
+
+    def pairs(self) -> list[tuple[str, str]]: ...
+
+    def site_of(self, node: str) -> str: ...
+
+    def is_fresh(self, state: NodeState, now: float) -> bool: ...
 
 
 class Homes:
-    def __init__(self, fleet: Fleet) -> None:
+    def __init__(self, fleet: FleetNodes) -> None:
         self._fleet = fleet
         self._topology = -1
         self._unnamed: dict[str, str] = {}

@@ -13,12 +13,10 @@ from __future__ import annotations
 import math
 from enum import Enum, auto
 from ipaddress import ip_address, ip_network
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple
 
+from vagus_controller.core.fleet.homes import FleetNodes
 from vagus_protocol.messages import CheckFailure, Report, Service
-
-if TYPE_CHECKING:
-    from vagus_controller.core.fleet.fleet import Fleet
 
 
 class LineIndicator(Enum):
@@ -69,7 +67,7 @@ class OwnLine:
     indicator fails and the others cannot tell yet.
     """
 
-    def __init__(self, fleet: Fleet) -> None:
+    def __init__(self, fleet: FleetNodes) -> None:
         self.is_down = self.is_in_doubt = self.wants_test = False
         self.failing: dict[LineIndicator, float] = {}
         # When the first indicator noticed the latest outage.

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+from dataclasses import dataclass, field
 from enum import Enum, auto
 from typing import Final, NamedTuple
 
@@ -11,7 +12,7 @@ from msgspec import Struct
 from vagus_controller.core.fleet.copies import CopyCounters
 from vagus_controller.core.fleet.duplicate_sessions import DuplicateSessions
 from vagus_controller.models.profiles import NO_PROFILE, NodeProfile
-from vagus_protocol.machine.oom import OomHistory
+from vagus_faults.oom import OomHistory
 from vagus_protocol.messages import Link, Observed, PathOffer, Presence, Report, Transport
 from vagus_protocol.usability import ALIVE
 
@@ -58,122 +59,80 @@ class KnownNode(Struct, frozen=True, omit_defaults=True):
     boot_id: str = ""
 
 
+@dataclass(slots=True, eq=False)
 class NodeState:
     """The latest known state of one node.
 
     The timestamps are the monotonic times at which messages arrived. None means that no such message has arrived.
     """
 
-    __slots__ = (
-        "_duplicate_presence",
-        "_events",
-        "_has_diversion",
-        "_index",
-        "_old_boots",
-        "_old_sessions",
-        "_reference",
-        "agent_gap",
-        "away_s",
-        "base_interval_s",
-        "boot_id",
-        "copies",
-        "crashed_at",
-        "dropped_events",
-        "duplicates",
-        "event_seq",
-        "first_seen",
-        "hold_s",
-        "interval_s",
-        "known",
-        "known_peers",
-        "lost_reports",
-        "name",
-        "observed",
-        "on_lan",
-        "oom",
-        "presence",
-        "presence_at",
-        "profile",
-        "public_ports",
-        "rebooted_at",
-        "report",
-        "report_at",
-        "returned_at",
-        "revision",
-        "seq",
-        "session",
-        "session_at",
-        "silent_at",
-        "started_at",
-    )
-
-    def __init__(self, name: str, profile: NodeProfile = NO_PROFILE) -> None:
-        self.name = name
-        self.profile = profile
-        self.known: KnownNode | None = None
-        # The liveness detector keeps this up to date.
-        self.agent_gap: AgentGap | None = None
-        # Whether each peer was last reached over a LAN. A peer is missing until a link to it has worked.
-        self.on_lan: dict[str, bool] = {}
-        # Grows with every message from the node, and whenever its deadlines change. See `Fleet.inputs_of`.
-        self.revision = 0
-        self.presence: Presence | None = None
-        self.presence_at: float | None = None
-        # Maps each path on which the node's tunnel has a public endpoint to the endpoint's UDP port.
-        self.public_ports: dict[str, int] = {}
-        # When the agent started again after a clean shutdown.
-        self.started_at: float | None = None
-        self.report_at: float | None = None
-        # When the node's reports last resumed after a gap.
-        self.returned_at = -math.inf
-        self.observed: Observed | None = None
-        # When the node's first message arrived. None if the node is configured but has never sent a message.
-        self.first_seen: float | None = None
-        self.session = ""
-        # Each run of the agent has its own ID, `session`. This is the time at which the current run replaced the
-        # previous one.
-        self.session_at = 0.0
-        self.boot_id = ""
-        # The sequence number of the latest report in `session`.
-        self.seq = NO_SEQ
-        self.lost_reports = 0
-        self.dropped_events = 0
-        self.event_seq = 0
-        # Maps each peer to the paths that lead to that peer, in the order in which the node's reports list the paths.
-        self.known_peers: dict[str, tuple[str, ...]] = {}
-        # When an agent restarts, it gets a new session ID. This maps each earlier session ID to the sequence number of
-        # the last report from that session.
-        self._old_sessions: dict[str, int] = {}
-        self._old_boots: tuple[str, ...] = ()
-        # If two agents use this node's name, the agent with the earlier session ID can still send online or offline
-        # messages. The latest such message is stored here. It becomes `presence` if that agent's session becomes the
-        # current session again.
-        self._duplicate_presence: Presence | None = None
-        # Evidence that two agents use this node's name. None until a new message arrives with an earlier session ID.
-        self.duplicates: DuplicateSessions | None = None
-        # When the controller last noticed a quick reboot without a clean shutdown. `away_s` is the number of seconds
-        # for which the node was silent during that reboot.
-        self.rebooted_at: float | None = None
-        self.away_s = 0.0
-        # The same for any reboot without a clean shutdown, however long it took.
-        self.crashed_at = -math.inf
-        self.oom = OomHistory()
-        self.copies = CopyCounters()
-        self.report: Report | None = None
-        # The last report that changed more than just measurements. Each new report is compared with this one to detect
-        # changes.
-        self._reference: Report | None = None
-        self._has_diversion = False
-        # Seconds between the node's reports, as announced, and while the node is not calm.
-        self.interval_s = self.base_interval_s = DEFAULT_INTERVAL_S
-        # The extra seconds that the next report may take, because the node is calm.
-        self.hold_s = 0.0
-        # When the node counts as silent even though no report is due. See `expect_answer`.
-        self.silent_at = math.inf
-        # The links in the latest report, by (peer, path). This index is built on first use.
-        self._index: dict[tuple[str, str], LinkSeen] | None = None
-        # The link events that are newer than the latest report, by peer. Each value is (sequence number, time, links).
-        self._events: dict[str, tuple[int, float, tuple[Link, ...]]] = {}
+    name: str
+    profile: NodeProfile = NO_PROFILE
+    known: KnownNode | None = None
+    # The liveness detector keeps this up to date.
+    agent_gap: AgentGap | None = None
+    # Whether each peer was last reached over a LAN. A peer is missing until a link to it has worked.
+    on_lan: dict[str, bool] = field(default_factory=dict)
+    # Grows with every message from the node, and whenever its deadlines change. See `Fleet.inputs_of`.
+    revision: int = 0
+    presence: Presence | None = None
+    presence_at: float | None = None
+    # Maps each path on which the node's tunnel has a public endpoint to the endpoint's UDP port.
+    public_ports: dict[str, int] = field(default_factory=dict)
+    # When the agent started again after a clean shutdown.
+    started_at: float | None = None
+    report_at: float | None = None
+    # When the node's reports last resumed after a gap.
+    returned_at: float = -math.inf
+    observed: Observed | None = None
+    # When the node's first message arrived. None if the node is configured but has never sent a message.
+    first_seen: float | None = None
+    session: str = ""
+    # Each run of the agent has its own ID, `session`. This is the time at which the current run replaced the
+    # previous one.
+    session_at: float = 0.0
+    boot_id: str = ""
+    # The sequence number of the latest report in `session`.
+    seq: int = NO_SEQ
+    lost_reports: int = 0
+    dropped_events: int = 0
+    event_seq: int = 0
+    # Maps each peer to the paths that lead to that peer, in the order in which the node's reports list the paths.
+    known_peers: dict[str, tuple[str, ...]] = field(default_factory=dict)
+    # When an agent restarts, it gets a new session ID. This maps each earlier session ID to the sequence number of
+    # the last report from that session.
+    _old_sessions: dict[str, int] = field(default_factory=dict)
+    _old_boots: tuple[str, ...] = ()
+    # If two agents use this node's name, the agent with the earlier session ID can still send online or offline
+    # messages. The latest such message is stored here. It becomes `presence` if that agent's session becomes the
+    # current session again.
+    _duplicate_presence: Presence | None = None
+    # Evidence that two agents use this node's name. None until a new message arrives with an earlier session ID.
+    duplicates: DuplicateSessions | None = None
+    # When the controller last noticed a quick reboot without a clean shutdown. `away_s` is the number of seconds
+    # for which the node was silent during that reboot.
+    rebooted_at: float | None = None
+    away_s: float = 0.0
+    # The same for any reboot without a clean shutdown, however long it took.
+    crashed_at: float = -math.inf
+    oom: OomHistory = field(default_factory=OomHistory)
+    copies: CopyCounters = field(default_factory=CopyCounters)
+    report: Report | None = None
+    # The last report that changed more than just measurements. Each new report is compared with this one to detect
+    # changes.
+    _reference: Report | None = None
+    _has_diversion: bool = False
+    # Seconds between the node's reports, as announced, and while the node is not calm.
+    interval_s: float = DEFAULT_INTERVAL_S
+    base_interval_s: float = DEFAULT_INTERVAL_S
+    # The extra seconds that the next report may take, because the node is calm.
+    hold_s: float = 0.0
+    # When the node counts as silent even though no report is due. See `expect_answer`.
+    silent_at: float = math.inf
+    # The links in the latest report, by (peer, path). This index is built on first use.
+    _index: dict[tuple[str, str], LinkSeen] | None = None
+    # The link events that are newer than the latest report, by peer. Each value is (sequence number, time, links).
+    _events: dict[str, tuple[int, float, tuple[Link, ...]]] = field(default_factory=dict)
 
     @property
     def site(self) -> str:

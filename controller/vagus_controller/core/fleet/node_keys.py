@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from vagus_protocol.signing import is_current_salt, node_key
+from vagus_protocol.signing import evidence_key, is_current_salt, node_key
 
 
 class NodeKeys:
@@ -25,6 +25,10 @@ class NodeKeys:
         if key is None:
             key = self._keys[node] = node_key(self._fleet_key, node, self.salt(node))
         return key
+
+    def evidence_key(self) -> bytes:
+        """Return a key for the controller's own saved evidence. No node can derive it."""
+        return evidence_key(self._fleet_key)
 
     def salt(self, node: str) -> str:
         return self.salts.get(node, "")

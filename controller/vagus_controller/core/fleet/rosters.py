@@ -29,8 +29,8 @@ from vagus_controller.core.fleet.facts import (
 from vagus_controller.core.fleet.mesh import is_monitored
 from vagus_controller.core.fleet.peering import PeerPlan
 from vagus_controller.core.fleet.text import card_fault
+from vagus_faults.observation import ClaimRefusal
 from vagus_protocol.codec import Rejected
-from vagus_protocol.machine.observation import ClaimRefusal
 from vagus_protocol.messages import BrokerAddress, Card, Member, Peering, Roster
 from vagus_protocol.signing import open_card, seal_roster
 

@@ -12,10 +12,11 @@ from __future__ import annotations
 
 import math
 from collections.abc import Sequence
+from dataclasses import dataclass
 from typing import Final
 
 from vagus_controller import config
-from vagus_controller.core.fleet.connection import UNKNOWN, current_connection
+from vagus_controller.core.fleet.connection import UNKNOWN, TunnelConnection, current_connection
 from vagus_controller.core.fleet.node import LinkSeen
 
 # Time constants of the moving average that gives the baseline (the usual round-trip time). The baseline falls quickly.
@@ -44,6 +45,7 @@ _BRIEF_FALLBACK_S: Final = 60.0
 _NEW_LINK_S: Final = 15.0
 
 
+@dataclass(slots=True, eq=False)
 class RttBaseline:
     """The usual round-trip time of one link, and whether the link is now far slower than usual.
 
@@ -56,38 +58,26 @@ class RttBaseline:
     - `has_adapted` is true if `high` last ended because the baseline rose, and not because the round-trip time fell.
     """
 
-    __slots__ = (
-        "_at",
-        "_before_s",
-        "_direct_s",
-        "_established_at",
-        "_fallback_at",
-        "_learned_s",
-        "_slowed_at",
-        "_usual_s",
-        "connection",
-        "flips",
-        "has_adapted",
-        "high",
-        "lost_direct",
-        "slowed",
-        "switched_at",
-    )
-
-    def __init__(self) -> None:
-        self.connection = UNKNOWN
-        self.lost_direct = self.slowed = self.flips = False
-        self._at = self.switched_at = self._slowed_at = -math.inf
-        self._established_at = math.inf
-        self._fallback_at: float | None = None
-        self._direct_s: float | None = None
-        self._relearn()
+    connection: TunnelConnection = UNKNOWN
+    lost_direct: bool = False
+    slowed: bool = False
+    flips: bool = False
+    high: bool = False
+    has_adapted: bool = False
+    switched_at: float = -math.inf
+    _at: float = -math.inf
+    _slowed_at: float = -math.inf
+    _established_at: float = math.inf
+    _fallback_at: float | None = None
+    _direct_s: float | None = None
+    # The baseline at the time when `high` became true.
+    _before_s: float | None = None
+    _usual_s: float | None = None
+    _learned_s: float = 0.0
 
     def _relearn(self) -> None:
         self.high = self.has_adapted = False
-        # The baseline at the time when `high` became true.
-        self._before_s: float | None = None
-        self._usual_s: float | None = None
+        self._before_s = self._usual_s = None
         self._learned_s = 0.0
 
     @property

@@ -24,15 +24,17 @@ def is_absence(view: IncidentView) -> bool:
     return view.cause.state in tuple(AbsenceKind)
 
 
-def as_occurrence(absence: Absence, refresh: Callable[[Incident], None], now: float, at: float) -> Incident:
-    """Return an incident about reboots that have just ended, which `refresh` has counted in their series."""
-    incident = _reboots(absence, now, at)
-    refresh(incident)
+def as_occurrence(absence: Absence, refresh: Callable[[Incident, float], None], now: float, at: float) -> Incident:
+    """Return an incident about reboots that have ended, which `refresh` has counted in their series."""
+    began_at = min(absence.began_at, at)
+    began, ended_at = now - (at - began_at), min(began_at + absence.length_s, at)
+    incident = _reboots(absence, began, began_at)
+    refresh(incident, began)
+    incident.quiet_since = ended = began + ended_at - began_at
     for trouble in incident.troubles.values():
-        trouble.ended_at = now
-        incident.add_verdict_step(trouble, at)
-    incident.quiet_since = now
-    refresh(incident)
+        trouble.ended_at = ended
+        incident.add_verdict_step(trouble, began_at)
+    refresh(incident, ended)
     return incident
 
 
@@ -50,12 +52,13 @@ def as_story(absence: Absence, incident_id: int, now: float) -> Incident:
     for trouble in incident.troubles.values():
         trouble.ended_at = now
     record = incident.record
-    record.id, record.began_at, record.called, record.worst = incident_id, record.at, absence.kind, Severity.WARNING
+    record.id, record.called = incident_id, absence.kind
+    record.worst = incident.severity = Severity.WARNING
     record.title, record.why = text.title(absence), text.story(absence)
     ended_at = absence.began_at + absence.length_s
     incident.add_step("verdict", "down", absence.host, text.went_down(absence), Severity.WARNING, absence.began_at)
     incident.add_step("verdict", "up", absence.host, text.booted(absence.together), Severity.OK, ended_at)
-    incident.close("over", now, ended_at)
+    incident.close("over", now)
     incident.closed = replace(incident.view(now), doubts=text.doubts(absence), advice=text.advice(absence))
     return incident
 

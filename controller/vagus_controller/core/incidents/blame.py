@@ -25,8 +25,9 @@ from functools import cached_property
 from typing import Final
 
 from vagus_controller.core.assessment.places import MIN_SCOPE_SHARE, has_failed
-from vagus_controller.core.assessment.problem import Key, classify_verdict, parse_link
+from vagus_controller.core.assessment.problem import Key, classify_verdict
 from vagus_controller.core.detect.link.status import ANSWERING, DEAD, UNUSABLE, Condition
+from vagus_controller.core.detect.subject import LinkId, as_link
 from vagus_controller.core.detect.verdict import expired_keys, lockouts_of
 from vagus_controller.core.fleet.fleet import Pair
 from vagus_controller.core.incidents import partitions
@@ -82,7 +83,7 @@ class _Places:
     def _blame_expired_keys(self) -> None:
         nodes = expired_keys(each.facts for each in self._roots)
         for link in (each for each in self._roots if each.key[0] == "link"):
-            shared = IncidentCause("link", "fleet", EXPIRED_KEYS, parse_link(link.subject)[1])
+            shared = IncidentCause("link", "fleet", EXPIRED_KEYS, link.link.path)
             standing = self._situation.blames.get(shared)
             if expired_keys([link.facts]):
                 is_shared = len(nodes) > 1 or (standing is not None and bool(standing.roots))
@@ -183,7 +184,7 @@ class _Places:
         if place.kind != "link" or place.scope == "pair":
             return len(evidence) > 1
         links = [each for each in evidence if self._is_confirmed(each, place)]
-        pairs_by_path = Counter(parse_link(each.subject)[1] for each in links)
+        pairs_by_path = Counter(each.link.path for each in links)
         if max(pairs_by_path.values(), default=0) < 2 or (not place.path and len(pairs_by_path) < 2):
             return False
         working = self._scopes.size(place) - self._unseen(place) - self._failing[place]
@@ -201,7 +202,7 @@ class _Places:
 
     def _is_confirmed(self, link: Trouble, place: IncidentCause) -> bool:
         """Return whether the link is seen to fail now, and no end outside the place can have died unnoticed."""
-        situation, (pair, path) = self._situation, parse_link(link.subject)
+        situation, (pair, path) = self._situation, link.link
         if not link.measured or link.state not in (Condition.DOWN, Condition.DIRECT_BUT_DEAD):
             return link.measured
         for node, peer in (pair, pair[::-1]):
@@ -244,7 +245,7 @@ class _Places:
             return True
         restored = (each for each in blame.roots if each.verdict is None)
         links = {each.key: each for each in (*blame.recovered, *restored, *troubles) if place in each.counted}
-        if not place.path and len({parse_link(key[1])[1] for key in links}) < 2:
+        if not place.path and len({as_link(key[1]).path for key in links}) < 2:
             return False
         if place.scope == "pair" or any(each.is_diagnosed_on(place.target) for each in troubles):
             return True
@@ -314,7 +315,7 @@ class _Places:
 
     @cached_property
     def _unseen_links(self) -> Counter[IncidentCause]:
-        keys = (("link", f"{a}--{b}/{path}") for (a, b), path in self._situation.failover.links.unseen)
+        keys = (("link", LinkId((a, b), path)) for (a, b), path in self._situation.failover.links.unseen)
         return Counter(each for key in keys if key not in self._situation.troubles for each in self._scopes.of(key)[1])
 
 

@@ -35,9 +35,9 @@ from vagus_controller.core.incidents import (
 )
 from vagus_controller.core.incidents.scopes import Because, IncidentCause, Trouble, own_cause
 from vagus_controller.core.incidents.situation import Blame, FaultSituation
-from vagus_protocol.machine.check_results import FAILING_CHECK
-from vagus_protocol.machine.oom import EPISODE_S
-from vagus_protocol.machine.specs.kubernetes_services import UNREADY_SERVICE
+from vagus_faults.check_results import FAILING_CHECK
+from vagus_faults.oom import EPISODE_S
+from vagus_faults.specs.kubernetes_services import UNREADY_SERVICE
 
 # Seconds before a new incident is announced. A higher value groups more consequences; a lower one alerts sooner.
 SETTLE_S: Final = 5.0

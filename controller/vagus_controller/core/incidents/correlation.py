@@ -9,17 +9,20 @@ from __future__ import annotations
 import math
 from collections import defaultdict
 from collections.abc import Callable
+from copy import copy
 from statistics import median_high
 from typing import Final
 
-from vagus_controller.core.assessment.problem import Key, nodes_of, parse_link
+from vagus_controller.core.assessment.kinds import KIND_ORDER
+from vagus_controller.core.assessment.problem import Key, nodes_of
 from vagus_controller.core.detect.link.status import DEAD
 from vagus_controller.core.detect.liveness.facts import LivenessState
+from vagus_controller.core.detect.subject import LinkId, Subject
 from vagus_controller.core.failover.policy import FailoverPolicy
 from vagus_controller.core.fleet.fleet import Fleet
-from vagus_controller.core.incidents.causes import Explanation, find_causes
+from vagus_controller.core.incidents.causes import MAX_SETTLE_S, Explanation, find_causes
 from vagus_controller.core.incidents.incident import Incident
-from vagus_controller.core.incidents.scopes import KIND_ORDER, LOSSY_PAIRS, IncidentCause, Scopes, Trouble
+from vagus_controller.core.incidents.scopes import LOSSY_PAIRS, IncidentCause, Scopes, Trouble
 from vagus_controller.core.incidents.situation import Blame, FaultSituation
 from vagus_controller.core.incidents.timeline_text import IncidentEvent
 from vagus_controller.models.labels import subject_label
@@ -55,6 +58,12 @@ class Correlation:
         self._incident_by_key: dict[Key, Incident] = {}
         self._valid_until = math.inf
         self._restored_at = -math.inf
+
+    def blank(self) -> Correlation:
+        """Return a correlation for the same fleet that has no incidents."""
+        other = Correlation(self._fleet, self._failover, self._members, self._missing)
+        other.scopes = self.scopes
+        return other
 
     def incident_for(self, key: Key) -> Incident | None:
         return self._incident_by_key.get(key)
@@ -123,12 +132,13 @@ class Correlation:
         # A changed result is a new set of standing blames, so the next tick looks again.
         self._valid_until = now if self._match(troubles, causes, now, at) else situation.valid_until
 
-    def order(self, key: Key) -> tuple[int, str, bool, str]:
+    def order(self, key: Key) -> tuple[int, Subject, bool, str]:
         """Sort causes before their consequences, and a pair's primary path before its backup."""
         kind, subject = key
-        name, _, path = subject.partition("/")
-        is_backup = kind == "link" and path not in self._fleet.paths_of(parse_link(subject)[0])[:1]
-        return _KIND_RANK[kind], name, is_backup, path
+        if not isinstance(subject, LinkId):
+            return _KIND_RANK[kind], subject, False, ""
+        pair, path = subject
+        return _KIND_RANK[kind], LinkId(pair), path not in self._fleet.paths_of(pair)[:1], path
 
     def _match(self, troubles: list[Trouble], causes: dict[Key, Explanation], now: float, at: float) -> bool:
         """Move the troubles to the incidents of their causes. Return whether any has moved."""
@@ -139,7 +149,9 @@ class Correlation:
             trouble.because = found.because
             if source is not None and source.cause == found.cause:
                 continue
-            target = self._by_cause.get(found.cause) or self._create(found.cause, now, at)
+            target = self._by_cause.get(found.cause)
+            if target is None or target.is_other_fault(trouble.key, trouble.state):
+                target = self._create(found.cause, now, at)
             self._incident_by_key[trouble.key], has_moved = target, True
             target.add_trouble(trouble)
             trouble.waits_from = -math.inf if found.cause == LOSSY_PAIRS else trouble.waits_from
@@ -148,7 +160,7 @@ class Correlation:
             else:
                 left[source].append(trouble)
         for source, moved in left.items():
-            has_recovered = bool(source.record.id and _blame(source).recovered)
+            has_recovered = source.has_paused or bool(source.record.id and _blame(source).recovered)
             for trouble in moved:
                 has_worsened = trouble.previous_detected_at > -math.inf and trouble.detected_at == now
                 source.remove_trouble(trouble.key, belonged=has_recovered or has_worsened)
@@ -174,7 +186,12 @@ class Correlation:
             and not blame.roots
             and (not blame.recovered or (roots and self._covers(target, blame)))
         ):
-            self._merge(source, target, at)
+            is_same_place = target.cause[:3] == ("liveness", *source.cause[1:3])
+            is_just_back = bool(roots) and all(now - each.active_since < MAX_SETTLE_S for each in roots)
+            if source.has_paused and is_just_back and not is_same_place:
+                _part(source, roots, target, now)
+            else:
+                self._merge(source, target, at)
             return
         if source.cause == LOSSY_PAIRS:
             _date_from_outage(moved)
@@ -207,7 +224,7 @@ class Correlation:
     def _covers(self, target: Incident, blame: Blame) -> bool:
         """Return whether the cause of `target` also explains the roots that have recovered."""
         if blame.cause.kind == "link" and target.cause.kind == "liveness":
-            ends = blame.cause.target.split("--") if blame.cause.scope in ("pair", "node") else ()
+            ends = blame.cause.parts if blame.cause.scope in ("pair", "node") else ()
             return any(self.scopes.contains(target.cause, node) for node in ends)
         # A node's outage stays a separate incident after the node is back.
         return blame.cause.kind != "liveness" and all(map(target.is_cause, blame.recovered))
@@ -219,8 +236,8 @@ class Correlation:
                 self._incident_by_key[key] = target
                 target.add_trouble(trouble)
         self.drop(source)
-        opened_at = min(target.record.at, source.record.at)
-        target.opened = min(target.opened, source.opened)
+        if not target.record.id:
+            target.date_from(source.since)
         target.since = min(target.since, source.since)
         target.moved |= source.moved
         target.acted = target.acted or source.acted
@@ -237,8 +254,6 @@ class Correlation:
                 IncidentEvent.MERGED, at, source.record.worst, who=str(source.record.id), detail=source.record.title
             )
             self.merged.append((source, target))
-        # `at` and `opened` must be the same moment, because all times of day are derived from them.
-        target.record.at = opened_at
 
 
 def _blame(incident: Incident) -> Blame:
@@ -253,6 +268,18 @@ def _blame(incident: Incident) -> Blame:
         is_resolved=incident.record.state != "open",
         is_answered=not incident.is_unanswered,
     )
+
+
+def _part(source: Incident, roots: list[Trouble], target: Incident, now: float) -> None:
+    """Leave an earlier fault in `source`, because its `roots` have just come back as part of a different one."""
+    target.moved |= source.moved & target.pairs
+    target.adopt_steps(source)
+    for root in filter(source.is_cause, roots):
+        earlier = source.troubles[root.key] = copy(root)
+        earlier.ended_at = now
+        root.started_at = max(root.started_at, root.active_since)
+        if not target.record.id and target.is_cause(root):
+            target.date_from(root.started_at)
 
 
 def _date_from_outage(moved: list[Trouble]) -> None:

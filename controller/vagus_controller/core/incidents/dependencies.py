@@ -21,7 +21,8 @@ from collections.abc import Callable, Iterable, Iterator
 from itertools import combinations
 from typing import Final
 
-from vagus_controller.core.assessment.problem import PairTraffic, nodes_of, parse_link
+from vagus_controller.core.assessment.kinds import MACHINE_KINDS, row_of
+from vagus_controller.core.assessment.problem import PairTraffic, nodes_of
 from vagus_controller.core.assessment.rating import fails_probes
 from vagus_controller.core.detect.link.status import UNUSABLE
 from vagus_controller.core.detect.liveness.facts import LivenessState
@@ -29,7 +30,7 @@ from vagus_controller.core.detect.verdict import LoadFacts, QuorumFacts, awaitin
 from vagus_controller.core.incidents import machine_causes
 from vagus_controller.core.incidents.scopes import LOSSY_PAIRS, SIMULTANEOUS_S, Because, IncidentCause, Trouble
 from vagus_controller.core.incidents.situation import FaultSituation
-from vagus_protocol.machine.specs.tailscale import BROKEN_TAILSCALE
+from vagus_faults.specs.tailscale import BROKEN_TAILSCALE
 
 # A cause may be noticed this many seconds after its consequence. When a node dies, its links may fail first.
 _NOTICED_LATER_S: Final = 60.0
@@ -59,16 +60,16 @@ def can_follow(trouble: Trouble) -> bool:
 
 def explanations(situation: FaultSituation, trouble: Trouble, place_of: PlaceOf) -> Parents:
     """Yield the troubles that can explain `trouble`, most likely first."""
-    kind, subject = trouble.key
+    kind, subject = trouble.key[0], trouble.subject
     if not can_follow(trouble):
         return
     if kind == "link":
         busy = situation.of_nodes("load", nodes_of(trouble.key)) if trouble.has_busy_end else []
         yield from list(_silent_nodes(situation, trouble)) or ((load, "busy node") for load in busy)
     elif kind == "stuck":
-        pair = parse_link(subject)[0]
+        pair = trouble.link.pair
         in_use = situation.failover.intent(situation.fleet, pair).path
-        links = sorted(situation.links_of([pair]), key=lambda link: parse_link(link.subject)[1] != in_use)
+        links = sorted(situation.links_of([pair]), key=lambda link: link.link.path != in_use)
         yield from _in_time(trouble, links, "bad path")
         yield from _silent_nodes(situation, trouble)
     elif kind == "liveness" and not (situation.is_root(trouble) and situation.blame_of[trouble.key].is_announced):
@@ -86,7 +87,7 @@ def explanations(situation: FaultSituation, trouble: Trouble, place_of: PlaceOf)
         yield from _of_load(situation, trouble)
     elif kind == "quorum":
         yield from _of_quorum(situation, trouble)
-    elif kind in ("machine", "kubelet"):
+    elif kind in MACHINE_KINDS:
         yield from _of_machine(situation, trouble, place_of)
 
 
@@ -167,7 +168,7 @@ def _of_machine(situation: FaultSituation, trouble: Trouble, place_of: PlaceOf) 
     own = situation.blame_of.get(trouble.key)
     if own is not None and own.is_answered and situation.is_root(trouble):
         return
-    if trouble.key[0] == "kubelet":
+    if row_of(trouble.key[0]).needs_network:
         links = situation.links_of(situation.fleet.pairs_of(trouble.subject))
         lost = [each for each in links if each.rated.traffic is PairTraffic.LOST and each.rated.is_outage]
         lost.sort(key=lambda each: (not each.rated.in_use, -each.rated.since))
@@ -193,7 +194,7 @@ def _machine_candidates(situation: FaultSituation, trouble: Trouble, place_of: P
     node, pairs = situation.fleet.nodes.get(name), situation.fleet.pairs_of(name)
     if trouble.state == BROKEN_TAILSCALE and node and node.report and node.report.tailscale:
         for link in situation.links_of(pairs, node.report.tailscale.path):
-            is_own = (place := place_of(link)) is not None and name in place.target.split("--")
+            is_own = (place := place_of(link)) is not None and name in place.parts
             if is_own and machine_causes.has_cut_link(trouble, link):
                 yield link, "bad path"
     if machine_causes.may_follow_tailscaled(trouble):
@@ -265,8 +266,8 @@ def _of_quorum(situation: FaultSituation, quorum: Trouble) -> Parents:
         for each, is_recent, is_dead in candidates
         if is_recent or is_dead
     )
-    # High load on the surviving members is expected when others are dead, so it is not the cause.
-    has_failure = any(key[0] in ("liveness", "machine") for *_, key in ranked)
+    # High load on the surviving members is expected when others are dead. Nor does it show why a member was stopped.
+    has_failure = bool(facts and facts.stopped) or any(key[0] in ("liveness", "machine") for *_, key in ranked)
     yield from (
         (situation.troubles[key], "etcd member") for *_, key in ranked if not (has_failure and key[0] == "load")
     )
@@ -276,7 +277,7 @@ def _is_serious(situation: FaultSituation, trouble: Trouble, at: float) -> bool:
     """Return false for a slow or lossy link that carries no traffic, and has not carried any shortly before `at`."""
     if trouble.key[0] != "link" or trouble.state in UNUSABLE:
         return True
-    pair, path = parse_link(trouble.key[1])
+    pair, path = trouble.link
     intent = situation.failover.intent(situation.fleet, pair)
     is_harmless = trouble.state in _HARMLESS or trouble.because == "busy node"
     return not is_harmless and (path == intent.path or at - intent.since <= _AFTER_EFFECT_S)

@@ -60,7 +60,7 @@ def _explains(fault: Verdict, election: Election, members: tuple[str, ...]) -> b
     if not all(node in members for node in nodes_of(fault.key)):
         return False
     if fault.kind == "link":
-        return (is_new and fault.state in UNUSABLE) or any(link.subject == fault.subject for link in causes.blamed)
+        return (is_new and fault.state in UNUSABLE) or any(link.subject == fault.about for link in causes.blamed)
     if is_new and (fault.kind == "liveness" or fault.state == "out-of-memory"):
         return True
     return any(each.node == fault.subject and fault.state in _FAULTS[each.resource] for each in causes.starved)

@@ -14,14 +14,14 @@ from vagus_controller.core.detect.machine.fault import (
     IGNORED,
     REMOVED,
     REPLACED,
-    parse_fault,
 )
+from vagus_controller.core.detect.subject import as_fault
 from vagus_controller.core.detect.thresholds import NO_LIMITS, Limits, Thresholds
 from vagus_controller.core.detect.verdict import AcceptedLoad, LinkFacts, Verdict
 from vagus_controller.core.incidents.report import Ending
 from vagus_controller.core.incidents.scopes import Trouble
-from vagus_protocol.machine.specs import THRESHOLDS
-from vagus_protocol.machine.specs.memory import OUT_OF_MEMORY
+from vagus_faults.specs import THRESHOLDS
+from vagus_faults.specs.memory import OUT_OF_MEMORY
 
 # The states of a last verdict that are no recovery. etcd's state is "none" once no agent watches a member.
 _FAULT_ENDINGS: Final = {
@@ -33,8 +33,6 @@ _FAULT_ENDINGS: Final = {
     REPLACED: Ending.REPLACED,
     ACCEPTED: Ending.ACCEPTED,
 }
-# A problem that is gone this many seconds after a longer gap in the controller's view may have ended within the gap.
-_GAP_S: Final = 30.0
 
 
 def reason(state: str, verdict: Verdict) -> Ending | None:
@@ -51,12 +49,6 @@ def reason(state: str, verdict: Verdict) -> Ending | None:
     return _FAULT_ENDINGS.get(verdict.state, Ending.QUIET if state == OUT_OF_MEMORY else None)
 
 
-def was_missed(trouble: Trouble, gone_at: float, gap_start: float, gap_end: float) -> bool:
-    """Return whether a problem from before a gap in the controller's view was gone when the gap ended."""
-    is_older = trouble.key[0] != "controller" and (trouble.verdict is None or trouble.started_at < gap_start - _GAP_S)
-    return is_older and trouble.ending is None and gone_at - gap_end < _GAP_S < gap_end - gap_start
-
-
 def is_disproved(trouble: Trouble, verdict: Verdict) -> bool:
     """Return whether a link has become direct after its relay was taken as usual."""
     return trouble.ending is Ending.ACCEPTED and (trouble.state, verdict.state) == (Condition.RELAYED, Condition.UP)
@@ -67,7 +59,7 @@ def limits_of(trouble: Trouble, thresholds: Thresholds) -> Limits:
     if trouble.state == "over-threshold":
         return thresholds.for_pair(*nodes_of(trouble.key))
     if trouble.key[0] == "machine":
-        used = THRESHOLDS.get(parse_fault(trouble.key[1])[1])
+        used = THRESHOLDS.get(as_fault(trouble.key[1]).family)
         return {key: value for key, value in thresholds.for_node(trouble.subject).items() if key == used}
     return thresholds.for_node(trouble.subject) if trouble.key[0] == "load" else NO_LIMITS
 

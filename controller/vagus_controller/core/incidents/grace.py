@@ -12,11 +12,12 @@ Only new problems are held back. Once a problem has been reported, all of its ch
 from __future__ import annotations
 
 import math
-from collections.abc import Container, Iterable
+from collections.abc import Container, Iterable, Sequence
 from typing import Final
 
 from vagus_controller.core.absence.watch import AbsenceWatch
-from vagus_controller.core.assessment.problem import ALERTING, NODE_CONDITIONS, Key, parse_link
+from vagus_controller.core.assessment.kinds import NODE_CONDITIONS
+from vagus_controller.core.assessment.problem import ALERTING, Key
 from vagus_controller.core.detect.liveness.detector import ARRIVAL_S, INSTALL_S
 from vagus_controller.core.detect.liveness.facts import LivenessState
 from vagus_controller.core.detect.quorum.detector import QuorumDetector
@@ -54,6 +55,11 @@ class GracePeriods:
         self._last_arrival = -math.inf
         # The results of `_is_excused` in the current tick.
         self._excused: dict[str, bool] = {}
+
+    def on_restored(self, verdicts: Sequence[Verdict]) -> None:
+        """Note the problems that were open before this run. A machine's fault that has been reported is not held."""
+        self._absence.on_restored_problems(verdicts)
+        self._reported.update(each.key for each in verdicts if each.kind == "machine" and each.severity in ALERTING)
 
     def filter(self, verdicts: Iterable[Verdict], now: float, planned: Container[Key]) -> list[Verdict]:
         """Return the verdicts to report now, including earlier ones whose grace period has ended.
@@ -97,7 +103,7 @@ class GracePeriods:
                 return self._fleet.session_at is None and now - self._started_at < CONNECT_S
             case "link" | "stuck" if verdict.state != "unfit":
                 starting = isinstance(verdict.facts, LinkFacts) and verdict.facts.starting
-                return starting or any(self._is_excused(node, now) for node in parse_link(verdict.subject)[0])
+                return starting or any(self._is_excused(node, now) for node in verdict.link.pair)
             case "liveness" if verdict.state in (LivenessState.DOWN, LivenessState.CUT_OFF, LivenessState.OFFLINE):
                 state = self._fleet.nodes.get(verdict.subject)
                 return (state is None or state.report_at is None) and self._is_excused(verdict.subject, now)

@@ -11,7 +11,7 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Iterable, Sequence
 
-from vagus_controller.core.assessment.problem import Key, nodes_of, parse_link
+from vagus_controller.core.assessment.problem import Key, nodes_of
 from vagus_controller.core.detect.link.status import LOSSY
 from vagus_controller.core.incidents.scopes import LOSSY_PAIRS, IncidentCause, Trouble
 from vagus_controller.core.incidents.situation import FaultSituation
@@ -23,7 +23,7 @@ def find(situation: FaultSituation, roots: Iterable[tuple[Trouble, IncidentCause
     by_place: dict[IncidentCause, list[Trouble]] = defaultdict(list)
     for root, cause in roots:
         if cause.kind == "link" and cause.scope in ("pair", "apart"):
-            by_pair[cause.target] += [root] * (not root.rated.is_evidence)
+            by_pair[cause.target] += [root] if not root.rated.is_evidence else []
         elif cause.kind == "link":
             by_place[cause].append(root)
     lossy = [link for links in by_pair.values() if all(each.state in LOSSY for each in links) for link in links]
@@ -55,7 +55,7 @@ def _gather(
         elif blame is not None and blame.cause in kept and blame.cause in link.scopes:
             found[link.key] = blame.cause
     for place, links in places.items():
-        path, *others = {parse_link(each.subject)[1] for each in links}
+        path, *others = {each.link.path for each in links}
         cause = place if others or place in kept or place in by_place else place._replace(path=path)
         found |= {each.key: cause for each in links}
     return found

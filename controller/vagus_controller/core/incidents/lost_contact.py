@@ -8,14 +8,15 @@ from __future__ import annotations
 
 from typing import Final
 
+from vagus_controller.core.assessment.kinds import row_of
 from vagus_controller.core.assessment.problem import nodes_of
 from vagus_controller.core.detect.liveness.facts import LivenessState
 from vagus_controller.core.detect.verdict import LinkFacts
 from vagus_controller.core.fleet.contact_loss import ContactLoss
 from vagus_controller.core.incidents.scopes import IncidentCause, Trouble, own_cause
 from vagus_controller.core.incidents.situation import FaultSituation
-from vagus_protocol.machine.check_results import NO_ANSWER, TOGETHER_S, FailingCheck
-from vagus_protocol.machine.specs.kubernetes_services import UNREADY_SERVICE
+from vagus_faults.check_results import NO_ANSWER, TOGETHER_S, FailingCheck
+from vagus_faults.specs.kubernetes_services import UNREADY_SERVICE
 
 CONTROLLER: Final[IncidentCause] = own_cause(("controller", ""))
 # Seconds that Tailscale gets to find its peers again, unless a trouble's own time is longer.
@@ -73,4 +74,4 @@ def _needs_network(trouble: Trouble, loss: ContactLoss) -> bool:
         return not loss.nodes.isdisjoint((*nodes_of(trouble.key), *trouble.relays))
     if kind == "quorum":
         return trouble.state != "lost" and not trouble.problems
-    return kind in ("kubelet", "pods") or (kind == "machine" and trouble.state in _NEED_NETWORK)
+    return row_of(kind).needs_network or (kind == "machine" and trouble.state in _NEED_NETWORK)

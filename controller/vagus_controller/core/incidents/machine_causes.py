@@ -8,14 +8,14 @@ from vagus_controller.core.detect.link.status import UNUSABLE
 from vagus_controller.core.detect.machine.fault import explains
 from vagus_controller.core.detect.verdict import LoadFacts, awaiting_restart, stuck_tailscaled
 from vagus_controller.core.incidents.scopes import Trouble
-from vagus_protocol.machine.check_names import named
-from vagus_protocol.machine.check_results import FAILING_CHECK
-from vagus_protocol.machine.spec import ETCD_MEMBER, LASTING, NOT_READY, THRASHING_LOAD
-from vagus_protocol.machine.specs.hardware import HEAT
-from vagus_protocol.machine.specs.memory import OUT_OF_MEMORY
-from vagus_protocol.machine.specs.mounts import SERVICE_FAULTS
-from vagus_protocol.machine.specs.network import DnsFailure
-from vagus_protocol.machine.specs.tailscale import BROKEN_TAILSCALE, is_failed_tailscaled
+from vagus_faults.check_names import named
+from vagus_faults.check_results import FAILING_CHECK
+from vagus_faults.spec import ETCD_MEMBER, LASTING, NOT_READY, THRASHING_LOAD
+from vagus_faults.specs.hardware import HEAT
+from vagus_faults.specs.memory import OUT_OF_MEMORY
+from vagus_faults.specs.mounts import SERVICE_FAULTS
+from vagus_faults.specs.network import DnsFailure
+from vagus_faults.specs.tailscale import BROKEN_TAILSCALE, is_failed_tailscaled
 from vagus_protocol.messages import UnreadyService
 
 

@@ -15,7 +15,7 @@ from vagus_controller.core.incidents.occurrences import Occurrence, Occurrences
 from vagus_controller.core.incidents.saved import SavedTrouble, escape, unescape
 from vagus_controller.core.incidents.spikes import RECURS_S, spike_key
 from vagus_controller.models.records import Severity, rank
-from vagus_protocol.machine.specs import BY_CODE
+from vagus_faults.specs import BY_CODE
 from vagus_protocol.schemas import prepared
 
 # A loss that a release before 0.8 had seen within this many seconds of saving was still known to its channel.
@@ -23,7 +23,7 @@ _SAVED_LOSS_S: Final = 30.0
 
 
 def incident_state(saved: bytes) -> bytes:
-    return _convert(saved, _incidents, _losses, _spikes, _traffic)
+    return _convert(saved, _incidents, _losses, _spikes, _ended_faults)
 
 
 def open_faults(saved: bytes) -> bytes:
@@ -108,11 +108,10 @@ def _spikes(state: Any) -> None:
     state.setdefault("occurrences", []).extend(known.snapshot(0.0))
 
 
-def _traffic(state: Any) -> None:
-    """Release 0.7 saved a pair's traffic under another key."""
+def _ended_faults(state: Any) -> None:
+    """Older releases saved the faults of an incident that has ended, which nothing reads."""
     for report in state["notices"].get("ended", ()):
-        for fault in report["faults"].values():
-            fault["pair_traffic"] = fault.get("pair_traffic") or fault.get("traffic")
+        report["faults"] = {}
 
 
 def _fault_lists(state: Any) -> None:

@@ -53,7 +53,7 @@ PRESENT: Final = 5
 _PACE_HALF_LIFE_S: Final = 2 * _DAY_S
 # Ends the key of the series in which the controller's home loses its line, while all nodes keep reporting.
 LINE_ONLY: Final = "line"
-_MAX_OCCURRENCES: Final = 30
+MAX_OCCURRENCES: Final = 30
 _MAX_SERIES: Final = 4000
 
 
@@ -143,7 +143,7 @@ class OccurrenceSeries(Struct, frozen=True, gc=False):
             return scheduled
         return replace(
             self,
-            latest=(*self.latest, new)[-_MAX_OCCURRENCES:],
+            latest=(*self.latest, new)[-MAX_OCCURRENCES:],
             times=self.times + 1,
             reboots=self.reboots + new.rebooted,
             first_at=self.first_at if self.latest else new.began,
@@ -169,7 +169,7 @@ class OccurrenceSeries(Struct, frozen=True, gc=False):
         if self.paces is None:
             return replace(self, paces=(present, present)) if self.adds_up else self
         day = [each for each in self.latest if last.ended - each.ended < _DAY_S]
-        recent = DailyPace.of(day, _DAY_S) if len(day) < _MAX_OCCURRENCES else DailyPace.of(day)
+        recent = DailyPace.of(day, _DAY_S) if len(day) < MAX_OCCURRENCES else DailyPace.of(day)
         known, peak = self.paces
         if recent.exceeds(known):
             known = DailyPace(*map(max, known, recent, present))

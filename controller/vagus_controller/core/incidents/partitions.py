@@ -9,7 +9,8 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 
-from vagus_controller.core.assessment.problem import Key, parse_link
+from vagus_controller.core.assessment.problem import Key
+from vagus_controller.core.detect.subject import LinkId, as_link
 from vagus_controller.core.fleet.fleet import Fleet, Pair
 from vagus_controller.core.incidents.scopes import IncidentCause
 
@@ -25,7 +26,7 @@ def find_partitions(
     """
     by_path: dict[str, set[Pair]] = {}
     for key in dead:
-        pair, path = parse_link(key[1])
+        pair, path = as_link(key[1])
         by_path.setdefault(path, set()).add(pair)
     dead_pairs = set[Pair]().union(*by_path.values())
     dead_on_all_paths = {
@@ -35,8 +36,8 @@ def find_partitions(
     for path, pairs in (("", dead_on_all_paths), *by_path.items()):
         for groups, between in _split_groups(fleet, pairs, path, carries):
             target = "--".join(",".join(group) for group in groups)
-            keys = [
-                ("link", f"{'--'.join(pair)}/{link_path}")
+            keys: list[Key] = [
+                ("link", LinkId(pair, link_path))
                 for pair in between
                 for link_path in ([path] if path else fleet.paths_of(pair))
             ]

@@ -49,4 +49,6 @@ def _continues(incident: Incident, past: Incident) -> bool:
         causes = {cause for trouble in incident.active_troubles() for cause in spikes.causes(trouble.facts)}
         is_alike = incident.is_harmless and past.cause == incident.cause
         return is_alike and bool(causes) and causes.issubset(past.record.spike_causes)
+    if not past.is_open and incident.cause.kind != "machine" and incident.fault != past.fault:
+        return False
     return bool(past.record.series) and past.record.series == incident.record.series

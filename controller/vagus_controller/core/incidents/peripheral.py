@@ -14,8 +14,8 @@ def is_peripheral(report: IncidentReport, fleet: Fleet) -> bool:
     def is_monitored(node: str) -> bool:
         return monitoring.is_peripheral(fleet, node)
 
-    ongoing = [(fault.kind, fault.subject) for fault in report.faults.values()]
-    ends = [nodes_of(key) for key in ongoing or [(trouble.kind, trouble.subject) for trouble in report.troubles]]
+    ongoing = [fault.key for fault in report.faults.values()]
+    ends = [nodes_of(key) for key in ongoing or report.listed_keys()]
     # One monitored end is enough for a link, because the witness at the other end can be any node.
     if not all(any(map(is_monitored, nodes)) for nodes in ends):
         return False
@@ -35,5 +35,5 @@ def is_peripheral(report: IncidentReport, fleet: Fleet) -> bool:
 
 
 def monitored_nodes(report: IncidentReport, fleet: Fleet) -> frozenset[str]:
-    nodes = {node for fault in report.faults.values() for node in nodes_of((fault.kind, fault.subject))}
+    nodes = {node for fault in report.faults.values() for node in nodes_of(fault.key)}
     return frozenset(node for node in nodes if monitoring.covers_node(fleet, node))

@@ -11,11 +11,12 @@ from collections.abc import Callable, Iterable
 from typing import Final
 
 from vagus_controller.core.absence.findings import booted_at
-from vagus_controller.core.assessment.problem import ALERTING, NODE_CONDITIONS, Key, nodes_of
+from vagus_controller.core.assessment.kinds import NODE_CONDITIONS, row_of
+from vagus_controller.core.assessment.problem import ALERTING, Key, nodes_of
 from vagus_controller.core.detect.link.status import Condition
 from vagus_controller.core.detect.liveness.facts import LivenessState
 from vagus_controller.core.detect.machine.detector import MachineDetector
-from vagus_controller.core.detect.machine.fault import parse_fault
+from vagus_controller.core.detect.subject import NodeFault, as_fault, key_name
 from vagus_controller.core.detect.thresholds import Thresholds
 from vagus_controller.core.detect.verdict import QuorumFacts
 from vagus_controller.core.fleet import monitoring
@@ -114,12 +115,17 @@ class Recurrences:
         if first.verdict is None:
             # The problem was restored, and lacks its facts until its detector reports again.
             return
+        record.drops_out = any(map(_is_dropout, active)) or (record.drops_out and incident.cause.kind == "link")
         cause, key = incident.cause, ""
-        if not (incident.is_planned or record.spike_causes):
+        if cause.kind == "link" and record.id and record.series.startswith(_series_key(cause)):
+            # A lossy link that goes down for a moment keeps its count and its acknowledgement.
+            key = "" if incident.is_planned else record.series
+        elif cause.kind == "link" and not (record.drops_out or incident.is_planned):
+            key = _series_key(cause, "impaired")
+        elif not (incident.is_planned or record.spike_causes):
             key = _series_key(self._dropout_cause(cause, active), _variant(first))
         if key != record.series:
             record.series, record.recurring = key, False
-        record.drops_out = any(map(_is_dropout, active)) or (record.drops_out and cause.kind == "link")
         record.advice = recurrence_text.known_remedy(first) or record.advice
 
     def _dropout_cause(self, cause: IncidentCause, active: list[Trouble]) -> IncidentCause:
@@ -133,7 +139,8 @@ class Recurrences:
     def _occurrence(self, incident: Incident, causes: list[Trouble], now: float) -> Occurrence | None:
         """Return the incident's current occurrence so far, or None if it does not count."""
         current = incident.occurrence
-        if current is None or not (causes and incident.record.series):
+        gone_at = max((each.lasted_until(now) for each in causes), default=-math.inf)
+        if current is None or gone_at < current.began - 1 or not incident.record.series:
             return None
         lasted_s = now - current.began
         if any(each.state == LivenessState.REBOOTED or self._crashed(incident.cause, each) for each in causes):
@@ -148,7 +155,6 @@ class Recurrences:
             any(monitoring.is_peripheral(self._fleet, node) for node in nodes_of(each.key)) for each in causes
         )
         outlasted_wait = lasted_s >= BLIP_S + min(each.overhang_s for each in causes) and not waits_longer
-        gone_at = max(now if each.ended_at is None else min(each.gone_at, now) for each in causes)
         return Occurrence(
             current.began, now, current.severity, is_brief, outlasted_wait=outlasted_wait, clearing_s=now - gone_at
         )
@@ -198,11 +204,16 @@ class Recurrences:
         if incident.has_occurred:
             record.recurring = record.recurring or series.adds_up or _is_back_soon(incident)
             record.lacks_power = series.keeps_rebooting and self._has_had_undervoltage(incident.cause.target, now)
+            record.wifi_dbm = self._wifi_signal(incident.cause) if record.drops_out else None
+
+    def _wifi_signal(self, cause: IncidentCause) -> float | None:
+        state = self._fleet.nodes.get(cause.target) if cause.scope == "node" else None
+        return state.report.system.wifi_signal_dbm if state and state.report and state.report.system else None
 
     def _has_had_undervoltage(self, name: str, now: float) -> bool:
         report = self._fleet.nodes[name].report if name in self._fleet.nodes else None
         throttling = report.system.throttling if report is not None and report.system is not None else None
-        dips = self.memory.get(_series_key(own_cause(("machine", f"{name}/undervoltage:power"))), now)
+        dips = self.memory.get(_series_key(own_cause(("machine", NodeFault(name, "undervoltage", "power")))), now)
         return bool(dips.times) or (throttling is not None and throttling.undervoltage)
 
     # --- between occurrences ------------------------------------------------------------------------------------------
@@ -211,7 +222,7 @@ class Recurrences:
         """Return why the incident's fault is not watched any more, or None if it still is."""
         causes = incident.roots()
         faults = (each for each in causes if each.key[0] == "machine")
-        if any(self._machines.ignores(each.subject, parse_fault(each.key[1])[2], each.variant) for each in faults):
+        if any(self._machines.ignores(each.subject, as_fault(each.key[1]).name, each.variant) for each in faults):
             return Ending.IGNORED
         if not knows_all_nodes:
             return None
@@ -228,7 +239,7 @@ class Recurrences:
             # All problems of etcd share one key, so only their states tell them apart. Without a
             # quorum, no other problem can show.
             is_back = same is not None and (cause.key[0] != "quorum" or same.state in (cause.state, "unknown", "lost"))
-            name = parse_fault(cause.key[1])[2]
+            name = as_fault(cause.key[1]).name
             is_hidden = cause.key[0] == "machine" and self._machines.is_hidden(cause.subject, cause.state, name)
             if is_back or is_hidden or any(each.can_be_blip for each in silences):
                 return False
@@ -248,7 +259,7 @@ class Recurrences:
     def relapses(self, incident: Incident, now: float) -> dict[str, OccurrenceSeries]:
         """Return the relapses of the incident's problems, with the same keys as `IncidentReport.faults`."""
         found = ((key, self.memory.get(_relapse_key(key), now)) for key in incident.troubles)
-        return {":".join(key): series for key, series in found if series is not NO_SERIES}
+        return {key_name(key): series for key, series in found if series is not NO_SERIES}
 
 
 def has_open_cause(incident: Incident, others: Iterable[Incident]) -> bool:
@@ -285,13 +296,13 @@ def _series_key(cause: IncidentCause, variant: str = "") -> str:
 
 
 def _relapse_key(key: Key) -> str:
-    return "|".join(("relapse", *key))
+    return f"relapse|{key[0]}|{key[1]}"
 
 
 def _is_dropout(trouble: Trouble) -> bool:
     if trouble.key[0] == "liveness":
         return trouble.state not in (LivenessState.CLONED, LivenessState.DUPLICATE)
-    return trouble.key[0] in ("controller", "pods") or trouble.grade == "down"
+    return trouble.key[0] == "controller" or row_of(trouble.key[0]).loses_traffic or trouble.grade == "down"
 
 
 def _variant(trouble: Trouble) -> str:

@@ -12,26 +12,24 @@ from vagus_controller.core.detect.link.status import Condition
 from vagus_controller.core.detect.liveness.facts import LivenessState
 from vagus_controller.core.detect.machine import text as fault_text
 from vagus_controller.core.detect.machine.fault import MachineFault
-from vagus_controller.core.incidents.incident_text import location, time_of_day
+from vagus_controller.core.incidents.incident_text import location
 from vagus_controller.core.incidents.occurrences import LINE_ONLY, OccurrenceSeries
 from vagus_controller.core.incidents.scopes import IncidentCause, Trouble
 from vagus_controller.models.labels import node_label, place_label, site_label
 from vagus_controller.models.phrases import count, sentence
 from vagus_protocol.durations import seconds
+from vagus_protocol.health import weak_wifi_advice
 from vagus_protocol.workloads import log_remedy
 
-_DAY_S: Final = 86_400.0
+_UNITS: Final = (("day", 86_400), ("hour", 3600), ("minute", 60))
 CHECK_THE_LINE: Final = "Check the router, the cables or Wi-Fi, and the power there."
 
 
-def with_count(title: str, series: OccurrenceSeries, first_at: float, span_s: float) -> str:
-    """Add how often the fault has occurred. That took `span_s` seconds from the Unix time `first_at`."""
-    period = f"since {time_of_day(first_at)[:5]} UTC"
-    if span_s >= 2 * _DAY_S:
-        period = f"in {round(span_s / _DAY_S)} days"
-    elif span_s >= _DAY_S / 2:
-        period = f"in {round(span_s / 3600)} hours"
-    return f"{title}, {count(series.times, 'time')} {period}"
+def with_count(title: str, series: OccurrenceSeries) -> str:
+    """Add how often the fault has occurred, and the time from its first start to its latest."""
+    span_s = series.latest[-1].began - series.first_at
+    unit, unit_s = next(each for each in _UNITS if span_s >= 2 * each[1] or each is _UNITS[-1])
+    return f"{title}, {count(series.times, 'time')} in {count(max(round(span_s / unit_s), 1), unit)}"
 
 
 def dropouts(cause: IncidentCause, series: OccurrenceSeries, key: str, state: str) -> str:
@@ -47,7 +45,7 @@ def dropouts(cause: IncidentCause, series: OccurrenceSeries, key: str, state: st
         place = "the pod network"
     if not (series.keeps_rebooting and _has_reset(series)):
         return f"{place} {verb} dropping out"
-    return f"{place} {verb} {'dropping out or ' * (series.reboots < series.times)}rebooting unexpectedly"
+    return f"{place} {verb} {'dropping out or ' if series.reboots < series.times else ''}rebooting unexpectedly"
 
 
 def _has_reset(series: OccurrenceSeries) -> bool:
@@ -60,8 +58,8 @@ def quiet(title: str, quiet_s: float) -> str:
 
 
 def after_crash(cause: IncidentCause, nodes: tuple[str, ...], *, is_brief: bool) -> str:
-    which = f" of {node_list(nodes)}" * (cause.scope != "node" and list(nodes) != cause.neighbours)
-    return f" after {'an unexpected' if is_brief else 'a'} reboot{which}" * bool(nodes)
+    which = f" of {node_list(nodes)}" if cause.scope != "node" and list(nodes) != cause.neighbours else ""
+    return f" after {'an unexpected' if is_brief else 'a'} reboot{which}" if nodes else ""
 
 
 def known_remedy(trouble: Trouble) -> str:
@@ -81,12 +79,16 @@ def known_remedy(trouble: Trouble) -> str:
 def _read_log(fault: MachineFault) -> str:
     if workload := getattr(fault.facts, "workload", None):
         return log_remedy(workload) if workload.runtime else ""
-    return f"run `sudo journalctl -eu {quote(fault.subject)} --no-pager` to see why" * (
-        fault.spec.code == "failed-service"
+    return (
+        f"run `sudo journalctl -eu {quote(fault.subject)} --no-pager` to see why"
+        if fault.spec.code == "failed-service"
+        else ""
     )
 
 
-def advice(cause: IncidentCause, series: OccurrenceSeries, remedy: str, *, lacks_power: bool) -> str:
+def advice(
+    cause: IncidentCause, series: OccurrenceSeries, remedy: str, *, lacks_power: bool, wifi_dbm: float | None = None
+) -> str:
     """Return what to do about the fault. `remedy` is a detector's suggestion, if there is one."""
     if series.keeps_rebooting and cause.scope == "node":
         if lacks_power:
@@ -95,12 +97,16 @@ def advice(cause: IncidentCause, series: OccurrenceSeries, remedy: str, *, lacks
                 "under-voltage."
             )
         if not _has_reset(series):
-            return advice_text.after_long_reboot(node_label(cause.target), cause.target)
+            return advice_text.after_long_reboot(node_label(cause.target))
         return advice_text.liveness(LivenessState.REBOOTED, node_label(cause.target), cause.target)
     if cause.neighbours:
         return advice_text.shared(cause.neighbours, power=bool(series.reboots), network=series.reboots < series.times)
+    if weak := weak_wifi_advice(wifi_dbm):
+        return f"{weak}, or use a cable."
+    if wifi_dbm is not None and not remedy:
+        return f"Its Wi-Fi signal was good, at {wifi_dbm:.0f} dBm. Check the router, power saving and the power there."
     if remedy:
-        return sentence(remedy, cause.target.split("--"))
+        return sentence(remedy, cause.parts)
     if cause.kind == "load":
         return advice_text.load(place_label(cause.scope, cause.target) or "the nodes", may_be_intended=False)
     return {"controller": advice_text.CONTROLLER, "quorum": advice_text.QUORUM, "machine": ""}.get(

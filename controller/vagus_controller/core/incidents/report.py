@@ -8,7 +8,9 @@ from typing import Literal, NamedTuple, TypeVar
 from msgspec import Struct, field
 from msgspec.structs import replace
 
-from vagus_controller.core.assessment.problem import PairTraffic
+from vagus_controller.core.assessment.kinds import MACHINE_KINDS
+from vagus_controller.core.assessment.problem import Key, PairTraffic, nodes_of
+from vagus_controller.core.detect.subject import LinkId, Subject, as_link, parse_key
 from vagus_controller.core.detect.verdict import Facts
 from vagus_controller.core.fleet.unprotected import UnprotectedAt
 from vagus_controller.core.incidents.occurrences import OccurrenceSeries, Repeat
@@ -37,13 +39,13 @@ class IncidentFault(Struct, frozen=True, gc=False):
     """
 
     kind: str
-    subject: str
+    about: Subject
     state: str
     grade: str
     lingers: bool
     is_cause: bool
     in_use: bool
-    is_obvious: bool = field(name="implied")
+    is_obvious: bool
     began: float
     facts: Facts
     severity: Severity
@@ -53,7 +55,23 @@ class IncidentFault(Struct, frozen=True, gc=False):
     is_planned: bool = False
     isolated: tuple[str, ...] = ()
     is_evidence: bool = False
-    traffic: PairTraffic | None = field(default=None, name="pair_traffic")
+    traffic: PairTraffic | None = None
+
+    @property
+    def key(self) -> Key:
+        return self.kind, self.about
+
+    @property
+    def subject(self) -> str:
+        return str(self.about)
+
+    @property
+    def nodes(self) -> tuple[str, ...]:
+        return nodes_of(self.key)
+
+    @property
+    def link(self) -> LinkId:
+        return as_link(self.about)
 
 
 class RestartNote(Struct, frozen=True, gc=False):
@@ -86,6 +104,8 @@ class IncidentReport(IncidentView, frozen=True, kw_only=True):
 
     faults: dict[str, IncidentFault]
     harmless: bool
+    # The problems of the cause's links that the title does not name.
+    other_links: tuple[str, ...] = ()
     spike_causes: tuple[str, ...] = ()
     moved: bool = False
     ending: str = ""
@@ -141,6 +161,10 @@ class IncidentReport(IncidentView, frozen=True, kw_only=True):
     def exact_cause(self) -> tuple[CauseView, str]:
         return self.cause, self.cause_id
 
+    def listed_keys(self, *, causes_only: bool = False) -> list[Key]:
+        """Return the keys of `troubles`. These are stored by name, and are all that an ended incident has."""
+        return [parse_key(each.kind, each.subject) for each in self.troubles if each.is_cause or not causes_only]
+
     @property
     def has_cause(self) -> bool:
         """Whether a problem of the cause itself continues, and not only its consequences."""
@@ -150,7 +174,7 @@ class IncidentReport(IncidentView, frozen=True, kw_only=True):
     def is_about_machine(self) -> bool:
         """Whether the cause is a fault of one machine, and affects nothing beyond that node."""
         first = self.troubles[0].kind if self.troubles else ""
-        is_local = all(fault.kind in ("machine", "kubelet") for fault in self.faults.values())
+        is_local = all(fault.kind in MACHINE_KINDS for fault in self.faults.values())
         return (self.cause.kind, first) == ("machine", "machine") and is_local
 
     @property
@@ -206,8 +230,6 @@ class IncidentChanges(NamedTuple):
     quorum_lost: bool = False
     # True if the incident ended before it could be reported.
     missed: bool = False
-    # The incident's title at the time of the last notification.
-    last_title: str = ""
     # The title of the last alert, which a recovery quotes.
     alert_title: str = ""
     # The restarts of tailscaled that the channel does not know of yet.

@@ -5,16 +5,18 @@ from __future__ import annotations
 import math
 from typing import Final
 
-from vagus_controller.core.assessment.problem import Key, parse_link
+from vagus_controller.core.assessment.problem import Key
+from vagus_controller.core.detect.subject import LinkId, as_link
 from vagus_controller.core.failover.policy import FailoverPolicy
 from vagus_controller.core.fleet.fleet import Fleet, Pair
+from vagus_controller.core.fleet.pair import parse_pair
 from vagus_controller.core.incidents import timeline_text
 from vagus_controller.core.incidents.causes import MAX_SETTLE_S, SETTLE_S
 from vagus_controller.core.incidents.correlation import Correlation
 from vagus_controller.core.incidents.incident import Incident
 from vagus_controller.core.incidents.report import RestartNote
 from vagus_controller.models.records import LedgerEntry, RestartView, Severity
-from vagus_protocol.machine.specs.tailscale import BROKEN_TAILSCALE
+from vagus_faults.specs.tailscale import BROKEN_TAILSCALE
 from vagus_protocol.messages import RestartState
 
 _MOVES: Final = ("failover", "failback", "switchover", "adopt", "revert")
@@ -101,9 +103,11 @@ class Responses:
     def describe(self, incident: Incident) -> str:
         """Note which of the incident's pairs have moved or await approval, and describe that in a sentence."""
         moved_by_path: dict[str, int] = {}
+        # The problems of an incident that is too new to be announced often move on, so it remembers no moves.
+        moved = incident.moved if incident.record.id else set(incident.moved)
         trial = back = 0
         awaiting_approval = set()
-        stuck = {parse_link(trouble.key[1])[0] for trouble in incident.active_troubles() if trouble.state == "stuck"}
+        stuck = {trouble.link.pair for trouble in incident.active_troubles() if trouble.state == "stuck"}
         # Use the earliest start time. A link problem that was moved here from another incident may be older than this
         # incident.
         links = (trouble for key, trouble in incident.troubles.items() if key[0] == "link")
@@ -114,13 +118,13 @@ class Responses:
             if waiting is not None and waiting.kind == "recommend":
                 awaiting_approval.add(pair)
             if intent is not None and paths and intent.path != paths[0]:
-                if pair in incident.moved or (intent.origin != "operator" and intent.since >= started_at - SETTLE_S):
-                    incident.moved.add(pair)
+                if pair in moved or (intent.origin != "operator" and intent.since >= started_at - SETTLE_S):
+                    moved.add(pair)
                     if intent.trial_from:
                         trial += 1
                     elif pair not in stuck:
                         moved_by_path[intent.path] = moved_by_path.get(intent.path, 0) + 1
-            elif pair in incident.moved and not self._has_failed_again(incident, pair):
+            elif pair in moved and not self._has_failed_again(incident, pair):
                 back += 1
         incident.awaiting = awaiting_approval
         cannot_move = len(stuck - awaiting_approval) if incident.cause.kind != "liveness" else 0
@@ -130,13 +134,14 @@ class Responses:
         """Return whether the pair's path has an ongoing problem that began after the pair's last move."""
         if (intent := self._failover.intents.get(pair)) is None:
             return False
-        trouble = incident.troubles.get(("link", f"{'--'.join(pair)}/{intent.path}"))
+        trouble = incident.troubles.get(("link", LinkId(pair, intent.path)))
         return trouble is not None and trouble.ended_at is None and trouble.active_since > intent.since
 
     def _incident_for_pair(self, subject: str) -> Incident | None:
-        pair, _ = parse_link(subject)
+        if (pair := parse_pair(subject)) is None:
+            return None
         paths = self._fleet.paths_of(pair)
-        keys: list[Key] = [("stuck", subject), *(("link", f"{subject}/{path}") for path in paths)]
+        keys: list[Key] = [("stuck", LinkId(pair)), *(("link", LinkId(pair, path)) for path in paths)]
         for key in (*keys, ("liveness", pair[0]), ("liveness", pair[1])):
             if (incident := self._correlation.active_incident(key)) is not None:
                 return incident
@@ -148,7 +153,7 @@ class Responses:
         path = report.tailscale.path if report is not None and report.tailscale is not None else ""
 
         def relevance(incident: Incident) -> tuple[bool, int]:
-            links = (parse_link(subject) for kind, subject in incident.troubles if kind == "link")
+            links = (as_link(subject) for kind, subject in incident.troubles if kind == "link")
             is_broken = (node, BROKEN_TAILSCALE) in ((each.subject, each.state) for each in incident.troubles.values())
             return is_broken, sum(node in pair and each == path for pair, each in links)
 
@@ -163,7 +168,7 @@ class Responses:
         lag_s = _RESCUE_LAG_REPORTS * max(map(self._fleet.interval, pair))
         candidates, current = [], self._failover.intent(self._fleet, pair).path
         for path in self._fleet.paths_of(pair):
-            key: Key = ("link", f"{'--'.join(pair)}/{path}")
+            key: Key = ("link", LinkId(pair, path))
             incident = self._correlation.incident_for(key)
             if incident is None:
                 continue

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import math
 from typing import cast
 
 import msgspec
 
-from vagus_controller.core.detect.verdict import Verdict, VerdictKind
+from vagus_controller.core.detect.subject import parse_key
+from vagus_controller.core.detect.verdict import Verdict
 from vagus_controller.core.fleet.fleet import Pair
 from vagus_controller.core.incidents.incident import MAX_TROUBLES, Incident, IncidentRecord
 from vagus_controller.core.incidents.report import Ending
@@ -29,8 +31,12 @@ class SavedTrouble(msgspec.Struct, array_like=True):
     ending: str = ""
     reason: str = ""
     because: str = ""
-    # For a quorum problem, the seconds since its state last changed.
-    changed_s: float | None = None
+    # The ages of the `Trouble`'s `active_since`, `detected_at`, `rated_at` and `gone_at`.
+    active_s: float | None = None
+    detected_s: float | None = None
+    rated_s: float | None = None
+    gone_s: float | None = None
+    is_due_to_reboot: bool = False
 
 
 class SavedIncident(msgspec.Struct):
@@ -49,7 +55,7 @@ class SavedIncident(msgspec.Struct):
 
 
 def escape(name: str) -> str:
-    """Escape the colons in a machine's fault, which release 0.9 would otherwise read as "KIND:SUBJECT"."""
+    """Escape the colons in a machine's fault, which would otherwise be read as "KIND:SUBJECT"."""
     return name.replace("%", "%25").replace(":", "%3A")
 
 
@@ -58,21 +64,22 @@ def unescape(name: str) -> str:
 
 
 def from_saved(saved: SavedTrouble, now: float) -> Trouble:
-    kind, subject, fault = saved.kind, saved.subject, ""
-    if kind == "machine":
-        subject, _, fault = unescape(subject).partition("/")
+    kind, subject = parse_key(saved.kind, unescape(saved.subject) if saved.kind == "machine" else saved.subject)
     severity = saved.rated_as or saved.severity
     started_at = now - saved.age_s
-    verdict = Verdict(
-        cast("VerdictKind", kind), subject, saved.state, severity, saved.reason, (), started_at, fault=fault
-    )
+    verdict = Verdict(kind, subject, saved.state, severity, saved.reason, (), started_at)
     trouble = Trouble(verdict, started_at)
     trouble.verdict, trouble.severity, trouble.problems = None, saved.severity, saved.problems
     trouble.ended_at = None if saved.over_s is None else now - saved.over_s
     trouble.saved_variant, trouble.because = saved.variant, cast("Because", saved.because)
     trouble.ending = Ending.__members__.get(saved.ending)
-    if saved.changed_s is not None:
-        trouble.active_since = now - saved.changed_s
+    times = (
+        started_at if age_s is None else now - age_s for age_s in (saved.active_s, saved.detected_s, saved.rated_s)
+    )
+    trouble.active_since, trouble.detected_at, trouble.rated_at = times
+    trouble.gone_at = math.inf if saved.gone_s is None else now - saved.gone_s
+    trouble.is_due_to_reboot = saved.is_due_to_reboot
+    trouble.rated = msgspec.structs.replace(trouble.rated, is_planned=saved.is_due_to_reboot)
     return trouble
 
 
@@ -85,7 +92,7 @@ def to_saved(incident: Incident, now: float) -> SavedIncident:
         troubles=[
             SavedTrouble(
                 kind=trouble.key[0],
-                subject=escape(trouble.key[1]) if trouble.key[0] == "machine" else trouble.key[1],
+                subject=escape(str(trouble.key[1])) if trouble.key[0] == "machine" else trouble.subject,
                 state=trouble.state,
                 severity=trouble.severity,
                 age_s=now - trouble.started_at,
@@ -97,7 +104,11 @@ def to_saved(incident: Incident, now: float) -> SavedIncident:
                 ending=trouble.ending.name if trouble.ending else "",
                 reason=trouble.worst.reason if incident.closed is None and index < MAX_TROUBLES else "",
                 because=trouble.because,
-                changed_s=now - trouble.began if trouble.key[0] == "quorum" else None,
+                active_s=now - (trouble.began if trouble.key[0] == "quorum" else trouble.active_since),
+                detected_s=now - trouble.detected_at,
+                rated_s=now - max(trouble.rated_at, trouble.waits_from),
+                gone_s=None if trouble.gone_at == math.inf else now - trouble.gone_at,
+                is_due_to_reboot=trouble.is_due_to_reboot,
             )
             for index, trouble in enumerate(incident.troubles.values())
         ],

@@ -15,19 +15,19 @@ from collections import Counter
 from collections.abc import Iterator
 from typing import Final, Literal, NamedTuple
 
+from vagus_controller.core.assessment.kinds import MACHINE_KINDS, NODE_CONDITIONS, SPECIAL_KINDS, SpecialKind, row_of
 from vagus_controller.core.assessment.places import SiteLayout
 from vagus_controller.core.assessment.problem import (
-    NODE_CONDITIONS,
     FleetProblem,
     Key,
     PairTraffic,
     classify_verdict,
     nodes_of,
-    parse_link,
 )
 from vagus_controller.core.assessment.rating import NOT_REPORTING
 from vagus_controller.core.detect.link.status import DEAD, LOSSY, UNUSABLE, Condition
 from vagus_controller.core.detect.machine.fault import MachineFault
+from vagus_controller.core.detect.subject import LinkId, NodeFault, as_fault, as_link
 from vagus_controller.core.detect.thresholds import NO_LIMITS
 from vagus_controller.core.detect.verdict import (
     Facts,
@@ -60,7 +60,8 @@ EXPIRED_KEYS: Final = "keys"
 class IncidentCause(NamedTuple):
     """The root cause of an incident: what kind of thing failed, and where. `records.CauseView` explains the fields.
 
-    For a fault of a node's machine, `path` holds the fault's ID, so that each fault has its own incident.
+    For a fault of a node's machine, `path` holds the fault's ID, so that each fault has its own incident. A cause is
+    stored as these four strings. Only its own properties take them apart.
     """
 
     kind: CauseKind
@@ -77,23 +78,48 @@ class IncidentCause(NamedTuple):
         """The name of what failed, such as "austin" or "austin--tokyo/backup"; "" means the whole fleet."""
         if self.scope in ("sites", "apart") or self.is_expired_keys or self == LOSSY_PAIRS:
             return ""
-        return f"{self.target}/{self.path}" if self.scope == "pair" and self.path else self.target
+        return str(self.link) if self.scope == "pair" else self.target
 
     @property
     def is_expired_keys(self) -> bool:
         return self[:3] == ("link", "fleet", EXPIRED_KEYS)
 
     @property
+    def parts(self) -> list[str]:
+        """The nodes of a pair, the two sites, or the sides of a partition. Any other target is a single part."""
+        return self.target.split("--")
+
+    @property
+    def groups(self) -> list[list[str]]:
+        """The nodes on each side of a partition."""
+        return [part.split(",") for part in self.parts]
+
+    @property
+    def link(self) -> LinkId:
+        """The link or the pair of a cause with the scope "pair"."""
+        return LinkId((self.parts[0], self.parts[-1]), self.path)
+
+    @property
+    def fault(self) -> NodeFault:
+        family, _, name = self.path.partition(":")
+        return NodeFault(self.target, family, name)
+
+    @property
+    def row(self) -> SpecialKind | None:
+        """The row of the special kind that has this cause, if any."""
+        return next((row for kind, row in SPECIAL_KINDS.items() if own_cause((kind, self.target)) == self), None)
+
+    @property
     def neighbours(self) -> list[str]:
         """The nodes of one home that failed together, or [] for any other cause."""
-        return self.target.split(",") if self[:2] == ("liveness", "apart") else []
+        return self.groups[0] if self[:2] == ("liveness", "apart") else []
 
     def separates(self, key: Key) -> bool:
         """Return whether this cause is a network partition, and the link `key` connects two sides of the partition."""
         if self.scope != "apart" or key[0] != "link":
             return False
-        pair, path = parse_link(key[1])
-        group_of = {node: group for group in self.target.split("--") for node in group.split(",")}
+        pair, path = as_link(key[1])
+        group_of = {node: side for side, group in enumerate(self.groups) for node in group}
         ends = {group_of[node] for node in pair if node in group_of}
         return len(ends) == 2 and self.path in ("", path)
 
@@ -101,22 +127,6 @@ class IncidentCause(NamedTuple):
 # An agent measures packet loss over this many seconds.
 _LOSS_WINDOW_S: Final = 60.0
 LOSSY_PAIRS: Final = IncidentCause("link", "fleet", "loss")
-CERTIFICATES: Final = IncidentCause("machine", "fleet", "certificates")
-# For each of these kinds of verdict, all nodes share one incident. The API has no cause kinds for them, so the target
-# tells them apart.
-FLEET_CAUSES: Final = {
-    "certificate": CERTIFICATES,
-    "store": IncidentCause("machine", "fleet"),
-    "pods": IncidentCause("machine", "fleet", "pods"),
-    "cluster": IncidentCause("machine", "fleet", "kubernetes"),
-    "drift": IncidentCause("machine", "fleet", "routes"),
-    "access": IncidentCause("machine", "fleet", "access"),
-}
-# The kinds of verdict, with causes before their consequences.
-KIND_ORDER: Final = (
-    *("controller", "store", "certificate", "liveness", "machine", "link", "load", "stuck", "quorum"),
-    *("kubelet", "pods", "cluster", "drift", "access"),
-)
 
 
 class Trouble:
@@ -187,6 +197,9 @@ class Trouble:
             return self.worst.reason
         return None if self.verdict is None else self.verdict.reason
 
+    def lasted_until(self, now: float) -> float:
+        return now if self.ended_at is None else min(self.gone_at, self.ended_at)
+
     def update(self, verdict: Verdict) -> None:
         self.verdict, self.problems = verdict, verdict.facts.problems
         self.worst = max(verdict, self.worst, key=_height)
@@ -235,6 +248,10 @@ class Trouble:
     def subject(self) -> str:
         """The node, link or pair that has the problem."""
         return self.rated.verdict.subject
+
+    @property
+    def link(self) -> LinkId:
+        return as_link(self.key[1])
 
     @property
     def relays(self) -> tuple[str, ...]:
@@ -293,20 +310,16 @@ def grade(kind: str, state: str) -> str:
 def own_cause(key: Key) -> IncidentCause:
     """Return the cause that describes only this one problem. It is used when no other problem is related."""
     kind, subject = key
-    if kind == "link":
-        pair, _, path = subject.partition("/")
-        return IncidentCause("link", "pair", pair, path)
-    if kind == "stuck":
-        return IncidentCause("stuck", "pair", subject)
-    if kind == "liveness":
-        return IncidentCause("liveness", "node", subject)
-    if kind == "load":
-        return IncidentCause("load", "node", subject)
-    if kind in ("machine", "kubelet"):
-        node, _, fault = subject.partition("/")
-        return IncidentCause("machine", "node", node, fault or kind)
-    if kind in FLEET_CAUSES:
-        return FLEET_CAUSES[kind]
+    if isinstance(subject, LinkId):
+        return IncidentCause("link" if kind == "link" else "stuck", "pair", str(LinkId(subject.pair)), subject.path)
+    if kind in ("liveness", "load"):
+        return IncidentCause("load" if kind == "load" else "liveness", "node", str(subject))
+    if kind in MACHINE_KINDS:
+        fault = as_fault(subject)
+        return IncidentCause("machine", "node", fault.node, fault.id or kind)
+    if (target := row_of(kind).target) is not None:
+        # The API has no cause kinds for the special kinds, so the target tells them apart.
+        return IncidentCause("machine", "fleet", target)
     return IncidentCause("quorum" if kind == "quorum" else "controller", "fleet")
 
 
@@ -350,9 +363,9 @@ class Scopes:
         kind, subject = key
         nodes = self._fleet.nodes
         if kind == "link":
-            (a, b), path = parse_link(subject)
+            (a, b), path = as_link(subject)
             x, y = (nodes[node].site if node in nodes else "" for node in (a, b))
-            near = [IncidentCause("link", "pair", subject.partition("/")[0])]
+            near = [IncidentCause("link", "pair", str(LinkId((a, b))))]
             near += [IncidentCause("link", "node", node, via) for node in (a, b) for via in (path, "")]
             far = [IncidentCause("link", *place, via) for place in self._layout.wide_places(x, y) for via in (path, "")]
             all_scopes = (*near, *far)
@@ -360,7 +373,7 @@ class Scopes:
             return (*all_scopes, *relayed), all_scopes if self._layout.is_evidence(x, y) else tuple(near)
         site = nodes[subject].site if subject in nodes else ""
         scopes: tuple[IncidentCause, ...] = ()
-        if kind == "liveness" and (home := self._fleet.homes.of(subject)):
+        if kind == "liveness" and (home := self._fleet.homes.of(str(subject))):
             scopes = (IncidentCause("liveness", "site", home),)
         elif kind == "load":
             scopes = (
@@ -373,8 +386,7 @@ class Scopes:
         """Return the number of links or nodes in the scope, or 0 if it has no fixed members."""
         self._refresh_sizes()
         if scope.kind == "link" and scope.scope in ("pair", "node"):
-            a, _, b = scope.target.partition("--")
-            pairs = [(a, b)] if scope.scope == "pair" else self._fleet.pairs_of(scope.target)
+            pairs = [scope.link.pair] if scope.scope == "pair" else self._fleet.pairs_of(scope.target)
             paths = [self._fleet.paths_of(pair) for pair in pairs]
             return sum(scope.path in pair_paths if scope.path else len(pair_paths) for pair_paths in paths)
         return self._sizes[scope]

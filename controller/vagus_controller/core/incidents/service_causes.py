@@ -20,11 +20,11 @@ from vagus_controller.core.assessment.rating import NOT_REPORTING
 from vagus_controller.core.detect.link.status import UNUSABLE
 from vagus_controller.core.incidents.scopes import Because, Trouble
 from vagus_controller.core.incidents.situation import FaultSituation
-from vagus_protocol.machine.check_names import check_name, is_checked_by
-from vagus_protocol.machine.check_results import NO_ANSWER, TOGETHER_S, FailingCheck
-from vagus_protocol.machine.specs.kubernetes_services import UNREADY_SERVICE
-from vagus_protocol.machine.specs.network import DnsFailure
-from vagus_protocol.machine.specs.service_checks import ExpiringHttpsCertificate, UnwatchedChecks
+from vagus_faults.check_names import check_name, is_checked_by
+from vagus_faults.check_results import NO_ANSWER, TOGETHER_S, FailingCheck
+from vagus_faults.specs.kubernetes_services import UNREADY_SERVICE
+from vagus_faults.specs.network import DnsFailure
+from vagus_faults.specs.service_checks import ExpiringHttpsCertificate, UnwatchedChecks
 from vagus_protocol.messages import CheckFailure
 
 # Seconds that a check gets to pass after its cause has ended: two minutes for the service to start, and the time until
@@ -53,7 +53,7 @@ def explanations(situation: FaultSituation, trouble: Trouble) -> Iterator[tuple[
             yield from ((link, "bad path") for link in links if link.state in UNUSABLE)
         services = (each for each in situation.troubles.values() if _is_service_of(each, facts))
         yield from ((each, "machine fault") for each in services if _began_together(each, trouble))
-        for quorum in situation.of_nodes("quorum", [situation.fleet.config.fleet] * facts.note.is_in_cluster):
+        for quorum in situation.of_nodes("quorum", [situation.fleet.config.fleet] if facts.note.is_in_cluster else []):
             later_s = trouble.started_at - quorum.rated.verdict.since
             if quorum.state == "lost" and -_BEFORE_QUORUM_S <= later_s <= _AFTER_QUORUM_S:
                 yield quorum, ""

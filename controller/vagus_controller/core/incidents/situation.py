@@ -9,7 +9,9 @@ from dataclasses import dataclass
 from functools import cached_property
 from typing import NamedTuple
 
+from vagus_controller.core.assessment.kinds import MACHINE_KINDS
 from vagus_controller.core.assessment.problem import Key
+from vagus_controller.core.detect.subject import LinkId
 from vagus_controller.core.failover.policy import FailoverPolicy
 from vagus_controller.core.fleet.fleet import Fleet, Pair
 from vagus_controller.core.incidents.scopes import IncidentCause, Scopes, Trouble
@@ -74,7 +76,7 @@ class FaultSituation:
         """Yield the troubles of the pairs' links over `path`, or over any path."""
         for a, b in pairs:
             for each in [path] if path else self.fleet.paths_of((a, b)):
-                if (link := self.troubles.get(("link", f"{a}--{b}/{each}"))) is not None:
+                if (link := self.troubles.get(("link", LinkId((a, b), each)))) is not None:
                     yield link
 
     @cached_property
@@ -91,6 +93,6 @@ class FaultSituation:
     def _by_machine(self) -> dict[str, list[Trouble]]:
         by_machine = defaultdict(list)
         for trouble in self.troubles.values():
-            if trouble.key[0] in ("machine", "kubelet"):
+            if trouble.key[0] in MACHINE_KINDS:
                 by_machine[trouble.subject].append(trouble)
         return by_machine

@@ -6,10 +6,9 @@ from enum import Enum
 from typing import Final
 
 from vagus_controller.core.assessment import conditions_text
-from vagus_controller.core.assessment.problem import parse_link
 from vagus_controller.core.detect.link.status import Condition
-from vagus_controller.core.detect.machine.fault import parse_fault
 from vagus_controller.core.detect.machine.text import title_of
+from vagus_controller.core.detect.subject import as_fault
 from vagus_controller.core.detect.verdict import Verdict
 from vagus_controller.core.incidents.incident_text import describe_cause, link_problem, machine_fault, recovered
 from vagus_controller.core.incidents.report import Ending
@@ -17,8 +16,8 @@ from vagus_controller.core.incidents.scopes import Trouble, own_cause
 from vagus_controller.core.moves.plans import OPEN
 from vagus_controller.models.phrases import count, join_and, join_limited, pair_name, path_name, sentence
 from vagus_controller.models.records import IncidentStep, LedgerEntry
+from vagus_faults.check_results import CheckNote
 from vagus_protocol.durations import seconds
-from vagus_protocol.machine.check_results import CheckNote
 
 NOT_REPORTED: Final = "not reported again since the restart"
 _ENDINGS: Final = {
@@ -38,6 +37,18 @@ _HEADINGS: Final = {
     "unknown": "not reporting",
     "offline": "agent stopped",
     "spike": "load spike",
+}
+_PHASES: Final = {
+    "blind": "no contact",
+    "connected": "no internet",
+    "degraded": "losing packets",
+    "one-way-loss": "losing packets one way",
+    "black-hole": "dropping large packets",
+    "churning": "changing leaders",
+    "healthy": "quorum kept",
+    "lost": "quorum lost",
+    # The time of a crash is unknown. The gap counts from the last save, so it may have been shorter.
+    "unseen": "unseen for up to",
 }
 _ACTIONS: Final = {
     "failover": "traffic failed over",
@@ -72,17 +83,17 @@ class IncidentEvent(Enum):
 
 def problem(trouble: Trouble) -> tuple[str, str]:
     """Return (heading, text) for the timeline entry about a problem. Entries with the same heading can be grouped."""
-    kind, subject = trouble.key
+    kind, subject = trouble.key[0], trouble.subject
     reason = trouble.verdict.reason if trouble.verdict is not None else ""
     name = describe_cause(own_cause(trouble.key), trouble.state, 1, trouble)
     if kind == "machine":
         # The usual title of a check also names the checks that failed with it.
-        note, (node, _, check) = getattr(trouble.fault and trouble.fault.facts, "note", None), parse_fault(subject)
+        note = getattr(trouble.fault and trouble.fault.facts, "note", None)
         is_shared = isinstance(note, CheckNote) and (note.together or note.same_certificate)
-        line = title_of(trouble.state, node, check) if is_shared else name
+        line = title_of(trouble.state, subject, as_fault(trouble.key[1]).name) if is_shared else name
         return line, line
     if kind == "link":
-        heading = f"{path_name(parse_link(subject)[1])} {link_problem(trouble.state)}"
+        heading = f"{path_name(trouble.link.path)} {link_problem(trouble.state)}"
         reason = "" if trouble.state in (Condition.DOWN, Condition.DIRECT_BUT_DEAD) else reason
     elif trouble.state in ("stuck", "unfit"):
         heading = "the backup failed its drill" if trouble.state == "unfit" else "traffic did not fail over"
@@ -103,8 +114,15 @@ def recovery(trouble: Trouble, ending: Verdict | Ending) -> tuple[str, str]:
         return _ENDINGS[ending], _ENDINGS[ending]
     if kind == "stuck":
         return conditions_text.ended(trouble.state), conditions_text.ended(trouble.state)
-    heading = f"{path_name(parse_link(ending.subject)[1])} has recovered" if kind == "link" else "recovered"
-    return heading, recovered(own_cause((kind, ending.subject)), trouble)
+    heading = f"{path_name(ending.link.path)} has recovered" if kind == "link" else "recovered"
+    return heading, recovered(own_cause(ending.key), trouble)
+
+
+def phase_label(kind: str, state: str) -> str:
+    """Name a span's state. `kind` is that of the incident's cause."""
+    if kind == "quorum" and state in ("lost", "unknown"):
+        return state
+    return _PHASES.get(state) or _HEADINGS.get(state, state.replace("-", " "))
 
 
 def action_heading(action_name: str) -> str:

@@ -31,7 +31,7 @@ from vagus_controller.core.repair.restarts import Restarts
 from vagus_controller.models.records import Severity
 from vagus_protocol import topics
 from vagus_protocol.codec import Rejected
-from vagus_protocol.messages import DrillOrder, Mute, Orders, PlanOrder, WindowOrder
+from vagus_protocol.messages import DrillOrder, Mute, Orders, PlanOrder
 
 
 class InheritedWork(Struct, frozen=True, kw_only=True):
@@ -84,20 +84,15 @@ class Handover:
         self._on_new_key = on_new_key
         # The previous leader's unfinished plan and drill. The value becomes None when this controller takes them over.
         self._inherited: InheritedWork | None = None
-        # `windows` holds the maintenance windows to publish for the next leader, and is set from outside this class.
-        # `_inherited_windows` holds the previous leader's windows until `pop_windows` is called.
-        self.windows: tuple[WindowOrder, ...] = ()
-        self._inherited_windows: tuple[str, tuple[WindowOrder, ...]] | None = None
-        # Mutes are handed over in the same way.
+        # The mutes are published for release 0.10, and are set from outside this class.
         self.mutes: tuple[Mute, ...] = ()
-        self._inherited_mutes: tuple[Mute, ...] | None = None
         # Pauses, plans and other state that another controller published while this one was leading. The state is newer
         # than ours, and is applied at the next change of leadership.
         self._newer: Orders | None = None
         self._overwritten = False
         # The name of the last other controller whose state this controller has adopted since it started, or "".
         self.other_leader = ""
-        # True if a published pause, maintenance window, plan or drill has ended, but `invalidate_old_orders` has not
+        # True if a published pause, plan or drill has ended, but `invalidate_old_orders` has not
         # been called yet. Until that call, a later leader could find the older published state and treat the item as
         # still active.
         self._ended = False
@@ -146,17 +141,7 @@ class Handover:
         pauses, restarts = tuple(self._pauses.active), self._restarts.attempts
         members, peering = self._rosters.members, self._rosters.peers.state
         salts = tuple(self._keys.salts.items())
-        return OrdersContent(pauses, self.plan, drill, members, self.windows, self.mutes, restarts, peering, salts)
-
-    def pop_windows(self) -> tuple[str, tuple[WindowOrder, ...]] | None:
-        """Return the previous leader's name and maintenance windows once. Later calls return None."""
-        others, self._inherited_windows = self._inherited_windows, None
-        return others
-
-    def pop_mutes(self) -> tuple[Mute, ...] | None:
-        """Return the mutes that another controller has published, once. Later calls return None."""
-        mutes, self._inherited_mutes = self._inherited_mutes, None
-        return mutes
+        return OrdersContent(pauses, self.plan, drill, members, self.mutes, restarts, peering, salts)
 
     # --- receiving the state from another leader ---------------------------------------------------------------------
 
@@ -195,7 +180,6 @@ class Handover:
         self._order_log.adopt(orders)
         if orders.controller != self._order_log.controller:
             self.other_leader = orders.controller
-            self._inherited_mutes = orders.mutes
         self._newer = None
         self._pauses.restore(orders.pauses, now)
         self._restarts.adopt(from_orders(orders.restarts, now))
@@ -209,8 +193,6 @@ class Handover:
                 each for each in orders.members if self._keys.has_salt(each.name, orders.key_salts.get(each.name, ""))
             )
             self._rosters.adopt(tuple(members), orders.peering)
-        if orders.windows is not None:
-            self._inherited_windows = (orders.controller, orders.windows)
         self._inherited = InheritedWork(plan=orders.plan, drill=orders.drill)
 
     # --- changes of leadership ---------------------------------------------------------------------------------------

@@ -70,6 +70,10 @@ class Leadership:
         """The names of all controllers that are online, starting with this one."""
         return [self.name, *(name for name, other in self._others.items() if other.online and name != self.name)]
 
+    @property
+    def highest_epoch(self) -> int:
+        return self._max_epoch
+
     def record_epoch(self, epoch: int) -> None:
         """Record a leader's term number from a trusted source: a signed message or this controller's own disk."""
         self._max_epoch = max(self._max_epoch, epoch)

@@ -1,7 +1,7 @@
 """Builds, signs and ranks the "orders": the state that a leader publishes for the next leader.
 
-The orders hold the pauses, the mutes, the maintenance windows set on the web page, the running plan or drill, the
-fleet's members, and the recent restarts of tailscaled.
+The orders hold the pauses, the mutes, the running plan or drill, the fleet's members, and the recent restarts of
+tailscaled.
 
 The leader publishes the orders as one retained MQTT message. The message is signed with a key that only controllers
 have, so an attacker who controls the broker cannot forge orders. The attacker can still withhold the message, or replay
@@ -27,12 +27,13 @@ from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
-from vagus_controller.core.failover.pauses import Pause, as_orders
+from vagus_controller.core.failover.pause import Pause
+from vagus_controller.core.failover.pauses import as_orders
 from vagus_controller.core.leader import text
 from vagus_controller.core.moves.assignments import Term
 from vagus_controller.core.repair.attempts import Attempt, to_orders
 from vagus_protocol.codec import MAX_ORDERS, Rejected
-from vagus_protocol.messages import DrillOrder, Member, Mute, Orders, Peering, PlanOrder, WindowOrder
+from vagus_protocol.messages import DrillOrder, Member, Mute, Orders, Peering, PlanOrder
 from vagus_protocol.signing import open_orders, orders_key, seal_orders
 
 REFRESH_S: Final = 30.0
@@ -46,16 +47,15 @@ class OrdersContent(NamedTuple):
     plan: PlanOrder | None = None
     drill: DrillOrder | None = None
     members: tuple[Member, ...] = ()
-    windows: tuple[WindowOrder, ...] = ()
     mutes: tuple[Mute, ...] = ()
     restarts: tuple[Attempt, ...] = ()
     peering: Peering = Peering()
     key_salts: tuple[tuple[str, str], ...] = ()
 
     def has_removals_since(self, previous: OrdersContent) -> bool:
-        """Return whether a plan, drill, maintenance window, mute or pause in `previous` has ended."""
+        """Return whether a plan, drill or pause in `previous` has ended."""
         plan, drill = previous.plan is not None and self.plan is None, previous.drill is not None and self.drill is None
-        if plan or drill or not {*previous.windows, *previous.mutes} <= {*self.windows, *self.mutes}:
+        if plan or drill:
             return True
         return not {pause.id for pause in previous.pauses} <= {pause.id for pause in self.pauses}
 
@@ -129,7 +129,6 @@ class OrderLog:
             drill=content.drill,
             members=content.members,
             peering=content.peering,
-            windows=content.windows,
             mutes=content.mutes,
             restarts=to_orders(content.restarts, now),
             key_salts=dict(content.key_salts),

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from vagus_controller.core.failover.pauses import Pause
+from vagus_controller.core.failover.pause import Pause
 from vagus_controller.core.failover.pauses_text import scope_name
 from vagus_controller.core.leader.facts import RoleCause, RoleReason
 from vagus_protocol.durations import seconds

@@ -15,7 +15,7 @@ the fleet's state may have changed. `Plans` calls `on_action` for every action i
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from itertools import accumulate
 from typing import Final, Literal
@@ -23,7 +23,7 @@ from typing import Final, Literal
 from msgspec.structs import replace
 
 from vagus_controller.core.detect.link.status import LinkStatus
-from vagus_controller.core.detect.verdict import Verdict
+from vagus_controller.core.detect.liveness.detector import LivenessDetector
 from vagus_controller.core.failover.decision import Decision, Situation
 from vagus_controller.core.failover.early_return import drops_on, is_certain
 from vagus_controller.core.failover.pauses import Pauses
@@ -122,7 +122,7 @@ class Drills:
         pauses: Pauses,
         outbox: Outbox,
         situation: Callable[[float], Situation],
-        liveness: Mapping[str, Verdict],
+        liveness: LivenessDetector,
     ) -> None:
         self.last: dict[Pair, LastDrill] = {}
         self._fleet = fleet
@@ -256,7 +256,7 @@ class Drills:
         # A monitored node neither moves nor relays traffic. Among hundreds of them, one is always switched off.
         bad = {
             node: verdict
-            for node, verdict in self._liveness.items()
+            for node, verdict in self._liveness.verdicts.items()
             if verdict.severity in _BAD and not monitoring.covers_node(self._fleet, node)
         }
         if bad:

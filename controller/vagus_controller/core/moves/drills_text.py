@@ -10,7 +10,7 @@ from vagus_controller.core.detect.link.status import LinkStatus
 from vagus_controller.core.failover import guards_text, pauses_text, policy_text
 from vagus_controller.core.failover.decision import PlanSummary
 from vagus_controller.core.failover.guards import Guard
-from vagus_controller.core.failover.pauses import Pause
+from vagus_controller.core.failover.pause import Pause
 from vagus_controller.core.fleet import unprotected_text
 from vagus_controller.core.fleet.fleet import Pair
 from vagus_controller.core.fleet.unprotected import UnprotectedAt
@@ -29,7 +29,15 @@ from vagus_controller.core.moves.facts import (
 )
 from vagus_controller.core.moves.transaction import HOLD_S, Confirm, RollBack, SendBack
 from vagus_controller.models.labels import node_label
-from vagus_controller.models.phrases import count, join_limited, limit_lines, pair_name, path_name, sentence
+from vagus_controller.models.phrases import (
+    IN_TERMINAL,
+    count,
+    join_limited,
+    limit_lines,
+    pair_name,
+    path_name,
+    sentence,
+)
 from vagus_controller.models.records import Refused
 
 DUE: Final = "scheduled"
@@ -55,7 +63,7 @@ def describe(facts: DrillBlocker | Unfit) -> str:
         case WeakQuorum(quorum):
             return f"etcd's quorum is {quorum.state}. Fix that first; `sudo vagusctl why quorum` shows the cause"
         case Pause():
-            return f"{pauses_text.describe(facts)}. End the pause with `sudo vagusctl resume {facts.id}`, or wait"
+            return f"{pauses_text.describe(facts)}. Wait, or end it. {IN_TERMINAL} `sudo vagusctl resume {facts.id}`"
         case UnhealthyNodes(nodes):
             unhealthy = [f"{node_label(node)} ({verdict.state})" for node, verdict in nodes.items()]
             return (

@@ -10,7 +10,7 @@ from vagus_controller.core.detect.verdict import Verdict
 from vagus_controller.core.failover.decision import Candidate, PlanSummary
 from vagus_controller.core.failover.early_return import DropAt
 from vagus_controller.core.failover.guards import Guard
-from vagus_controller.core.failover.pauses import Pause
+from vagus_controller.core.failover.pause import Pause
 from vagus_controller.core.fleet.fleet import Pair
 from vagus_controller.core.fleet.unprotected import UnprotectedAt
 

@@ -26,7 +26,7 @@ from msgspec.structs import replace
 from vagus_controller.core.detect.link.text import headline
 from vagus_controller.core.failover.decision import CoolDown, PlanSummary
 from vagus_controller.core.failover.guards_text import describe_plan
-from vagus_controller.core.failover.pauses import Pause
+from vagus_controller.core.failover.pause import Pause
 from vagus_controller.core.failover.pauses_text import stops_plan
 from vagus_controller.core.failover.policy import Decision, FailoverPolicy, Pair
 from vagus_controller.core.failover.trials import retry_s

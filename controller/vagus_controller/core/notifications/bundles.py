@@ -12,7 +12,7 @@ from typing import Final
 
 from vagus_controller.core.incidents.report import IncidentReport
 from vagus_controller.core.notifications.notification import Notification
-from vagus_protocol.machine.specs import GROUPED_CODES
+from vagus_faults.specs import GROUPED_CODES
 
 _MANY: Final = 4
 

@@ -9,6 +9,7 @@ from functools import partial
 from msgspec.structs import replace
 
 from vagus_controller.config import Channel, SshTunnel
+from vagus_controller.core.detect.subject import parse_key_name
 from vagus_controller.core.incidents.absences import is_absence
 from vagus_controller.core.incidents.report import IncidentChanges, IncidentReport, NotificationKind
 from vagus_controller.core.notifications import machine_text, text, waves_text
@@ -65,7 +66,7 @@ class Composer:
     def wave(self, channel: Channel, message: SharedMessage, parts: Sequence[Notification], now: float) -> Notification:
         """Combine the notifications about the same fault on several nodes."""
         first = _combined(parts)
-        back = sorted(key.partition(":")[2] for key in first.recovered if key.startswith("liveness:"))
+        back = sorted(str(node) for kind, node in map(parse_key_name, first.recovered) if kind == "liveness")
         still_open = self._still_open(channel, now, first.at)
         earlier = [self.incidents.by_id[key] for key in message.others]
         title, body = waves_text.describe(message, back, earlier, still_open, self.site_of, self.url)

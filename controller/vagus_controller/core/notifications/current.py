@@ -9,7 +9,9 @@ from dataclasses import dataclass, field
 from msgspec.structs import replace
 
 from vagus_controller.core.assessment.problem import Assessment
+from vagus_controller.core.detect.subject import parse_key_name
 from vagus_controller.core.incidents.report import IncidentReport
+from vagus_controller.core.notifications.holds_text import HoldReason
 
 
 @dataclass
@@ -25,6 +27,8 @@ class PendingNews:
     awaits_wave: bool = False
     # Whether the incident is ending, and another one has taken over its notifications.
     is_handed_over: bool = False
+    # The mute or maintenance window that covered the incident when it last had a fault.
+    silence: HoldReason | None = None
     # Why the channel was not notified, or "" if nothing held it back.
     explanation: str | None = None
 
@@ -41,8 +45,7 @@ class CurrentIncidents:
 
     def is_in_doubt(self, fault: str) -> bool:
         """Return whether a fault that has ended may be back, so that its recovery must not be reported now."""
-        kind, _, subject = fault.partition(":")
-        return fault not in self.active_faults and self.assessment.doubts((kind, subject))
+        return fault not in self.active_faults and self.assessment.doubts(parse_key_name(fault))
 
     def update(self, changed: Sequence[IncidentReport]) -> dict[int, int | None]:
         """Store the changed incidents. Forget the merged ones, and return the ID that each has ended up in."""

@@ -42,7 +42,11 @@ class Holds:
         severity = sent.severity if kind in ("over", "update") and sent is not None else view.severity
         if severity not in channel.quiet_severities and self.active_quiet_hours(channel.name, wall):
             return HoldReason.QUIET_HOURS
-        return self._silences.reason(channel, view, now, wall)
+        pending = self._incidents.pending[view.id][channel.name]
+        # A fault that ended in silence is no news, even if its incident closes only after the silence.
+        if not (pending.silence and self._is_unreported(channel, view)) or view.faults or view.is_between_occurrences:
+            pending.silence = self._silences.reason(channel, view, now, wall)
+        return pending.silence
 
     def active_quiet_hours(self, channel: str, wall: float | None) -> str:
         """Return a description of the channel's current quiet hours, or "" outside quiet hours."""

@@ -25,5 +25,5 @@ class HoldReason(Enum):
 
 def not_notified(channel: str, reason: HoldReason, wait_s: float, *, ongoing: bool) -> str:
     if reason is HoldReason.BLIP and ongoing:
-        return f'The channel "{channel}" will be notified if this outlasts its wait of {seconds(wait_s)}.'
+        return f'The channel "{channel}" is notified only of faults that outlast its wait of {seconds(wait_s)}.'
     return f'The channel "{channel}" was not notified, because {reason.value.format(wait=seconds(wait_s))}.'

@@ -6,10 +6,11 @@ from collections.abc import Callable
 from typing import Final
 
 from vagus_controller.core.assessment.problem import PairTraffic
+from vagus_controller.core.detect.subject import LinkId
 from vagus_controller.core.detect.verdict import QuorumFacts
 from vagus_controller.core.incidents.report import IncidentFault, IncidentReport
 from vagus_controller.models.records import Severity
-from vagus_protocol.machine.specs.memory import OUT_OF_MEMORY
+from vagus_faults.specs.memory import OUT_OF_MEMORY
 
 QUORUM: Final = ""
 
@@ -50,7 +51,7 @@ def losses_of(view: IncidentReport, counts: Callable[[IncidentFault], bool] = la
 def _names(fault: IncidentFault) -> list[str]:
     if fault.traffic is PairTraffic.IDLE:
         return [f"isolated:{node}" for node in fault.isolated]
-    return [fault.subject.partition("/")[0]]
+    return [str(LinkId(fault.about.pair)) if isinstance(fault.about, LinkId) else fault.subject]
 
 
 def etcd_losses(view: IncidentReport) -> list[str]:

@@ -6,17 +6,18 @@ from collections.abc import Iterable, Sequence
 from typing import Final
 
 from vagus_controller.core.detect.machine import text as fault_text
-from vagus_controller.core.detect.machine.fault import MachineFault, parse_fault
+from vagus_controller.core.detect.machine.fault import MachineFault
 from vagus_controller.core.detect.machine.schedule_text import suggest_window
+from vagus_controller.core.detect.subject import NodeFault, parse_key_name
 from vagus_controller.core.detect.verdict import awaiting_restart
 from vagus_controller.core.incidents.report import IncidentChanges, IncidentReport
 from vagus_controller.core.notifications.repeats_text import ONLY_IF_WORSE, last_time
 from vagus_controller.models.phrases import count, join_limited, printable
 from vagus_controller.models.records import TroubleView
+from vagus_faults.check_names import CHECK_PREFIX, check_name
+from vagus_faults.check_results import FAILING_CHECK, FailingCheck
+from vagus_faults.specs.memory import OUT_OF_MEMORY
 from vagus_protocol.durations import seconds
-from vagus_protocol.machine.check_names import CHECK_PREFIX, check_name
-from vagus_protocol.machine.check_results import FAILING_CHECK, FailingCheck
-from vagus_protocol.machine.specs.memory import OUT_OF_MEMORY
 from vagus_protocol.messages import CheckFailure
 from vagus_protocol.phrases import join_names
 
@@ -27,8 +28,8 @@ _MAX_DETAILED: Final = 4
 def describe(view: IncidentReport, changes: IncidentChanges, url: str, note: str = "") -> str:
     """Return the body of a notification about an open incident."""
     first, *others = _ongoing(view)
-    ended = (parse_fault(key.partition(":")[2]) for key in changes.recovered if key.startswith("machine:"))
-    ended_titles = (check_label(name) or fault_text.title_of(code, node, name) for node, code, name in ended)
+    ended = (each for _, each in map(parse_key_name, changes.recovered) if isinstance(each, NodeFault))
+    ended_titles = (check_label(each.name) or fault_text.title_of(each.family, each.node, each.name) for each in ended)
     is_repairing = any(awaiting_restart(each.facts) for each in view.faults.values())
     lines = [
         _labelled("Repair", " ".join(f"{each.text} {each.advice}".rstrip() for each in changes.restarts)),
@@ -50,7 +51,7 @@ def describe(view: IncidentReport, changes: IncidentChanges, url: str, note: str
 def summarise(views: Sequence[IncidentReport], url: str, *, is_over: bool) -> tuple[str, str]:
     """Return the end of the title, and the body, of one notification about several incidents of the same node."""
     likewise = _likewise(views)
-    lines = ["These faults are gone for now, but keep coming back."] * views[0].is_between_occurrences
+    lines = ["These faults are gone for now, but keep coming back."] if views[0].is_between_occurrences else []
     for view in views[:_MAX_DETAILED]:
         if is_over or not (ongoing := _ongoing(view)):
             lines.append(f"- {view.ending if is_over and view.ending else view.title + last_time(view)}.")
@@ -68,11 +69,11 @@ def summarise(views: Sequence[IncidentReport], url: str, *, is_over: bool) -> tu
     causes = [(view, each) for view in views for each in _ongoing(view)[:1] if not is_over]
     lines += [
         _labelled("Also", ", ".join(rest)),
-        "You can ignore a harmless fault on the node's page." * any(_how_to_ignore(*each) for each in causes),
+        "You can ignore a harmless fault on the node's page." if any(_how_to_ignore(*each) for each in causes) else "",
         _labelled("Note", ONLY_IF_WORSE * (views[0].recurring and not is_over)),
         suggest_window(_faults(views[0]), views[0]),
         f"The first began {seconds(max(each.since_s for _, each in causes))} ago." if causes else "",
-        url and f"{url}/" + f"nodes/{views[0].cause.target}" * (views[0].cause.state != FAILING_CHECK),
+        url and f"{url}/" + (f"nodes/{views[0].cause.target}" if views[0].cause.state != FAILING_CHECK else ""),
     ]
     names = fault_text.short_names(each.name for view in views[1:] for each in view.troubles[:1])
     return likewise or f", and {count(len(views) - 1, 'more fault')}{names}", "\n".join(filter(None, lines))

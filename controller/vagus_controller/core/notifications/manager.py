@@ -73,7 +73,7 @@ class IncidentManager:
         self._outbox = outbox
         # The elections that still wait for an explanation. The first tick after a restart counts the restored ones.
         self.uncounted: list[ElectionNote] = []
-        self._restored_elections: list[ElectionNote] = []
+        self.restored_elections: list[ElectionNote] = []
         # The incidents that changed since the last save, by ID.
         self._changed: dict[int, IncidentView] = {}
         # The most important fields of each open incident when it was last published, by ID. If one of these fields
@@ -93,8 +93,8 @@ class IncidentManager:
         """
         if downtime_s := self._downtime.tick(now, wall):
             self.tracker.add_downtime(downtime_s)
-        while self._restored_elections:
-            election = self._restored_elections.pop(0)
+        while self.restored_elections:
+            election = self.restored_elections.pop(0)
             self.tracker.on_brief_event(election._replace(at=election.at - downtime_s).verdict(), now)
         changed = self.tracker.tick(now, wall or 0.0)
         for report in changed:
@@ -147,7 +147,7 @@ class IncidentManager:
             saved_at=self._downtime.saved_at(now),
             saved_monotonic=now,
             occurrences=self.tracker.occurrences.snapshot(now),
-            elections=[each._replace(at=now - each.at) for each in (*self._restored_elections, *self.uncounted)],
+            elections=[each._replace(at=now - each.at) for each in (*self.restored_elections, *self.uncounted)],
         )
         self._saved_revision = self.tracker.occurrences.revision
         self._outbox.save_incidents(msgspec.json.encode(saved))
@@ -172,7 +172,7 @@ class IncidentManager:
             return damage
         self.policy.restore(saved.notices, self.tracker.reports(now), now)
         self._downtime.restore(saved.saved_at, now)
-        self._restored_elections = [each._replace(at=now - each.at) for each in saved.elections]
+        self.restored_elections = [each._replace(at=now - each.at) for each in saved.elections]
         self._outbox.notify(saved.unsent)
         self._published = {incident.id: _significant_fields(incident) for incident in self.tracker.open(now)}
         return ""

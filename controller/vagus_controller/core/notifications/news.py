@@ -28,14 +28,14 @@ from itertools import filterfalse
 from typing import Final
 
 from vagus_controller.config import Channel
-from vagus_controller.core.detect.machine.fault import parse_fault
+from vagus_controller.core.detect.subject import as_fault
 from vagus_controller.core.incidents.report import IncidentChanges, IncidentFault, IncidentReport, NotificationKind
 from vagus_controller.core.notifications import repeats, wait
 from vagus_controller.core.notifications.current import CurrentIncidents
 from vagus_controller.core.notifications.losses import QUORUM, losses_of
 from vagus_controller.core.notifications.sent import UNSTABLE, SentLog, SentRecord, advice_keys, reported_faults
 from vagus_controller.models.records import Severity, rank
-from vagus_protocol.machine.check_names import CHECK_PREFIX
+from vagus_faults.check_names import CHECK_PREFIX
 
 # Seconds to delay a "worse" notification, so that pairs that fail one after another are reported together.
 _WORSE_DELAY_S: Final = 5.0
@@ -122,7 +122,6 @@ class ChannelNews:
             is_longer=repeats.lasts_longer(view, wait.wait_s(settings, view), now),
             is_more_frequent=repeats.is_more_frequent(view, sent),
             missed=sent.missed,
-            last_title=sent.title,
             alert_title=sent.alert_title or sent.title,
             restarts=tuple(each for each in view.restarts if each.key not in sent.advice),
         )
@@ -155,7 +154,7 @@ class ChannelNews:
             sent_grade = reported.get(key)
             if sent_grade == fault.grade or fault.is_obvious or (sent_grade is None and not wanted):
                 continue
-            if not fault.is_cause and parse_fault(fault.subject)[2].startswith(CHECK_PREFIX):
+            if not fault.is_cause and as_fault(fault.about).name.startswith(CHECK_PREFIX):
                 # A check that fails with its cause is no news. If it outlasts the cause, it gets its own alert.
                 continue
             urgent = sent_grade in (None, "impaired") or (sent_grade != "lost" and not sent.updates)

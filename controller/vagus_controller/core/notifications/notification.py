@@ -9,6 +9,16 @@ from vagus_controller.core.incidents.report import NotificationKind
 from vagus_controller.models.records import CauseView, Severity
 
 
+class Progress(Struct, frozen=True, kw_only=True):
+    """How far a notification has got. The keys are hashes of a target and a part of the message."""
+
+    # The Unix time of the first attempt that reached a target, or may have reached one.
+    since: float
+    reached: frozenset[str] = frozenset()
+    # The Unix times of the attempts that were sent in full and then timed out.
+    unanswered: dict[str, tuple[float, ...]] = {}
+
+
 class Notification(Struct, frozen=True, kw_only=True):
     """One notification for one channel.
 
@@ -40,6 +50,13 @@ class Notification(Struct, frozen=True, kw_only=True):
     nodes: tuple[str, ...] = ()
     # For a recovery, the text to send if its alert was never delivered.
     text_if_missed: str = ""
+    # None while it is certain that no target has the notification.
+    progress: Progress | None = None
+
+    @property
+    def has_arrived(self) -> bool:
+        """Whether at least one of the channel's targets has accepted the notification."""
+        return self.progress is not None and bool(self.progress.reached)
 
     @property
     def is_about_contact(self) -> bool:

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
 
-from vagus_controller.core.assessment.problem import PairTraffic, nodes_of, parse_link
+from vagus_controller.core.assessment.problem import PairTraffic, nodes_of
 from vagus_controller.core.incidents.report import IncidentFault, IncidentReport
 
 
@@ -31,8 +31,10 @@ class KnownObstacles:
 
     def fixes_for(self, view: IncidentReport, incidents: Iterable[IncidentReport]) -> list[str]:
         """Return the diagnoses of the links that could restore the traffic or the quorum that `view` has lost."""
+        if not self.remedies:
+            return []
         faults = view.faults.values()
-        pairs = {parse_link(fault.subject)[0] for fault in faults if _lacks_traffic(fault)}
+        pairs = {fault.link.pair for fault in faults if _lacks_traffic(fault)}
         nodes = {fault.subject for fault in faults if fault.kind == "liveness"}
         # etcd's members can be any of the nodes, so every pair that lacks traffic may be a cause.
         is_about_etcd = any(fault.kind == "quorum" and fault.state != "healthy" for fault in faults)
@@ -40,7 +42,7 @@ class KnownObstacles:
         for incident in incidents:
             for key in sorted(self.remedies.keys() & incident.faults.keys()):
                 link = incident.faults[key]
-                pair = nodes_of((link.kind, link.subject))
+                pair = nodes_of(link.key)
                 is_needed = link.in_use or link.traffic is not PairTraffic.FLOWS
                 if pair in pairs or (is_needed and nodes.intersection(pair)):
                     own.append(self.remedies[key])

@@ -8,10 +8,11 @@ from msgspec import UNSET
 
 from vagus_controller.config import Channel
 from vagus_controller.core.detect.machine.fault import MachineFault
-from vagus_controller.core.incidents.report import IncidentReport
+from vagus_controller.core.incidents.report import IncidentFault, IncidentReport
 from vagus_controller.core.notifications.sent import SentRecord
 from vagus_controller.core.notifications.standby import CONFIRM_S
 from vagus_controller.models.records import Severity
+from vagus_faults.specs import BY_CODE
 
 # The seconds between reminders on a channel that sets none. A warning slows down after its first reminder.
 DEFAULT_REPEAT_S: Final = 14_400.0
@@ -43,9 +44,10 @@ def is_due(
     if sent.expects_repeats and view.recurring:
         # A usual repeat is no reason for a reminder, unless it lasts for a whole interval.
         is_time = is_time and view.repeat is not None and now - view.repeat.began >= repeat_s(channel, view, sent.at)
-    return confirms or (is_time and _has_reminders(view))
+    return confirms or (is_time and any(map(_has_reminders, view.faults.values())))
 
 
-def _has_reminders(view: IncidentReport) -> bool:
-    facts = (fault.facts for fault in view.faults.values())
-    return any(not isinstance(each, MachineFault) or each.spec.has_reminders for each in facts)
+def _has_reminders(fault: IncidentFault) -> bool:
+    # A restored fault has no facts until its node reports it again.
+    spec = fault.facts.spec if isinstance(fault.facts, MachineFault) else BY_CODE.get(fault.state)
+    return fault.kind != "machine" or spec is None or spec.has_reminders

@@ -11,7 +11,6 @@ import math
 from collections.abc import Iterable
 from typing import Final
 
-from vagus_controller.core.assessment.problem import parse_link
 from vagus_controller.core.detect.liveness.facts import LivenessState
 from vagus_controller.core.detect.verdict import LoadFacts
 from vagus_controller.core.incidents import spikes
@@ -72,7 +71,7 @@ def _traits(view: IncidentReport, faults: Iterable[IncidentFault], load_margin: 
     for fault in faults:
         # It makes no difference which of a node's links notice its fault, unless they lose traffic.
         is_any_link = fault.kind == "link" and fault.severity is not Severity.CRITICAL
-        subject = parse_link(fault.subject)[1] if is_any_link else fault.subject
+        subject = fault.link.path if is_any_link else fault.subject
         parts = (*fault.grade.split("+"), *spikes.causes(fault.facts), *_load_steps(fault, load_margin))
         own = {f"{fault.kind}:{subject}:{fault.severity.value}:{part}" for part in parts}
         traits |= {_REBOOTS} if fault.state == LivenessState.REBOOTED else own

@@ -20,16 +20,16 @@ def worsening(changes: IncidentChanges) -> str:
 
 def last_time(view: IncidentReport) -> str:
     when = f"last {seconds(view.absent_s)} ago" if view.absent_s >= 1.0 else "ended just now"
-    return f" ({when})" * view.is_between_occurrences
+    return f" ({when})" if view.is_between_occurrences else ""
 
 
 def between(view: IncidentReport, changes: IncidentChanges) -> list[str]:
     """Return the lines of a notification that is sent between two occurrences."""
     last_s = view.occurrences[-1].lasted_s if view.occurrences else 0.0
     # An agent reports some events, such as a kill for lack of memory, for minutes, so their length would mislead.
-    length = f", and lasted {seconds(last_s)}" * (last_s >= 1.0 and not view.is_about_machine)
+    length = f", and lasted {seconds(last_s)}" if last_s >= 1.0 and not view.is_about_machine else ""
     last = f" It last occurred {f'{seconds(view.absent_s)} ago' if view.absent_s >= 1.0 else 'just now'}{length}."
-    advice = [f"To do: {view.advice}"] * bool(view.advice)
+    advice = [f"To do: {view.advice}"] if view.advice else []
     # With an `ending`, only a part of the site is back.
     is_gone = last_s and not view.ending
     state = "The fault is gone for now, but keeps coming back." if is_gone else "This keeps happening."
@@ -60,5 +60,5 @@ def stayed_away(quiet_s: float) -> str:
 def _pace(view: IncidentReport) -> str:
     latest = view.occurrences[-PRESENT:]
     span_s, down_s = latest[-1].at + latest[-1].lasted_s - latest[0].at, sum(each.lasted_s for each in latest)
-    down = f", and lasted {seconds(down_s)} in all" * (down_s >= 1.0)
+    down = f", and lasted {seconds(down_s)} in all" if down_s >= 1.0 else ""
     return f"The last {len(latest)} occurrences came within {seconds(span_s)}{down}."

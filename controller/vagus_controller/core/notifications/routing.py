@@ -5,7 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from vagus_controller.config import Channel
-from vagus_controller.core.assessment.problem import NODE_CONDITIONS, nodes_of
+from vagus_controller.core.assessment.kinds import NODE_CONDITIONS
+from vagus_controller.core.assessment.problem import nodes_of
 from vagus_controller.core.detect.verdict import expired_keys
 from vagus_controller.core.incidents.report import IncidentFault, IncidentReport
 from vagus_controller.core.incidents.scopes import EXPIRED_KEYS, own_cause
@@ -19,7 +20,7 @@ def wants(channel: Channel, view: IncidentReport, site_of: Callable[[str], str])
 
 
 def is_routed_to(channel: Channel, view: IncidentReport, site_of: Callable[[str], str]) -> bool:
-    harms = [(each.kind, each.subject) for each in critical_consequences(view)]
+    harms = [each.key for each in critical_consequences(view)]
     if channel.kinds and view.cause.kind not in channel.kinds:
         if (view.quorum_lost or etcd_losses(view)) and "quorum" in channel.kinds:
             return True
@@ -40,13 +41,13 @@ def critical_consequences(incident: IncidentReport) -> list[IncidentFault]:
 def affected_nodes(incident: IncidentReport) -> list[str]:
     """Return the nodes that the incident's root cause involves, or [] if the cause is a whole site or the fleet."""
     scope, target = incident.cause.scope, incident.cause.target
-    causes = [(trouble.kind, trouble.subject) for trouble in incident.troubles if trouble.is_cause]
+    causes = incident.listed_keys(causes_only=True)
     if scope == "fleet" and target == EXPIRED_KEYS:
         ends = {node for key in causes for node in nodes_of(key)}
         return expired_keys(fault.facts for fault in incident.faults.values()) or sorted(ends)
     if scope in ("sites", "apart") and incident.cause.kind == "link":
         # Unlike `troubles`, `faults` leaves out the links of mere witnesses.
-        causes = [(fault.kind, fault.subject) for fault in incident.faults.values() if fault.is_cause] or causes
+        causes = [fault.key for fault in incident.faults.values() if fault.is_cause] or causes
     if (
         scope in ("sites", "apart")
         or incident.cause.is_lossy_pairs

@@ -20,11 +20,12 @@ from vagus_controller.core.incidents.lifecycle import HOLD_S
 from vagus_controller.core.incidents.occurrences import REMEMBER_S
 from vagus_controller.core.incidents.report import IncidentChanges, IncidentFault, IncidentReport, NotificationKind
 from vagus_controller.core.incidents.scopes import SIMULTANEOUS_S, grade, own_cause
+from vagus_controller.core.incidents.shared import WaveMember
 from vagus_controller.core.notifications.current import CurrentIncidents
 from vagus_controller.core.notifications.losses import QUORUM, losses_of
 from vagus_controller.core.notifications.notification import Notification
 from vagus_controller.core.notifications.routing import affected_nodes
-from vagus_controller.core.notifications.waves import SharedMessage, WaveMember
+from vagus_controller.core.notifications.waves import SharedMessage
 from vagus_controller.models.labels import node_label
 from vagus_controller.models.records import Severity
 
@@ -235,19 +236,17 @@ class SentLog:
         sent = self.get(channel, view.id)
         if sent is None or view.faults or sent.over or sent.expects_repeats or view.state == "resolved":
             return None
-        reported = sent.faults or {}
+        reported, active = sent.faults or {}, self._incidents.active_faults
         for key in (*reported, *view.moved_out):
-            if (other := self._incidents.active_faults.get(key)) is None:
+            if (other := active.get(key)) is None:
                 continue
             fault = self._incidents.by_id[other].faults[key]
             if fault.is_evidence and (view.cause.scope == "node" or not fault.isolated):
                 continue
-            # A recovery can name nothing else if the alert was about etcd alone, or about an earlier cause.
-            has_own_news = fault.kind != "quorum" and sent.cause == view.cause.kind
+            # A recovery names nothing if the alert was about etcd alone, an earlier cause, or faults that all go on.
+            has_own_news = fault.kind != "quorum" and sent.cause == view.cause.kind and bool(reported.keys() - active)
             is_known_there = has_own_news and self.is_still_active(channel, key, closing=True)
-            is_same_outage = (
-                key in reported and not is_known_there and own_cause((fault.kind, fault.subject)).kind == sent.cause
-            )
+            is_same_outage = key in reported and not is_known_there and own_cause(fault.key).kind == sent.cause
             if is_same_outage or (view.state == "over" and fault.traffic is PairTraffic.LOST and not fault.is_obvious):
                 return other
         return None
@@ -306,8 +305,12 @@ def _is_covered(fault: IncidentFault, view: IncidentReport, sent: SentRecord, no
     witness can confirm the outage of a monitored node at any time.
     """
     recent = not sent.updates and now - sent.at <= SIMULTANEOUS_S and sent.title == view.title
-    is_known = recent or fault.is_evidence
-    return is_known and fault.kind == "link" and fault.is_cause and fault.grade == grade("link", view.cause.state)
+    if fault.kind != "link" or not fault.is_cause or fault.grade != grade("link", view.cause.state):
+        return False
+    # The title may leave out a path, so the channel must already know the same problem on this link's path.
+    known = (each for key, each in view.faults.items() if (sent.faults or {}).get(key) == fault.grade)
+    paths = {each.link.path for each in known if each.kind == "link"}
+    return fault.is_evidence or (recent and fault.link.path in paths)
 
 
 def reported_faults(view: IncidentReport) -> dict[str, str]:

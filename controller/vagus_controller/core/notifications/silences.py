@@ -9,15 +9,16 @@ from collections.abc import Callable, Collection, Iterable
 
 from vagus_controller.config import Channel
 from vagus_controller.core.assessment.problem import nodes_of
-from vagus_controller.core.detect.machine.fault import MachineFault, parse_fault
+from vagus_controller.core.detect.machine.fault import MachineFault
+from vagus_controller.core.detect.subject import as_fault
 from vagus_controller.core.failover.windows import Windows
 from vagus_controller.core.incidents.report import IncidentReport
 from vagus_controller.core.notifications import wait
 from vagus_controller.core.notifications.holds_text import HoldReason
 from vagus_controller.core.notifications.routing import affected_nodes, critical_consequences
 from vagus_controller.models.names import same_name
-from vagus_protocol.machine.check_names import CHECK_PREFIX
-from vagus_protocol.machine.check_results import FailingCheck
+from vagus_faults.check_names import CHECK_PREFIX
+from vagus_faults.check_results import FailingCheck
 from vagus_protocol.messages import Mute
 
 
@@ -90,13 +91,13 @@ def is_muted(mutes: Iterable[Mute], node: str = "", site: str = "") -> bool:
 
 
 def _all_causes_involve(view: IncidentReport, covers: Callable[[str], bool]) -> bool:
-    ongoing = [(fault.kind, fault.subject) for fault in view.faults.values() if fault.is_cause]
-    causes = ongoing or [(trouble.kind, trouble.subject) for trouble in view.troubles if trouble.is_cause]
+    ongoing = [fault.key for fault in view.faults.values() if fault.is_cause]
+    causes = ongoing or view.listed_keys(causes_only=True)
     return bool(causes) and all(any(map(covers, nodes_of(cause))) for cause in causes)
 
 
 def _has_only_checks(incident: IncidentReport, checks: Collection[str]) -> bool:
-    ongoing = [parse_fault(fault.subject)[2] for fault in incident.faults.values()]
+    ongoing = [as_fault(fault.about).name for fault in incident.faults.values()]
     subjects = ongoing or [trouble.name for trouble in incident.troubles]
     return bool(subjects) and {CHECK_PREFIX + each for each in checks}.issuperset(subjects)
 
@@ -112,7 +113,6 @@ def _concerned(incident: IncidentReport, node: str) -> str:
 def _harms_others(channel: Channel, view: IncidentReport, covers: Callable[[str], bool], now: float) -> bool:
     """Return whether nodes that are not covered have a lasting outage, for example because they lost their relay."""
     return any(
-        not any(map(covers, nodes_of((fault.kind, fault.subject)) or ("",)))
-        and wait.has_lasted(fault, wait.wait_s(channel, view), now)
+        not any(map(covers, nodes_of(fault.key) or ("",))) and wait.has_lasted(fault, wait.wait_s(channel, view), now)
         for fault in critical_consequences(view)
     )

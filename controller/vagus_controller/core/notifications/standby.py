@@ -15,6 +15,7 @@ import math
 from collections.abc import Iterable
 from typing import Final
 
+from vagus_controller.core.assessment.kinds import row_of
 from vagus_controller.core.incidents.report import IncidentReport
 from vagus_controller.core.notifications.notification import Notification
 from vagus_controller.core.notifications.sent import SentLog
@@ -62,7 +63,7 @@ class StandbyGate:
     def claim(self, notification: Notification, view: IncidentReport, now: float) -> bool:
         """Return whether this controller sends the notification. If not, keep the notification for a takeover."""
         key = (notification.channel, notification.incident)
-        is_local = any(trouble.kind in ("controller", "store") for trouble in view.troubles)
+        is_local = any(trouble.kind == "controller" or row_of(trouble.kind).is_local for trouble in view.troubles)
         has_reported = (sent := self._sent.get(*key)) is not None and sent.ours
         is_ours = self.leads_since <= now or is_local or (has_reported and notification.what != "lasts")
         for incident in (notification.incident, *notification.other_incidents):

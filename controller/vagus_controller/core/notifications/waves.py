@@ -23,19 +23,13 @@ from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass, field
 from typing import Final, Literal, NamedTuple
 
-from msgspec import Struct
 from msgspec.structs import replace
 
-from vagus_controller.core.assessment.problem import parse_link
-from vagus_controller.core.detect.liveness.facts import LivenessState
-from vagus_controller.core.detect.machine.fault import MachineFault, parse_fault
-from vagus_controller.core.detect.verdict import LoadFacts
-from vagus_controller.core.incidents.report import IncidentFault, IncidentReport, NotificationKind
+from vagus_controller.core.incidents.report import IncidentReport, NotificationKind
 from vagus_controller.core.incidents.scopes import Trouble
+from vagus_controller.core.incidents.shared import SharedFault, WaveMember, member_of
 from vagus_controller.core.notifications.current import CurrentIncidents
 from vagus_controller.models.records import Severity
-from vagus_protocol.machine.specs.cluster import CERTIFICATE_FAULTS
-from vagus_protocol.machine.specs.hardware import HEAT
 
 # This many nodes with one fault suggest that more will follow. A critical fault of fewer nodes never waits.
 _MANY: Final = 3
@@ -53,45 +47,8 @@ _PAUSE_S: Final = 10.0
 _SAME_WAVE_S: Final = 900.0
 # While most of a wave is still broken, its recoveries are reported only after this many seconds.
 _PARTLY_RECOVERED_S: Final = 900.0
-# The subject of a load spike whose tasks wait for a network file system.
-BLOCKED: Final = "blocked"
-# A room warms up slowly, and nodes get their certificates one by one. These faults get a multiple of all times but the
-# first wait.
-_SLOW_FAULTS: Final = (*HEAT, *CERTIFICATE_FAULTS)
-_SLOW_FACTOR: Final = 12.0
 
 Phase = Literal["alert", "reminder", "recovered", "closed", "resolved"]
-
-
-class SharedFault(Struct, frozen=True, gc=False):
-    """Identifies a fault apart from its node. `title` is the template of a machine's fault, if it is known."""
-
-    kind: str
-    state: str
-    subject: str
-    severity: Severity
-    title: str = ""
-    # True for a recurring fault between its occurrences.
-    recurring: bool = False
-    # The cluster shares no message with monitored nodes, because it would have to wait for them.
-    is_peripheral: bool = False
-
-    @property
-    def is_of_surroundings(self) -> bool:
-        """Whether the cause may be shared: the air, a power supply, a NAS, or the day of installation."""
-        return self.state in (*_SLOW_FAULTS, "undervoltage") or (self.kind, self.subject) == ("load", BLOCKED)
-
-    @property
-    def slowness(self) -> float:
-        return _SLOW_FACTOR if self.state in _SLOW_FAULTS else 1.0
-
-
-class WaveMember(Struct, frozen=True, gc=False):
-    """An incident's fault and nodes. `wave` is the same for incidents that were reported together, and otherwise 0."""
-
-    fault: SharedFault
-    nodes: tuple[str, ...]
-    wave: int = 0
 
 
 class DueMember(NamedTuple):
@@ -131,49 +88,6 @@ class _Pace:
     due_since: dict[int, float] = field(default_factory=dict)
     last_activity: float = -math.inf
     nodes_sent: int = 0
-
-
-def _own_faults(view: IncidentReport) -> list[IncidentFault]:
-    """Return the incident's faults without their obvious effects, such as the links of a node that is returning."""
-    dead = {each.subject for each in view.faults.values() if each.state == LivenessState.DOWN}
-    links = {key for key, each in view.faults.items() if each.kind in ("link", "stuck")}
-    obvious = {key for key in links if not dead.isdisjoint(parse_link(view.faults[key].subject)[0])}
-    return [each for key, each in view.faults.items() if not each.is_obvious and key not in obvious]
-
-
-def member_of(view: IncidentReport) -> WaveMember | None:
-    """Return the incident's fault and nodes, or None if the incident has more to report than one fault of its nodes."""
-    if view.is_between_occurrences:
-        return _recurring_member(view)
-    cause, faults = view.cause, _own_faults(view)
-    if not faults or view.moved or view.awaiting or view.restarts or cause.scope not in ("node", "site"):
-        return None
-    first = faults[0]
-    if any(not each.is_cause or (each.kind, each.grade) != (cause.kind, first.grade) for each in faults):
-        return None
-    if cause.kind in ("liveness", "load"):
-        nodes = tuple(sorted(each.subject for each in faults))
-        is_blocked = isinstance(first.facts, LoadFacts) and first.facts.kinds[:1] == (BLOCKED,)
-        return WaveMember(SharedFault(cause.kind, first.state, BLOCKED * is_blocked, view.severity), nodes)
-    if cause.kind == "link" and cause.scope == "node":
-        return WaveMember(SharedFault("link", first.grade, cause.path, view.severity), (cause.target,))
-    if cause.kind == "machine" and len(faults) == 1:
-        title = first.facts.spec.title if isinstance(first.facts, MachineFault) else ""
-        fault = SharedFault("machine", first.state, parse_fault(first.subject)[2], view.severity, title)
-        return WaveMember(fault, (cause.target,))
-    return None
-
-
-def _recurring_member(view: IncidentReport) -> WaveMember | None:
-    cause = view.cause
-    nodes = tuple(sorted(each.subject for each in view.troubles if each.is_cause and each.kind == "liveness"))
-    if view.drops_out and nodes:
-        state = LivenessState.REBOOTED if view.keeps_rebooting else LivenessState.DOWN
-        return WaveMember(SharedFault("liveness", state, "", view.severity, recurring=True), nodes)
-    if cause.scope != "node" or not (view.is_about_machine or cause.kind in ("link", "load")):
-        return None
-    subject = view.troubles[0].name if view.is_about_machine else cause.path
-    return WaveMember(SharedFault(cause.kind, cause.state, subject, view.severity, recurring=True), (cause.target,))
 
 
 def count_nodes(members: Iterable[WaveMember]) -> int:
@@ -259,7 +173,9 @@ class Waves:
                 if is_ready and (len(waiting) > 1 or (pace.nodes_sent and pace.nodes_sent + number >= _MANY)):
                     others = self._earlier(waiting, ongoing, known, now)
             else:
-                is_ready = _is_ready(topic, pace, number, len(rest) - len(ongoing), now)
+                # Only a node that is still reported as faulty can join a later recovery.
+                is_last = bool(pace.nodes_sent) and not rest
+                is_ready = is_last or _is_ready(topic, pace, number, len(rest) - len(ongoing), now)
             if is_ready:
                 for each in waiting:
                     self._incidents.pending[each.view.id][topic.channel].awaits_wave = False

@@ -6,16 +6,19 @@ from collections import Counter
 from collections.abc import Callable, Iterable, Sequence
 from typing import Final
 
-from vagus_controller.core.assessment.places_text import absence
 from vagus_controller.core.detect.liveness.facts import LivenessState
 from vagus_controller.core.detect.machine import text as fault_text
 from vagus_controller.core.detect.machine.fault import MachineFault
-from vagus_controller.core.incidents.incident_text import link_problem
+from vagus_controller.core.incidents.remedy_text import remedy
 from vagus_controller.core.incidents.report import IncidentReport
+from vagus_controller.core.incidents.shared import SharedFault, WaveMember
+from vagus_controller.core.incidents.shared_text import describe_shared
+from vagus_controller.core.incidents.tense_text import in_the_past
 from vagus_controller.core.notifications import repeats_text, text
-from vagus_controller.core.notifications.waves import BLOCKED, SharedFault, SharedMessage, WaveMember
+from vagus_controller.core.notifications.machine_text import check_label
+from vagus_controller.core.notifications.waves import SharedMessage
 from vagus_controller.models.labels import node_label, node_labels
-from vagus_controller.models.phrases import count, join_limited, path_name
+from vagus_controller.models.phrases import count, join_limited
 from vagus_protocol.durations import seconds
 
 _MAX_NAMES: Final = 4
@@ -59,13 +62,14 @@ def describe(
     else:
         outcome = {"recovered": "resolved", "resolved": f"resolved by {join_limited({v.resolved_by for v in views})}"}
         is_back = (fault.kind, message.phase) == ("liveness", "recovered")
-        what = f"{len(due)} nodes are back" if is_back else _headline(fault, due)
+        problem = in_the_past(_headline(fault, due), (*node_labels(due), check_label(fault.subject)))
+        what = f"{len(due)} nodes are back" if is_back else problem
         lasted = text.length(max(views, key=lambda view: view.duration_s))
         if all(view.recurring and view.state == "over" for view in views):
             lasted = f"{seconds(min(view.idle_s for view in views))} of quiet"
         title = f"{outcome.get(message.phase, 'closed')} after {lasted}: {what}"
         parts = {
-            "Problem": _headline(fault, due) * is_back,
+            "Problem": problem if is_back else "",
             "Recovered" if message.phase == "recovered" else "Nodes": _names(due),
             "Rebooted unexpectedly": _names(sorted({node for view in views for node in view.crashed})),
             "Note": text.not_recovered(min(views, key=lambda each: each.idle_s)) * (message.phase == "closed"),
@@ -90,28 +94,15 @@ def _sites(nodes: Sequence[str], site_of: Callable[[str], str]) -> str:
 
 def _headline(fault: SharedFault, nodes: Sequence[str]) -> str:
     if not (fault.recurring and fault.kind == "liveness"):
-        return _describe_fault(fault, nodes) + ", again and again" * fault.recurring
+        return describe_shared(fault, nodes) + (", again and again" if fault.recurring else "")
     who = f"{node_label(nodes[0])} keeps" if len(nodes) == 1 else f"{len(nodes)} nodes keep"
     return f"{who} {'rebooting unexpectedly' if fault.state == LivenessState.REBOOTED else 'dropping out'}"
-
-
-def _describe_fault(fault: SharedFault, nodes: Sequence[str]) -> str:
-    place = node_label(nodes[0]) if len(nodes) == 1 else count(len(nodes), "node")
-    match fault.kind:
-        case "liveness":
-            return f"{place} {absence(fault.state, len(nodes))}"
-        case "load":
-            return f"{'hanging tasks' if fault.subject == BLOCKED else 'load spike'} on {place}"
-        case "link":
-            path = path_name(fault.subject) if fault.subject else "every path"
-            return f"{path} {link_problem(fault.state)} on {place}"
-    return fault_text.shared_title(fault.title, fault.state, nodes, fault.subject)
 
 
 def _advice(views: Sequence[IncidentReport], node: str, earlier: Sequence[IncidentReport]) -> dict[str, str]:
     """Return the details of the first incident, which serves as the example, and the advice."""
     if (facts := _machine_fault(views[0])) is None:
-        return {"To do": views[0].advice if views[0].is_between_occurrences else text.remedy(views[0])}
+        return {"To do": views[0].advice if views[0].is_between_occurrences else remedy(views[0])}
     effects = (each.title for view in views for each in view.troubles if not (each.is_cause or each.over))
     return {
         f"On {node_label(node)}": fault_text.detail(facts),

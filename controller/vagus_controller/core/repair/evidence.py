@@ -9,7 +9,7 @@ from vagus_controller.core.detect.link.tailnet import fresh_report, has_failed_u
 from vagus_controller.core.fleet import monitoring
 from vagus_controller.core.fleet.fleet import Fleet, Pair
 from vagus_controller.core.fleet.node import LinkSeen
-from vagus_protocol.machine.specs.tailscale import current_gaps
+from vagus_faults.specs.tailscale import current_gaps
 from vagus_protocol.messages import Link, LinkState, Report, RestartOutcome
 from vagus_protocol.tailscale_gaps import justify_restart
 from vagus_protocol.usability import ALIVE

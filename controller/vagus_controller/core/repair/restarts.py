@@ -42,8 +42,8 @@ from vagus_controller.core.repair.evidence import (
     symptom_of,
 )
 from vagus_controller.models.records import LedgerEntry, Refused, RestartView
-from vagus_protocol.machine.observation import RepairNote
-from vagus_protocol.machine.specs.tailscale import BROKEN_TAILSCALE, TAILSCALE_ROUTING
+from vagus_faults.observation import RepairNote
+from vagus_faults.specs.tailscale import BROKEN_TAILSCALE, TAILSCALE_ROUTING
 from vagus_protocol.messages import Report, RestartOutcome, RestartState
 from vagus_protocol.tailscale_gaps import justify_restart
 

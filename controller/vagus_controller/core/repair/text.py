@@ -79,7 +79,8 @@ def _explain(node: str, hindrance: Hindrance | None) -> tuple[str, str]:
 
 def planned(node: str, wait_s: float, *, is_retry: bool) -> str:
     return (
-        f"vagus will restart tailscaled on {node_label(node)}{' again' * is_retry} after {seconds(wait_s)}, and "
+        f"vagus will restart tailscaled on {node_label(node)}{' again' if is_retry else ''} "
+        f"after {seconds(wait_s)}, and "
         "report the result"
     )
 

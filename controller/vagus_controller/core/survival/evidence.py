@@ -9,18 +9,18 @@ from vagus_controller.core.detect.kubernetes.detector import unprotected_address
 from vagus_controller.core.detect.link.status import Condition
 from vagus_controller.core.detect.liveness.facts import LivenessState
 from vagus_controller.core.detect.quorum.members import peer_hosts
-from vagus_controller.core.engine import Engine
 from vagus_controller.core.failover.guards import is_held, move_limit
 from vagus_controller.core.failover.policy import Paths
 from vagus_controller.core.fleet import access
 from vagus_controller.core.fleet.fleet import Fleet, Pair
 from vagus_controller.core.fleet.node import NodeState
+from vagus_controller.core.state import ControllerState
 from vagus_controller.core.survival import prediction
 from vagus_protocol.messages import PodLink
 from vagus_protocol.tailscale import is_tailscale_address
 
 
-def gather(engine: Engine, now: float, broker: str, evaluated: Mapping[Pair, Paths]) -> prediction.Evidence:
+def gather(engine: ControllerState, now: float, broker: str, evaluated: Mapping[Pair, Paths]) -> prediction.Evidence:
     """Collect the input for a survival forecast. `broker` is the host:port that the controller is connected to.
 
     Evaluating the pairs' paths takes most of the time. `evaluated` has those that the caller has just evaluated.
@@ -59,7 +59,7 @@ def _primary(state: NodeState) -> str:
     return state.presence.paths[0].name if state.presence is not None and state.presence.paths else ""
 
 
-def _node(engine: Engine, state: NodeState, relaying: Collection[str], now: float) -> prediction.NodeEvidence:
+def _node(engine: ControllerState, state: NodeState, relaying: Collection[str], now: float) -> prediction.NodeEvidence:
     presence, report = state.presence, state.report
     if presence is None or report is None:
         return prediction.NodeEvidence(site=state.site, reports=False)
@@ -104,7 +104,7 @@ def closed_ends(fleet: Fleet, pair: Pair, path: str) -> list[str]:
 
 
 def _connection(
-    engine: Engine, pair: Pair, pods: dict[str, dict[str, list[PodLink]] | None], held: set[str], paths: Paths
+    engine: ControllerState, pair: Pair, pods: dict[str, dict[str, list[PodLink]] | None], held: set[str], paths: Paths
 ) -> prediction.PairEvidence:
     fleet, candidates = engine.fleet, paths.values()
     relays = {
@@ -135,7 +135,7 @@ def _connection(
     )
 
 
-def _members(engine: Engine, now: float) -> Iterator[prediction.MemberEvidence]:
+def _members(engine: ControllerState, now: float) -> Iterator[prediction.MemberEvidence]:
     """Yield etcd's voting members. If no agent monitors etcd, find the members from the labels of the k3s Nodes."""
     fleet, voters = engine.fleet, engine.quorum.findings.voters
     for voter in voters:
@@ -152,7 +152,7 @@ def _members(engine: Engine, now: float) -> Iterator[prediction.MemberEvidence]:
             yield prediction.MemberEvidence(name=name, works=works, path=path)
 
 
-def _only_path(engine: Engine, name: str) -> str:
+def _only_path(engine: ControllerState, name: str) -> str:
     """Return the path on which the node's etcd member depends, because its address exists only on that path.
 
     Return "" if the member does not depend on a single path.

@@ -7,7 +7,6 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from vagus_controller.core.engine import Engine
 from vagus_controller.core.failover import guards_text
 from vagus_controller.core.failover.policy import Paths
 from vagus_controller.core.failover.policy_text import unproven
@@ -15,6 +14,7 @@ from vagus_controller.core.fleet import access, access_text, monitoring, unprote
 from vagus_controller.core.fleet.access import locking_ends
 from vagus_controller.core.fleet.fleet import Pair
 from vagus_controller.core.fleet.unprotected import HARMLESS, UNPROVEN, UnprotectedAt
+from vagus_controller.core.state import ControllerState
 from vagus_controller.core.survival import evidence, prediction, text
 from vagus_controller.core.survival.prediction import Answer, Loss, LossCause, Prediction
 from vagus_controller.models.records import Severity
@@ -38,7 +38,7 @@ class Forecast:
     """
 
     def __init__(
-        self, engine: Engine, now: float, broker: str = "", evaluated: Mapping[Pair, Paths] | None = None
+        self, engine: ControllerState, now: float, broker: str = "", evaluated: Mapping[Pair, Paths] | None = None
     ) -> None:
         fleet, failover, evaluated = engine.fleet, engine.failover, evaluated or {}
         self._evidence = evidence.gather(engine, now, broker, evaluated)

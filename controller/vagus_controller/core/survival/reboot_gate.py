@@ -12,9 +12,9 @@ from typing import Final
 from msgspec.structs import replace
 
 from vagus_controller.core.detect.liveness.facts import LivenessState
-from vagus_controller.core.engine import Engine
 from vagus_controller.core.failover.policy import Pair, Paths
 from vagus_controller.core.fleet.node import NodeState
+from vagus_controller.core.state import ControllerState
 from vagus_controller.core.survival import evidence, prediction, reboot_text
 from vagus_controller.core.survival.prediction import Evidence, Failure, MemberEvidence, Prediction
 from vagus_controller.models.survival import RebootReason, RebootView
@@ -26,7 +26,7 @@ _DOUBTS: Final = ("blind", "node-unseen", "quorum-unknown", "relay-unknown", "un
 class RebootGate:
     """One question about `node`, asked at the monotonic time `asked_at`. `broker` is as for `evidence.gather`."""
 
-    def __init__(self, engine: Engine, node: str, asked_at: float, broker: str = "") -> None:
+    def __init__(self, engine: ControllerState, node: str, asked_at: float, broker: str = "") -> None:
         self._engine = engine
         self._node = node
         self._asked_at = asked_at

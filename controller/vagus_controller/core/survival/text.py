@@ -10,7 +10,7 @@ from vagus_controller.core.failover.guards import GuardName
 from vagus_controller.core.fleet.fleet import Pair
 from vagus_controller.core.survival.prediction import Answer, Failure, Loss, LossCause, Prediction, QuorumPrediction
 from vagus_controller.models.labels import node_label, node_labels
-from vagus_controller.models.phrases import count, join_and, join_limited, pair_name, path_name, sentence
+from vagus_controller.models.phrases import IN_TERMINAL, count, join_and, join_limited, pair_name, path_name, sentence
 
 VERDICT: Final = {"yes": "Survives", "partly": "Partial outage", "no": "Outage", "unknown": "Unknown"}
 NO_PAIRS: Final = "Unknown: the fleet needs two nodes that report."
@@ -32,7 +32,7 @@ _SECOND_RELAY: Final = (
 )
 _UNBLOCK: Final[dict[str, str]] = {
     "": 'To fail over without approval, set `failover.mode = "auto"` in controller.toml.',
-    GuardName.PAUSE: "End the pause on the Failover page, or with `sudo vagusctl resume`.",
+    GuardName.PAUSE: f"End the pause on the Failover page. {IN_TERMINAL} `sudo vagusctl resume`.",
     GuardName.WINDOW: "Wait for the maintenance window to end, or remove the window.",
     GuardName.OPT_OUT: "Set `automatic = true` in that node's agent.toml.",
 }
@@ -100,7 +100,7 @@ def silent(names: Sequence[str]) -> str:
 
 def outside(*, broker: bool, controller: bool) -> str:
     """Return a note about a broker or controller whose machine is not a node."""
-    what = join_and(("the MQTT broker",) * broker + ("the controller",) * controller)
+    what = join_and((("the MQTT broker",) if broker else ()) + (("the controller",) if controller else ()))
     return f"This forecast does not cover the machine that runs {what}, because it has no agent."
 
 
@@ -168,7 +168,8 @@ def loss(predicted: Loss, pairs: Sequence[Pair], detail: str, node: str, blocker
             return Advice(text, advice_text.link(pairs, tailscale=False))
         case LossCause.PODS_UNSUPPORTED:
             text = f"vagus cannot test the pod network of {_names(pairs)}, and so cannot tell whether it would move."
-            return Advice(text, f"Run `sudo vagusctl drill {'--'.join(pairs[0])}`, and watch the pods' connections.")
+            drill = f"{IN_TERMINAL} `sudo vagusctl drill {'--'.join(pairs[0])}`"
+            return Advice(text, f"Run a drill, and watch the pods' connections. {drill}.")
         case LossCause.PODS_UNPROTECTED:
             return Advice(f"{pods}: {_POD_RISKS[predicted.subject]}.", _DOCTOR.format(node=node_label(node)))
         case LossCause.NODE_ADDRESS:
@@ -221,8 +222,9 @@ def no_quorum(outcome: Prediction, prediction: QuorumPrediction) -> Advice:
 def monitored_nodes(names: Sequence[str]) -> Advice:
     """Describe the monitored nodes of a fleet in which other nodes fail over."""
     remedy = (
-        f"To give one a backup, run `sudo vagusctl nodes failover on {names[0]}`. With Ansible, set "
-        "`vagus_monitor_only: false` for it. If you wrote its agent.toml yourself, set `steering.enabled = true`."
+        f"To give one a backup, open its page. {IN_TERMINAL} `sudo vagusctl nodes failover on {names[0]}`. "
+        "With Ansible, set `vagus_monitor_only: false` for it. If you wrote its agent.toml yourself, set "
+        "`steering.enabled = true`."
     )
     return Advice(
         f"{_list(names)} would be cut off, because vagus only monitors {'it' if len(names) == 1 else 'them'}.", remedy
@@ -251,5 +253,5 @@ def uncontrolled(*, broker: bool, has_heartbeat: bool) -> Advice:
     text = "There would be no controller: no page, notifications or failback."
     if has_heartbeat:
         text += " The heartbeat would stop, so that its monitor can notify you."
-    heartbeat = "Set a heartbeat with `sudo vagusctl heartbeat set`, so that you are notified from outside."
+    heartbeat = f"To be notified from outside, set a heartbeat. {IN_TERMINAL} `sudo vagusctl heartbeat set`."
     return Advice(text, heartbeat if broker and not has_heartbeat else "Run a standby controller in another site.")

@@ -16,8 +16,8 @@ from msgspec.structs import replace
 
 from vagus_agent.config import Config
 from vagus_controller.config import HealthRule, Window
-from vagus_controller.history import saved_state
 from vagus_controller.history.availability import Availability
+from vagus_controller.history.saved_state import StatePersistence
 from vagus_controller.models.records import IncidentView
 from vagus_lab.offline.days import schedule
 from vagus_lab.offline.days.etcd import ModelledEtcd
@@ -42,7 +42,6 @@ def play(scenario: Scenario) -> list[Message]:
     """Return the messages that the owner receives."""
     with (
         TemporaryDirectory() as folder,
-        patch.object(saved_state, "monotonic"),
         patch.object(path_names, "_overlay_is_tailscale", new=True),
     ):
         fleet = _ScheduledFleet(Path(folder), scenario)
@@ -54,7 +53,6 @@ class _ScheduledFleet(ModelledFleet):
     agents: dict[str, ScheduledNode]
 
     def __init__(self, folder: Path, scenario: Scenario) -> None:
-        saved_state.monotonic = lambda: self.now
         self.etcd = ModelledEtcd(scenario.etcd)
         self._scenario = scenario
         self._active: list[TimedFault] = []
@@ -148,7 +146,7 @@ class _ScheduledFleet(ModelledFleet):
     # --- the controller ----------------------------------------------------------------------------------------------
 
     def _restore(self, saved: bytes) -> None:
-        self._state = saved_state.StatePersistence(self._store, self.engine, Availability())
+        self._state = StatePersistence(self._store, self.engine, Availability(), lambda: self.now)
         self._state.restore()
         for node in self.agents:
             self.engine.add(node)
@@ -160,7 +158,7 @@ class _ScheduledFleet(ModelledFleet):
             self._state.save_baselines(self.now)
             self.engine.incidents.save(self.now, final=True)
         self._store.flush()
-        self.publish(*self.engine.presence(online=False))
+        self.publish(*self.engine.leader.presence(online=False))
         self._is_running = False
 
     def _tick(self) -> None:

@@ -5,13 +5,14 @@ from __future__ import annotations
 import asyncio
 import datetime
 import gzip
-import socket
 import ssl
 import struct
 import subprocess
+import sys
 import warnings
+import zlib
 from collections.abc import AsyncIterator, Callable, Iterator
-from contextlib import asynccontextmanager, closing
+from contextlib import AsyncExitStack, asynccontextmanager, closing, suppress
 from ipaddress import ip_address
 from pathlib import Path
 from typing import Any
@@ -80,6 +81,15 @@ SLOPPY = {
     ),
     "only for HTML": lambda request: http_response("200 OK" if b"Accept: text/html" in request else "404 No"),
     "cookie": login,
+    "unusual cookie": lambda request: (
+        OK + b"\r\n"
+        if b'\r\nCookie: id={"a": "\xe4"}\r\n' in request
+        else b'HTTP/1.1 302 Found\r\nLocation: /\r\nSet-Cookie: id={"a": "\xe4"}; Partitioned\r\n\r\n'
+    ),
+    "padded status": b"HTTP/1.1  200  OK\r\n\r\n",
+    "two lengths": OK + b"Content-Length: 0\r\nContent-Length: 1\r\n\r\n",
+    "bad length": OK + b"Content-Length: none\r\n\r\n",
+    "unknown coding": OK + b"Transfer-Encoding: identity\r\n\r\n",
 }
 
 
@@ -101,6 +111,16 @@ def test_cookie_is_not_sent_to_another_host(network: Network) -> None:
             assert b"session" not in other.requests[0]
 
     asyncio.run(main())
+
+
+@pytest.mark.parametrize("attribute", ["Path=/other", "Max-Age=0", "Expires=Thu, 01 Jan 1970 00:00:00 GMT", "Secure"])
+def test_cookie_is_sent_only_where_a_browser_sends_it(attribute: str) -> None:
+    def answer(request: bytes) -> bytes:
+        if request.startswith(b"GET / "):
+            return redirect(f"/in\r\nSet-Cookie: old=1; {attribute}\r\nSet-Cookie: new=1")
+        return http_response("200 OK" if b"\r\nCookie: new=1\r\n" in request else "403 No")
+
+    assert fetch(answer).status == 200
 
 
 def test_slow_lookup_counts_neither_against_the_timeout_nor_as_response_time(network: Network) -> None:
@@ -136,7 +156,27 @@ def test_trial_notices_an_answer_that_is_not_from_the_service(network: Network) 
 
 # --- texts -----------------------------------------------------------------------------------------------------------
 
+CHUNKED = b"Transfer-Encoding: chunked\r\n"
+KITCHEN = "Mum's Küche".encode()
+
+
+def chunks(body: bytes, size: int) -> bytes:
+    parts = (*(body[start : start + size] for start in range(0, len(body), size)), b"")
+    return CHUNKED + b"\r\n" + b"".join(b"%x\r\n%b\r\n" % (len(part), part) for part in parts)
+
+
 PAGES = {
+    "many chunks": OK + chunks(b" " * 450_000 + KITCHEN, 20),
+    "chunked twice": OK + CHUNKED + b"Content-Length: 1\r\n" + chunks(KITCHEN, 3),
+    "deflate": OK + b"Content-Encoding: deflate\r\n\r\n" + zlib.compress(KITCHEN * 9),
+    "raw deflate": OK + b"Content-Encoding: Deflate\r\n" + chunks(zlib.compress(KITCHEN * 9, wbits=-15), 1),
+    "x-gzip": OK + b"Content-Encoding: x-gzip\r\n\r\n" + gzip.compress(KITCHEN * 9),
+    "not compressed after all": OK + b"Content-Encoding: gzip\r\n\r\n" + KITCHEN,
+    "shorter than announced": OK + b"Content-Length: 99\r\n\r\n" + KITCHEN,
+    "broken after a chunk": OK + CHUNKED + b"\r\nc\r\n" + KITCHEN + b"\r\nzz\r\n",
+    "UTF-16": OK + b"\r\n" + "Mum's Küche".encode("utf-16"),
+    "UTF-8 under another name": OK + b"Content-Type: text/html; charset=iso-8859-1\r\n\r\n" + KITCHEN,
+    "Latin 1 with entities": OK + "\r\nMum&#39;s Küche".encode("latin-1"),
     "plain": OK + "\r\n<h1>Mum's Küche</h1>".encode(),
     "split over chunks": OK + "Transfer-Encoding: chunked\r\n\r\n4\r\nMum'\r\n8\r\ns Küche\r\n0\r\n\r\n".encode(),
     "Latin 1": OK + "Content-Type: text/html; charset=iso-8859-1\r\n\r\nMum's Küche".encode("latin-1"),
@@ -156,15 +196,75 @@ def test_text_must_be_in_the_page_and_stays_out_of_the_result(response: bytes) -
 
 
 @pytest.mark.parametrize(
+    ("head", "charset", "text"),
+    [
+        ('<meta charset="Shift_JIS">', "shift_jis", "ログイン"),
+        ('<meta http-equiv="Content-Type" content="text/html; charset=koi8-r">', "koi8-r", "Вход"),
+        ("<meta charset=gb2312>", "gbk", "登錄"),
+        ("", "cp1252", "21 °C"),
+    ],
+)
+def test_text_is_found_in_the_charset_of_the_page(head: str, charset: str, text: str) -> None:
+    assert fetch(OK + f"\r\n{head}<h1>{text}</h1>".encode(charset), text).ok
+
+
+def test_text_is_not_found_in_other_letters_with_the_same_bytes() -> None:
+    assert fetch(OK + "\r\n<meta charset=koi8-r>Küche".encode("cp1252"), "Küche").failure == CheckFailure.NO_TEXT
+
+
+@pytest.mark.parametrize(
+    ("head", "part"),
+    [
+        (b"", b" " * 9999),
+        (CHUNKED, b"1;" + b"x" * 9999 + b"\r\n \r\n"),
+        (b"Content-Encoding: deflate\r\n", b"\0\0\0\xff\xff" * 999),
+    ],
+    ids=["plain", "mostly framing", "empty blocks"],
+)
+def test_endless_page_is_read_only_up_to_the_limit(head: bytes, part: bytes) -> None:
+    async def stream(_reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        writer.write(OK + head + b"\r\n")
+        with suppress(ConnectionError):
+            while not writer.is_closing():
+                writer.write(part)
+                await writer.drain()
+
+    async def main() -> None:
+        async with listening(stream) as address:
+            result = await run(checks.with_text(f"http://{address}/", "Photos"), timeout_s=30.0)
+        assert result.failure == CheckFailure.NO_TEXT
+
+    asyncio.run(main())
+
+
+def test_check_without_a_text_or_a_cookie_loads_no_library_for_them() -> None:
+    program = """
+import asyncio, sys
+from vagus_agent.collectors.checks.ordered import run_order
+from vagus_protocol.messages import CheckOrder
+result = asyncio.run(run_order(CheckOrder(name="web", target=sys.argv[1]), "id", is_trial=True))
+print(result.ok, {"dns", "w3lib", "http.cookiejar", "http.client"} & sys.modules.keys())
+"""
+
+    async def main() -> bytes:
+        async with serving(http_response("200 OK")) as server:
+            argv = [sys.executable, "-c", program, f"http://127.0.0.1:{server.port}/"]
+            return await asyncio.to_thread(subprocess.check_output, argv)
+
+    assert asyncio.run(main()) == b"True set()\n"
+
+
+@pytest.mark.parametrize(
     "response",
     [
         OK + b"X-Name: Photos\r\n\r\n",
         OK + b"\r\n" + b" " * checks.MAX_BODY_BYTES + b"Photos",
         OK + b"Content-Encoding: gzip\r\n\r\n" + gzip.compress(b" " * 20_000_000 + b"Photos"),
-        OK + b"Transfer-Encoding: chunked\r\n\r\n" + b"1\r\n \r\n" * 50_000 + b"6\r\nPhotos\r\n0\r\n\r\n",
+        OK + b"Content-Encoding: deflate\r\n\r\n" + zlib.compress(b" " * 20_000_000 + b"Photos", wbits=-15),
+        OK + chunks(b" " * checks.MAX_BODY_BYTES + b"Photos", 100),
         OK + b"Transfer-Encoding: chunked\r\n\r\nPhotos\r\n",
     ],
-    ids=["header", "too late", "compressed", "tiny chunks", "broken chunk"],
+    ids=["header", "too late", "compressed", "deflated", "chunked", "broken chunk"],
 )
 def test_text_is_searched_only_in_a_bounded_body(response: bytes) -> None:
     assert fetch(response, "Photos").failure == CheckFailure.NO_TEXT
@@ -356,31 +456,78 @@ def test_server_that_could_be_forged_gets_no_request_until_the_owner_accepts_it(
     assert asyncio.run(visit(context, result.certificate))[0].ok
 
 
-# --- DNS and ping ----------------------------------------------------------------------------------------------------
+# --- redirects between TLS servers -----------------------------------------------------------------------------------
+
+
+async def follow(*contexts: ssl.SSLContext | None, pin: str = "", ends_at: str = "/token") -> tuple[Service, int]:
+    """Check a chain of servers that redirect to each other. Return the result, and how many servers got a request."""
+    async with AsyncExitStack() as stack:
+        servers, response, path = [], http_response("200 OK"), ends_at
+        for context in reversed(contexts):
+            servers.append(await stack.enter_async_context(serving(response, context=context)))
+            url = f"http{'s' * bool(context)}://127.0.0.1:{servers[-1].port}{path}"
+            response, path = redirect(url), "/token"
+        result = await run(url, accept_self_signed=True, certificate=pin)
+        return result, sum(bool(server.requests) for server in servers)
+
+
+def outcome(*contexts: ssl.SSLContext | None, **options: str) -> tuple[str, int]:
+    result, requests = asyncio.run(follow(*contexts, **options))
+    return result.failure, requests
+
+
+def test_redirect_target_that_was_not_accepted_is_down_and_gets_no_request(tmp_path: Path) -> None:
+    nas, other = server_context(tmp_path), server_context(tmp_path)
+    pin = asyncio.run(follow(nas))[0].certificate
+    assert outcome(nas, other, pin=pin) == (CheckFailure.CHANGED_CERTIFICATE, 1)
+    assert outcome(None, other, pin=pin) == (CheckFailure.CHANGED_CERTIFICATE, 1)
+
+
+def test_redirects_within_the_pinned_device_need_no_other_pin(tmp_path: Path) -> None:
+    nas = server_context(tmp_path)
+    pin = asyncio.run(follow(nas))[0].certificate
+    for chain in (None, nas), (nas, nas):
+        assert asyncio.run(follow(*chain))[0].certificate == pin
+        assert outcome(*chain, pin=pin) == ("", 2)
+
+
+def test_redirect_to_a_valid_certificate_is_up_after_its_renewal(
+    tmp_path: Path, issue: Callable[..., ssl.SSLContext]
+) -> None:
+    nas = server_context(tmp_path)
+    pin = asyncio.run(follow(nas, issue()))[0].certificate
+    assert pin == asyncio.run(follow(nas))[0].certificate
+    assert outcome(nas, issue(), pin=pin) == ("", 2)
+
+
+def test_self_signed_login_portal_is_pinned_with_the_service(tmp_path: Path) -> None:
+    nas, portal, other = (server_context(tmp_path) for _ in range(3))
+    pin = asyncio.run(follow(nas, portal))[0].certificate
+    again, _ = asyncio.run(follow(nas, portal, nas, pin=pin))
+    assert (again.ok, again.certificate) == (True, pin)
+    assert outcome(nas, pin=pin) == ("", 1)
+    assert outcome(nas, other, pin=pin) == (CheckFailure.CHANGED_CERTIFICATE, 1)
+    assert outcome(portal, pin=pin) == (CheckFailure.CHANGED_CERTIFICATE, 0)
+    assert outcome(nas, portal, other) == (CheckFailure.BAD_REDIRECT, 2)
 
 
 @pytest.mark.parametrize(
-    ("flags", "answers", "words"),
-    [(0x8180, 1, ""), (0x8380, 0, ""), (0x8180, 0, "no such record"), (0x8182, 0, "SERVFAIL"), (0x8183, 0, "NXDOMAIN")],
+    ("path", "expected"),
+    [("/token", (CheckFailure.BAD_REDIRECT, 1)), ("/?next=%2Ftoken", (CheckFailure.BAD_REDIRECT, 1)), ("/in", ("", 2))],
 )
-def test_dns_check_needs_a_record_and_survives_a_lost_packet(flags: int, answers: int, words: str) -> None:
-    async def main() -> None:
-        loop = asyncio.get_running_loop()
-        with socket.socket(type=socket.SOCK_DGRAM | socket.SOCK_NONBLOCK) as server:
-            server.bind(("127.0.0.1", 0))
-            target = f"dns://127.0.0.1:{server.getsockname()[1]}/nas.lan?type=aaaa"
-            checking = asyncio.create_task(run(target))
-            if not words:
-                await loop.sock_recvfrom(server, 512)
-            query, client = await loop.sock_recvfrom(server, 512)
-            assert query[12:] == b"\3nas\3lan\0\0\x1c\0\1"
-            server.sendto(bytes([query[0] ^ 1, 0]) + struct.pack("!5H", 0x8180, 1, 1, 0, 0), client)
-            server.sendto(query[:2] + struct.pack("!5H", flags, 1, answers, 0, 0), client)
-            result = await checking
-        assert (result.failure, words in result.reason) == (CheckFailure.NO_RECORD if words else "", True)
-        assert (await run(target)).failure == CheckFailure.REFUSED
+def test_https_url_is_not_passed_to_another_server_without_tls(
+    tmp_path: Path, path: str, expected: tuple[str, int]
+) -> None:
+    assert outcome(server_context(tmp_path), None, ends_at=path) == expected
 
-    asyncio.run(main())
+
+def test_service_behind_a_proxy_may_redirect_to_port_80_of_its_host() -> None:
+    origin = checks.CheckTarget("https", "nas", 443, "/app")
+    assert not page._exposes_url(origin, checks.CheckTarget("http", "nas", 80, "/app/"))
+    assert page._exposes_url(origin, checks.CheckTarget("http", "other", 80, "/app/"))
+
+
+# --- ping ------------------------------------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize("host", ["127.0.0.7", "[::1]"])

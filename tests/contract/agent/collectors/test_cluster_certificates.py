@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from contract.tls_server import issue_certificate, tls_server
-from unit.controller.core.health_harness import HealthHarness, on_a
+from sim.engine.health_harness import HealthHarness, on_a
 from unit.install.system_harness import FakeSystem
 from vagus_agent.collectors import kubernetes
 from vagus_agent.collectors.cluster_certificates import ClusterCertificates

@@ -16,9 +16,10 @@ import psutil
 import pytest
 
 from contract.agent.collectors.etcd_cluster import TIMEOUT_S, EtcdCluster, running_cluster
+from contract.agent.collectors.watched_cluster import follow_alarms, raise_alarm
 from contract.tls_server import issue_certificate
-from unit.agent.failover.selector_harness import AGENT_CONFIG
-from unit.controller.core.incidents.paging_harness import PagingHarness
+from sim.engine.incidents.paging_harness import PagingHarness
+from unit.agent.failover.selection.selector_harness import AGENT_CONFIG
 from vagus_agent import config
 from vagus_agent.collectors import etcd as etcd_probe
 from vagus_agent.collectors.etcd import EtcdProbe
@@ -225,37 +226,39 @@ def test_probe_recognizes_a_learner_member(
     assert "learner" in learner.read_error
 
 
-def test_out_of_space_alarm_names_the_affected_member(
-    tmp_path: Path, start_probe: ProbeFactory, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    # Make the probe rely on the alarms in etcd's status response. A separate request to list the alarms would add an
-    # entry to every member's Raft log.
-    monkeypatch.setattr(etcd_probe, "_MEMBER_LIST_EVERY", 10**9)
+def test_out_of_space_alarm_names_the_affected_member(tmp_path: Path, start_probe: ProbeFactory) -> None:
     with running_cluster(EtcdCluster(tmp_path, 1, flags=("--quota-backend-bytes", "20000"))) as cluster:
         recorder = start_probe(cluster.settings())
         recorder.until(read_works, "a read")
         cluster.ctl("put", "big", "x" * 15000, check=False)
         cluster.ctl("put", "big2", "x" * 15000, check=False)
-        etcd = recorder.until(lambda e: bool(e.alarms), "the alarm")
-    assert etcd.alarms == ("NOSPACE on pi-1",)
+        recorder.until(lambda e: e.alarms == ("NOSPACE on pi-1",), "the alarm")
 
 
-@pytest.mark.parametrize("text", [b"memberID:171 alarm:NOSPACE ", b"memberID:171  alarm:NOSPACE"])
-def test_alarm_is_found_however_protobuf_spaces_it(text: bytes, start_probe: ProbeFactory) -> None:
-    """About half of all builds of etcd 3.7 write two spaces."""
-    errors_field = bytes([8 << 3 | 2, len(text)]) + text
-    status = {"Status": grpc.unary_unary_rpc_method_handler(lambda *_: errors_field)}
-    server = grpc.server(
-        ThreadPoolExecutor(2), [grpc.method_handlers_generic_handler("etcdserverpb.Maintenance", status)]
-    )
-    port = server.add_insecure_port("127.0.0.1:0")
-    server.start()
-    try:
-        recorder = start_probe(config.EtcdConfig(endpoint=f"127.0.0.1:{port}", interval_s=0.1, timeout_s=TIMEOUT_S))
-        etcd = recorder.until(lambda e: e.answering, "the status")
-    finally:
-        server.stop(None)
-    assert etcd.alarms == ("NOSPACE on ab",)
+def test_each_alarm_is_notified_and_resolved(three_members: EtcdCluster) -> None:
+    follow_alarms(three_members)
+
+
+def test_standing_alarm_adds_no_entries_to_the_raft_log(single_member: EtcdCluster) -> None:
+    probe = EtcdProbe(single_member.settings())
+    until(lambda: read_works(probe.probe_once()), "a read")
+    raise_alarm(single_member, "CORRUPT", "0")
+    until(lambda: probe.probe_once().alarms == ("CORRUPT",), "the alarm")
+    probes = [etcd for _ in range(10) if (etcd := probe.probe_once()).answering]
+    assert {(etcd.raft_index, etcd.alarms) for etcd in probes} == {(probes[0].raft_index, ("CORRUPT",))}
+
+
+def test_alarm_stays_visible_without_a_quorum(three_members: EtcdCluster) -> None:
+    probe = EtcdProbe(three_members.settings())
+    until(lambda: read_works(probe.probe_once()), "a read")
+    raise_alarm(three_members, "CORRUPT", "0")
+    until(lambda: probe.probe_once().alarms == ("CORRUPT",), "the alarm")
+    for process in three_members.processes[1:]:
+        process.kill()
+    lost = until(lambda: (etcd := probe.probe_once()).answering and not etcd.leader_id and etcd, "no leader")
+    assert lost.alarms == ("CORRUPT",)
+    [quoted] = until(lambda: EtcdProbe(three_members.settings()).probe_once().alarms, "a new agent's alarm")
+    assert "CORRUPT" in quoted
 
 
 def test_probing_adds_no_entries_to_the_raft_log(
@@ -346,6 +349,15 @@ def test_probe_detects_quorum_as_an_etcd_user_without_permissions(
     for process in secured_cluster.processes[1:]:
         process.send_signal(signal.SIGCONT)
     recorder.until(read_works, "quorum again")
+
+
+def test_etcd_user_without_permissions_sees_an_alarm(
+    secured_cluster: EtcdCluster, start_probe: ProbeFactory, tmp_path: Path
+) -> None:
+    recorder = start_probe(secured_cluster.settings(username="vagus", password_file=str(tmp_path / "password")))
+    recorder.until(read_works, "a read")
+    raise_alarm(secured_cluster, "CORRUPT", "0", user="root", password="secret")
+    recorder.until(lambda e: e.alarms == ("CORRUPT",), "the alarm")
 
 
 def test_probe_detects_quorum_even_without_valid_etcd_credentials(

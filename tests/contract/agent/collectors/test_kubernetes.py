@@ -133,7 +133,7 @@ def test_invalid_kubeconfig_is_reported_as_an_error(probe, credentials, kubeconf
     [
         (OK + b"<html>", "does not answer with a list of Nodes"),
         (OK + b'{"metadata": {}, "items": [7]}', "does not answer with a list of Nodes"),
-        (b"HTTP/1.1 200 OK\r\nContent-Length: 999999999\r\n\r\n", "a response that is too large"),
+        pytest.param(OK + b" " * (kubernetes._PAGE_BYTES + 1), "a response that is too large", id="large"),
         (b"HTTP/1.1 503 No\r\n\r\n", "HTTP status 503"),
         (b"", "does not answer within"),
     ],
@@ -147,9 +147,9 @@ def test_invalid_api_server_response_is_reported_as_an_error(
 
 def test_kubernetes_nodes_are_omitted_if_report_would_be_too_large() -> None:
     payload, nodes = report.encode_report(build.report("a")), Kubernetes(nodes=(KubernetesNode(name="a"),))
-    assert decode(report.with_nodes(payload, nodes), Report) == build.report("a", kubernetes=nodes)
+    assert decode(report.with_part(payload, "kubernetes", nodes), Report) == build.report("a", kubernetes=nodes)
     full = payload.ljust(MAX_PAYLOAD - 10)
-    assert report.with_nodes(full, nodes) == full
+    assert report.with_part(full, "kubernetes", nodes) == full
 
 
 def pod(name: str = "one", node: str = "vps", **conditions: bool) -> dict[str, object]:

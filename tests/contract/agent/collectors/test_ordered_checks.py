@@ -16,7 +16,7 @@ import pytest
 
 from contract.agent.collectors.canned_server import http_response, self_signed, serving
 from contract.agent.collectors.check_network import Network, confined_network, redirect, run
-from vagus_agent.collectors.checks import datagrams, scheduler
+from vagus_agent.collectors.checks import datagrams, records, scheduler
 from vagus_agent.collectors.checks.service import ServiceChecks
 from vagus_lab.polling import eventually
 from vagus_protocol import checks
@@ -64,7 +64,7 @@ def test_link_local_target_is_refused_before_any_connection(
         network.connections.append(str(arguments[-1]))
 
     monkeypatch.setattr(datagrams, "_ping", record)
-    monkeypatch.setattr(datagrams, "_query", record)
+    monkeypatch.setattr(records, "require_record", record)
     network.names = {"v4.test": ["169.254.1.1"], "v6.test": ["fe80::1%1"], "mapped.test": ["::ffff:169.254.1.1"]}
 
     async def main() -> None:

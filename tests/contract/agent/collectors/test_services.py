@@ -12,8 +12,8 @@ from typing import Any
 
 import pytest
 
-import wording
 from contract.agent.collectors.canned_server import http_response, self_signed, serving
+from support import wording
 from vagus_agent.collectors.checks.configured import run_configured
 from vagus_agent.collectors.checks.service import ServiceChecks
 from vagus_agent.config import Address, CheckConfig, Peer

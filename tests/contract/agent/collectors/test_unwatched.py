@@ -10,7 +10,7 @@ from pathlib import Path
 import psutil
 import pytest
 
-from unit.controller.core.health_harness import HealthHarness, on_a
+from sim.engine.health_harness import HealthHarness, on_a
 from vagus_agent import config
 from vagus_agent.collectors import unwatched
 from vagus_agent.collectors.system import SystemProbe

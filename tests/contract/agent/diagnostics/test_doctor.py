@@ -13,14 +13,14 @@ from ipaddress import ip_address, ip_network
 
 import pytest
 
-import wording
 from contract.netns import Netns
+from support import wording
+from vagus_agent.base.kernel.routes import Netlink
 from vagus_agent.collectors.etcd import EtcdProbe
 from vagus_agent.config import Config, EtcdConfig, MqttConfig, PathConfig, Peer
 from vagus_agent.diagnostics import discovery_problem, doctor, routes_command, status
 from vagus_agent.diagnostics.model import AgentStatus
-from vagus_agent.kernel.routes import Netlink
-from vagus_agent.routing.steering import Steering
+from vagus_agent.failover.routing.steering import Steering
 from vagus_protocol import messages
 from vagus_protocol.messages import EtcdMember
 

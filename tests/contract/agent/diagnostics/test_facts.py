@@ -12,15 +12,15 @@ from ipaddress import ip_address
 
 import pytest
 
-import wording
 from contract.netns import Netns
+from support import wording
+from vagus_agent.base.kernel.routes import Netlink
 from vagus_agent.config import Config, MqttConfig, PathConfig, Peer, TailscaleConfig
 from vagus_agent.diagnostics import facts
 from vagus_agent.diagnostics.checks.table import find_for_link
 from vagus_agent.diagnostics.checks.tailscale import check_shared_path
 from vagus_agent.diagnostics.model import DeviceState, HostFacts
-from vagus_agent.kernel.routes import Netlink
-from vagus_agent.routing.steering import Steering
+from vagus_agent.failover.routing.steering import Steering
 
 OVERLAY, BACKUP = PathConfig(name="overlay", interface="overlay0"), PathConfig(name="backup", interface="backup0")
 PEER_ADDRESS = "100.64.0.2"

@@ -10,8 +10,8 @@ import pytest
 from contract.fake_tailscaled import NODE, PEER, FakeTailscaled
 from contract.netns import Netns
 from vagus_agent.diagnostics import fallback_command
-from vagus_agent.routing.fallback import ROUNDS
-from vagus_agent.routing.layout import OVERRIDE_METRIC, PRIMARY_METRIC
+from vagus_agent.failover.routing.fallback import ROUNDS
+from vagus_agent.failover.routing.layout import OVERRIDE_METRIC, PRIMARY_METRIC
 
 LAN = "192.168.7.0/24"
 ON_BACKUP = {(PEER, "tailscale0"), (PEER, "wg-vagus"), (LAN, "wg-vagus")}

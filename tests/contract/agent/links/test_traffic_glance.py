@@ -10,7 +10,7 @@ import pytest
 from msgspec.structs import replace
 
 from contract.netns import Netns
-from unit.agent.failover.selector_harness import AGENT_CONFIG
+from unit.agent.failover.selection.selector_harness import AGENT_CONFIG
 from vagus_agent.config import Peer
 from vagus_agent.links.traffic_watch import TrafficWatch
 from vagus_lab.polling import until

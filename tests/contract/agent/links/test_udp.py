@@ -12,8 +12,8 @@ from ipaddress import ip_address
 import pytest
 from msgspec.structs import replace
 
-import wording
 from contract.netns import Netns
+from support import wording
 from vagus_agent.config import Config, MqttConfig, PathConfig, Peer, ProbeConfig, TailscaleConfig
 from vagus_agent.links import udp
 from vagus_agent.links.prober import Prober

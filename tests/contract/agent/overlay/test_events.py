@@ -43,7 +43,8 @@ def test_event_without_content_is_not_announced(field, is_news):
     async def tailscaled(reader, writer):
         with closing(writer):
             await reader.readuntil(b"\r\n\r\n")
-            writer.write(b"HTTP/1.1 200 OK\r\n\r\n" + 2 * (b"%x\r\n%b\r\n" % (len(event), event)))
+            writer.write(b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n")
+            writer.write(2 * (b"%x\r\n%b\r\n" % (len(event), event)))
 
     async def main(path):
         async with await asyncio.start_unix_server(tailscaled, path):

@@ -11,9 +11,9 @@ import pytest
 from msgspec.structs import replace
 
 from contract.fake_tailscaled import NODE, PEER, FakeTailscaled
+from vagus_agent.base.settings.loader import load
 from vagus_agent.overlay.devices import ListedDevice
 from vagus_agent.overlay.gaps import GapFinder, read_gaps
-from vagus_agent.settings.loader import load
 
 NODE6, LAPTOP, SUBNET = "fd7a:115c:a1e0::1", "100.64.0.77", "192.168.7.0/24"
 FLUSH = "address flush dev tailscale0"

@@ -106,6 +106,9 @@ def test_tailscale_status_is_read_with_every_kind_of_http_body_framing(
     assert not any(line.lower().startswith((b"origin", b"referer")) for line in lines)
 
 
+CHUNKED = b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n"
+
+
 @pytest.mark.parametrize(
     ("response", "expected"),
     [
@@ -113,21 +116,17 @@ def test_tailscale_status_is_read_with_every_kind_of_http_body_framing(
         (b"", "closed the connection without a response"),
         (b"SSH-2.0-OpenSSH_9.2\r\n", "does not speak HTTP"),
         (b"nonsense\r\n\r\n", "does not speak HTTP/1.1"),
-        (b"x" * 200_000, "the response headers never end"),
+        pytest.param(b"x" * 200_000, "does not speak HTTP/1.1", id="no line end"),
         (b"HTTP/1.1 403 Forbidden\nContent-Length: 0\n\n", "returned 403"),
         pytest.param(b"HTTP/1.1 403 No\r\n" + b"Set-Cookie: a\r\n" * 6000 + b"\r\n", "returned 403", id="90 kB"),
         pytest.param(b"HTTP/1.1 200 OK\r\n" + b"Set-Cookie: a\r\n" * 30_000, "are too large", id="450 kB"),
         (with_length(b"access denied", b"HTTP/1.1 403 Forbidden\r\n"), "returned 403, expected 200"),
-        (b"HTTP/1.1 200 OK\r\nContent-Length: 500\r\n\r\n{", "during the response"),
-        (b"HTTP/1.1 200 OK\r\nContent-Length: -5\r\n\r\n{", "an invalid length"),
-        (b"HTTP/1.1 200 OK\r\nContent-Length: %d\r\n\r\n" % (MAX_RESPONSE_BYTES + 1), "a response that is too large"),
-        (
-            b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n%x\r\n" % (MAX_RESPONSE_BYTES + 1),
-            "a response that is too large",
-        ),
-        (b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\nzz\r\n", "an invalid length"),
-        (b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n" + b"1" * 200_000, "a chunk without a length"),
-        (b"HTTP/1.0 200 OK\r\n\r\n" + b" " * (MAX_RESPONSE_BYTES + 1), "a response that is too large"),
+        (b"HTTP/1.1 200 OK\r\nContent-Length: 500\r\n\r\n{", "incomplete or malformed"),
+        (b"HTTP/1.1 200 OK\r\nContent-Length: -5\r\n\r\n{", "cannot parse"),
+        pytest.param(with_length(b" " * (MAX_RESPONSE_BYTES + 1)), "a response that is too large", id="large"),
+        (CHUNKED + b"zz\r\n", "incomplete or malformed"),
+        pytest.param(CHUNKED + b"1" * 200_000, "incomplete or malformed", id="endless chunk length"),
+        pytest.param(b"HTTP/1.0 200 OK\r\n\r\n" + b" " * (MAX_RESPONSE_BYTES + 1), "is too large", id="endless"),
         (with_length(b'{"BackendState": 1}'), "cannot parse"),
     ],
 )

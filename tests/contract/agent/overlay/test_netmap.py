@@ -9,7 +9,7 @@ from contextlib import AsyncExitStack, closing
 
 import pytest
 
-from access_samples import PI, VPS, filter_rule, policy
+from support.access_samples import PI, VPS, filter_rule, policy
 from vagus_agent.config import TailscaleConfig
 from vagus_agent.overlay.netmap import PolicyReader, PolicyReading, read_policy
 

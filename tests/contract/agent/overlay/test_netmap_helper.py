@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from access_samples import PI, filter_rule, policy
+from support.access_samples import PI, filter_rule, policy
 from vagus_agent.config import TailscaleConfig
 from vagus_agent.overlay import netmap_helper
 from vagus_agent.overlay.netmap import PolicyReader, read_policy

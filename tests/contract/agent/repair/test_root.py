@@ -15,7 +15,7 @@ from pathlib import Path
 
 import pytest
 
-from in_event_loop import in_event_loop
+from support.in_event_loop import in_event_loop
 from vagus_agent.repair.attempts import WINDOW_S, RestartAttempts
 from vagus_agent.repair.decision import SavedLogin
 from vagus_agent.repair.root import line

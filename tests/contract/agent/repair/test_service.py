@@ -18,7 +18,8 @@ from unittest.mock import AsyncMock, Mock
 import msgspec
 import pytest
 
-from in_event_loop import in_event_loop
+from support.in_event_loop import in_event_loop
+from vagus_agent.base.schedule import periods
 from vagus_agent.collectors.units import UnitProbe
 from vagus_agent.config import Config, MqttConfig, Peer, TailscaleConfig
 from vagus_agent.overlay.localapi import TailscaleProbe
@@ -27,7 +28,6 @@ from vagus_agent.overlay.watch import TailscaleWatch
 from vagus_agent.repair import diagnosis
 from vagus_agent.repair.request import RepairAnswer
 from vagus_agent.repair.service import RepairService
-from vagus_agent.schedule import periods
 from vagus_protocol.messages import LinkState, Repair, RestartOrder, RestartOutcome, Tailscale, Units
 from vagus_runtime import durable
 

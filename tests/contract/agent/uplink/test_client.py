@@ -376,7 +376,7 @@ def test_uplink_delivers_events_over_tls_with_private_ca(protocol: Literal["5", 
         agent.wait_for_session()
         for seq in range(50):
             agent.publish(make_event(seq))
-        until(lambda: agent.uplink.waiting_events == 0, "the backlog to be empty")
+        until(lambda: len(agent.uplink._backlog) == 0, "the backlog to be empty")
 
 
 def test_events_without_subscribers_are_held_until_a_controller_appears() -> None:
@@ -432,7 +432,7 @@ def test_agent_logs_when_the_brokers_acl_refuses_a_message(caplog: pytest.LogCap
     ):
         agent.wait_for_session()
         agent.publish(make_event(1))
-        until(lambda: agent.uplink.waiting_events == 0, "the backlog to be empty")
+        until(lambda: len(agent.uplink._backlog) == 0, "the backlog to be empty")
     assert any("does not allow user 'pi' to publish" in record.getMessage() for record in caplog.records)
 
 
@@ -458,7 +458,7 @@ def report_topics(agent: UplinkHarness, watcher: MqttRecorder) -> list[str]:
         # Once this event is acknowledged, the broker has also responded to all earlier messages.
         agent.publish(make_event(number + 1))
         watcher.wait_for(is_event, "the event")
-        until(lambda: not agent.uplink.waiting_events, "the broker to acknowledge the event")
+        until(lambda: not len(agent.uplink._backlog), "the broker to acknowledge the event")
     return used_topics
 
 

@@ -16,10 +16,10 @@ from typing import Any
 import httpx2
 import pytest
 
-import wording
-from accounts_under_test import PASSWORD, VIEWER, VIEWER_PASSWORD, make_access, no_audit
 from contract.api_harness import TOKEN, ApiServer
 from contract.clients import PAGE_HEADERS, anonymous_client, assert_problem, read_events, sign_in, signed_in
+from support import wording
+from support.accounts_under_test import PASSWORD, VIEWER, VIEWER_PASSWORD, make_access, no_audit
 from unit.controller.history.store_harness import fill_disk
 from vagus_controller.__main__ import main
 from vagus_controller.accounts import access as access_module
@@ -634,7 +634,7 @@ def test_operator_account_exists_even_if_directory_is_unwritable(tmp_path: Path)
     file.write_text("the first one\n")
     access = start_access(tmp_path / "nowhere", password_file=str(file))
     assert access.user("operator") is not None
-    assert "users will be lost on restart" in access.problems[0]
+    assert "changes to users are not saved" in access.problems[0]
 
 
 def test_first_operator_is_created_only_once_its_password_can_be_saved(tmp_path: Path) -> None:

@@ -9,9 +9,9 @@ from unittest.mock import Mock
 
 import pytest
 
-from accounts_under_test import PASSWORD, VIEWER, VIEWER_PASSWORD, make_access
 from contract.api_harness import TOKEN, ApiServer
 from contract.clients import PAGE_HEADERS, anonymous_client, assert_problem, signed_in
+from support.accounts_under_test import PASSWORD, VIEWER, VIEWER_PASSWORD, make_access
 from vagus_controller.accounts.model import digest
 from vagus_controller.api.auth import SESSION_COOKIE
 from vagus_controller.storage.state_file import StateFile

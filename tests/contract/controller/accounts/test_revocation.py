@@ -11,9 +11,9 @@ from pathlib import Path
 import httpx2
 import pytest
 
-from accounts_under_test import PASSWORD, VIEWER, VIEWER_PASSWORD, make_access
 from contract.api_harness import TOKEN, ApiServer
 from contract.clients import PAGE_HEADERS, anonymous_client, assert_problem, signed_in
+from support.accounts_under_test import PASSWORD, VIEWER, VIEWER_PASSWORD, make_access
 from unit.controller.history.store_harness import fill_disk
 from vagus_controller.accounts import console, model
 from vagus_controller.accounts.files import AccountsFile
@@ -66,7 +66,7 @@ def test_sign_out_on_a_full_disk_survives_a_power_cut(disk: Path, by: str) -> No
 
 
 @pytest.mark.parametrize("what", ["user", "password", "role", "token"])
-def test_account_change_on_a_full_disk_is_refused_and_changes_nothing(disk: Path, what: str) -> None:
+def test_account_change_on_a_full_disk_survives_a_power_cut(disk: Path, what: str) -> None:
     with ApiServer(disk / "vagus.db") as server, anonymous_client(server) as client:
         _, phone = saved_session(server, disk)
         made = client.post("/api/v1/tokens", json={"name": "ci"}, headers=phone | PAGE_HEADERS).json()
@@ -76,25 +76,28 @@ def test_account_change_on_a_full_disk_is_refused_and_changes_nothing(disk: Path
             "role": ("PUT", f"users/{VIEWER}", {"role": "operator"}),
             "token": ("DELETE", f"tokens/{made['token']['id']}", None),
         }[what]
-        before = (disk / "accounts.json").read_bytes()
+        before = AccountsFile(disk).read()
         fill_disk(disk / "ballast")
-        response = client.request(method, f"/api/v1/{path}", json=body, headers=OPERATOR)
-        assert "nothing was changed: No space left" in assert_problem(response, 503)
-        assert (disk / "accounts.json").read_bytes() == before
-        assert works(server, phone)
-        assert works(server, {"Authorization": f"Bearer {made['secret']}"})
+        refused = client.post("/api/v1/tokens", json={"name": "new"}, headers=OPERATOR)
+        assert "nothing was changed: No space left" in assert_problem(refused, 503)
+        assert AccountsFile(disk).read() == before
+        assert client.request(method, f"/api/v1/{path}", json=body, headers=OPERATOR).is_success
+        with after_power_cut(disk) as restarted:
+            assert works(restarted, phone) == (what in ("role", "token"))
+            assert works(restarted, {"Authorization": f"Bearer {made['secret']}"}) == (what in ("role", "password"))
+        assert AccountsFile(disk).read() != before
 
 
-@pytest.mark.parametrize("fault", ["full", "read-only"])
-def test_users_command_says_that_the_disk_refused_a_removal(disk: Path, fault: str) -> None:
+def test_users_command_removes_on_a_full_disk_and_reports_a_read_only_one(disk: Path) -> None:
     _, http = make_access(disk, TOKEN)
-    if fault == "full":
-        fill_disk(disk / "ballast")
-    else:
-        subprocess.run(["mount", "-o", "remount,ro", disk], check=True)
+    fill_disk(disk / "ballast")
+    subprocess.run(["mount", "-o", "remount,ro", disk], check=True)
     with pytest.raises(Refused, match="nothing was changed"):
         console.run(http, Namespace(what="remove", name=VIEWER), print)
     assert AccountsFile(disk).read().find_user(VIEWER)
+    subprocess.run(["mount", "-o", "remount,rw", disk], check=True)
+    console.run(http, Namespace(what="remove", name=VIEWER), print)
+    assert AccountsFile(disk).read().find_user(VIEWER) is None
 
 
 def test_new_password_file_on_a_full_disk_is_not_undone_by_the_next_change(disk: Path, tmp_path: Path) -> None:

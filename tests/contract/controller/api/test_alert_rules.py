@@ -12,7 +12,7 @@ from prometheus_client.parser import text_string_to_metric_families
 from prometheus_client.samples import Sample
 
 from browser.reference_fleet import ONE_HOME, THREE, SimulatedFleet
-from sources import REPOSITORY
+from support.sources import REPOSITORY
 from vagus_agent.uplink.report import stopped_presence
 from vagus_controller.api.metrics import render_metrics
 from vagus_controller.core.detect.liveness.evidence import OFFLINE_S

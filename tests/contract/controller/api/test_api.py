@@ -19,14 +19,15 @@ import msgspec
 import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
-import wording
 from browser import samples
 from browser.samples import OSAKA
 from contract.api_harness import PAIR, TOKEN, ApiServer, MemoryOperator
 from contract.clients import assert_problem, read_events
-from static_snapshot import StaticSnapshot
+from support import wording
+from support.partial_app import create_app
+from support.static_snapshot import StaticSnapshot
 from vagus_controller.api import auth, stream
-from vagus_controller.api.app import create_app, serve
+from vagus_controller.api.app import serve
 from vagus_controller.api.auth import load_token
 from vagus_controller.api.metrics import MAX_PAIRS, render_metrics
 from vagus_controller.api.stream import ChangeFeed, StreamSubscriber, parse_marks

@@ -13,11 +13,11 @@ from typing import Any
 import httpx2
 import pytest
 
-import wording
 from contract.api_harness import PAIR, TOKEN, ApiServer
 from contract.clients import assert_problem
 from contract.controller_process import TOKEN as PROCESS_TOKEN
 from contract.controller_process import ControllerProcess
+from support import wording
 from vagus_controller.core.fleet.fleet import Fleet
 from vagus_lab.mosquitto import Mosquitto, MqttRecorder
 from vagus_lab.offline.messages import config, link, observed, report, system

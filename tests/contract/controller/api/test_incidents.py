@@ -8,10 +8,10 @@ import httpx2
 import msgspec
 import pytest
 
-import wording
 from browser import incident_samples
 from contract.api_harness import TOKEN, ApiServer
 from contract.clients import CtlRunner, assert_ctl_error, assert_problem
+from support import wording
 from vagus_controller.models.records import IncidentView, Severity
 from vagus_controller.models.views import ChannelView, HistoryQuery
 from vagus_lab.polling import DEFAULT_TIMEOUT_S, until

@@ -30,7 +30,7 @@ import pytest
 from msgspec.structs import replace
 
 from contract.idle_clients import idle_clients, is_closed
-from unit.controller.core.engine_harness import KEY, ControllerHarness
+from sim.engine.engine_harness import KEY, ControllerHarness
 from vagus_controller.api import join_site
 from vagus_controller.api.join_site import MAX_DOWNLOADS_PER_ADDRESS, serve_joining
 from vagus_controller.config import Config, HttpConfig, JoinConfig, MqttConfig

@@ -16,11 +16,11 @@ from hypothesis.errors import Unsatisfiable
 from schemathesis.checks import CHECKS, Failure, FailureGroup, load_all_checks
 from schemathesis.specs.openapi.checks import positive_data_acceptance
 
-import seed_share
-from accounts_under_test import VIEWER
 from contract.api_harness import TOKEN, ApiServer, MemoryOperator
 from contract.engine_operator import EngineOperator
-from unit.controller.core.engine_harness import ControllerHarness
+from sim.engine.engine_harness import ControllerHarness
+from support import seed_share
+from support.accounts_under_test import VIEWER
 from vagus_lab.polling import DEFAULT_TIMEOUT_S
 
 POSITIVE, NEGATIVE = schemathesis.GenerationMode.POSITIVE, schemathesis.GenerationMode.NEGATIVE

@@ -12,8 +12,8 @@ from itertools import count, product
 import httpx2
 import pytest
 
-from accounts_under_test import PASSWORD, VIEWER, VIEWER_PASSWORD
 from contract.api_harness import TOKEN, ApiServer
+from support.accounts_under_test import PASSWORD, VIEWER, VIEWER_PASSWORD
 from vagus_controller.accounts.model import Role
 from vagus_controller.config import OidcConfig, PublicStatusConfig
 from vagus_lab.polling import DEFAULT_TIMEOUT_S

@@ -10,9 +10,9 @@ from contextlib import ExitStack
 import httpx2
 import pytest
 
-from accounts_under_test import PASSWORD, VIEWER, VIEWER_PASSWORD
 from contract.api_harness import TOKEN, ApiServer
 from contract.webhook_receiver import WebhookReceiver
+from support.accounts_under_test import PASSWORD, VIEWER, VIEWER_PASSWORD
 from vagus_lab.polling import DEFAULT_TIMEOUT_S
 
 Callers = dict[str, httpx2.Client]

@@ -13,12 +13,12 @@ import httpx2
 import pytest
 from typer.testing import CliRunner
 
-import wording
 from contract.api_harness import TOKEN, ApiServer
 from contract.clients import ctl_environment
 from contract.ctl_clients import closing_clients
 from contract.engine_operator import EngineOperator
-from unit.controller.core.engine_harness import ControllerHarness, MemoryOutbox
+from sim.engine.engine_harness import ControllerHarness, MemoryOutbox
+from support import wording
 from vagus_controller.ctl.client import CtlError
 from vagus_controller.ctl.main import app
 from vagus_controller.history.event_log import EventLog

@@ -15,13 +15,13 @@ import msgspec
 import pytest
 from msgspec.structs import replace
 
-from accounts_under_test import VIEWER, VIEWER_PASSWORD
 from contract.api_harness import TOKEN, ApiServer
 from contract.clients import anonymous_client
 from contract.controller_process import CtlController
 from contract.vagusctl import vagusctl
 from contract.webhook_receiver import SECRET, WebhookReceiver
-from settings_under_test import FILE_CONFIG
+from support.accounts_under_test import VIEWER, VIEWER_PASSWORD
+from support.settings_under_test import FILE_CONFIG
 from vagus_controller.config import Channel, NotifyConfig, Threshold
 from vagus_controller.ctl.settings import channel_body
 from vagus_lab.mosquitto import Mosquitto

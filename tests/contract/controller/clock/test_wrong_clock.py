@@ -10,7 +10,7 @@ import httpx2
 import pytest
 
 from contract.controller_process import TOKEN, ControllerProcess
-from faketime import faketime_environment
+from support.faketime import faketime_environment
 from vagus_controller.api.auth import SESSION_COOKIE
 from vagus_lab import polling
 from vagus_lab.mosquitto import Mosquitto

@@ -7,10 +7,10 @@ import subprocess
 
 import httpx2
 
-import wording
 from contract.api_harness import ApiServer
 from contract.clients import CtlRunner, assert_ctl_error, ctl_environment
 from contract.vagusctl import PROGRAM
+from support import wording
 from vagus_lab.polling import DEFAULT_TIMEOUT_S
 
 

@@ -17,12 +17,12 @@ import msgspec
 import pytest
 from msgspec.structs import replace
 
-import wording
 from browser import incident_samples, samples
 from contract.api_harness import PAIR, TOKEN, ApiServer
 from contract.clients import CtlRunner, assert_ctl_error, ctl_environment
 from contract.vagusctl import PROGRAM
-from unit.controller.core.incidents.relay_harness import RelayHarness
+from sim.engine.incidents.relay_harness import RelayHarness
+from support import wording
 from vagus_controller.models.records import DrillRequest, PlanRequest
 from vagus_controller.models.views import FleetView, MoveWarning, WindowView
 from vagus_lab.polling import DEFAULT_TIMEOUT_S
@@ -92,6 +92,8 @@ def test_events_and_why_commands_show_history_of_a_subject(api_server: ApiServer
     api_server.record_event("pi-9", "another thing")
     api_server.record_decision(PAIR)
     assert "Another thing" in ctl("events").stdout
+    assert "Another thing" in ctl("events", "another").stdout
+    assert "Another thing" not in ctl("events", "etcd").stdout
     assert "Another thing" not in ctl("events", PAIR).stdout
     assert "Another thing" not in ctl("events", "-n", "1", PAIR).stdout
     assert "PAIR" not in ctl("why", "fleet").stdout, "only pairs get a table of links"

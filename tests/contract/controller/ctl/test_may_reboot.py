@@ -7,7 +7,7 @@ import socket
 
 from contract.api_harness import ApiServer
 from contract.clients import CtlRunner
-from unit.controller.core.survival.survival_harness import SurvivalHarness
+from sim.engine.survival.survival_harness import SurvivalHarness
 from vagus_protocol.messages import Etcd
 
 STOPPED = {"etcd": Etcd(answering=False, absence="gone", fault="refused")}

@@ -11,7 +11,7 @@ import pytest
 from contract.api_harness import ApiServer
 from contract.clients import CtlRunner
 from contract.engine_operator import EngineOperator
-from unit.controller.core.engine_harness import ControllerHarness
+from sim.engine.engine_harness import ControllerHarness
 
 
 @pytest.fixture

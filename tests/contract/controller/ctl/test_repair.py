@@ -11,7 +11,7 @@ import pytest
 from contract.api_harness import ApiServer
 from contract.clients import CtlRunner, assert_ctl_error
 from contract.engine_operator import EngineOperator
-from unit.controller.core.repair_harness import RepairHarness
+from sim.engine.repair_harness import RepairHarness
 from vagus_controller.core.repair.restarts import RECOVERY_S
 from vagus_controller.models.records import RestartView
 from vagus_protocol.messages import RestartOutcome

@@ -27,7 +27,9 @@ live.print_upgrade_steps(load(pathlib.Path(sys.argv[1])))
 def test_step_is_shown_until_it_is_dismissed(broker: Mosquitto, tmp_path: Path) -> None:
     with MqttRecorder(broker.port) as node:
         node.publish(
-            topics.node("lab", "a", "presence"), encode(build.presence("a", version="0.9.0", online=False)), retain=True
+            topics.node("lab", "a", "presence"),
+            encode(build.presence("a", version="0.10.0", online=False)),
+            retain=True,
         )
     controller = CtlController(broker, tmp_path)
     controller.write_settings("")

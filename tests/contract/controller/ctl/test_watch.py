@@ -15,11 +15,11 @@ from collections.abc import Callable, Iterator
 
 import pytest
 
-import wording
 from browser import samples
 from contract.api_harness import PAIR, ApiServer
 from contract.clients import ctl_environment
 from contract.vagusctl import PROGRAM
+from support import wording
 from vagus_lab.polling import until
 
 ENTER_FULL_SCREEN, LEAVE_FULL_SCREEN = "\x1b[?1049h", "\x1b[?1049l"

@@ -10,13 +10,15 @@ from collections.abc import Callable
 
 from contract.postgresql import PostgresDatabase, PostgreSQL
 from unit.controller.history import test_archive as suite
-from unit.controller.history import test_archive_clock
+from unit.controller.history import test_archive_clock, test_late_samples
 from unit.controller.history.archive_harness import START, _no_write_pauses, make_harness
+from unit.controller.history.line_harness import line
 from vagus_controller.config import HistoryConfig
-from vagus_controller.history.archive import Archive, _row_id
+from vagus_controller.history.archive import Archive
+from vagus_controller.history.chart_tables import row_id
 from vagus_controller.history.rollup import LEVELS, MINUTE, RAW
 
-__all__ = ["_no_write_pauses", "make_harness"]
+__all__ = ["_no_write_pauses", "line", "make_harness"]
 
 # The unit tests to repeat on PostgreSQL. Those about files and disks apply only to SQLite and are left out.
 SUITE: tuple[Callable[..., None], ...] = (
@@ -34,6 +36,8 @@ SUITE: tuple[Callable[..., None], ...] = (
     suite.test_corrupt_chart_row_is_skipped_and_logged,
     suite.test_archive_with_newer_schema_is_left_untouched_and_a_new_one_is_used,
     suite.test_archive_writes_pending_samples_when_it_stops,
+    test_late_samples.test_repeated_batches_change_nothing,
+    test_late_samples.test_corrected_clock_moves_the_stored_usage,
 )
 globals().update({test.__name__: test for test in SUITE})
 
@@ -52,7 +56,7 @@ def test_chart_data_stays_within_its_size_limit_in_postgresql(postgresql: Postgr
                 # Include rows large enough for PostgreSQL to store them out of line (TOAST).
                 for level, step, size in ((RAW, RAW.row_s, 700), (MINUTE, MINUTE.row_s, 2600)):
                     times = range(at, at + 60_000, step)
-                    rows = [{"id": _row_id(number, time), "data": os.urandom(size)} for time in times]
+                    rows = [{"id": row_id(number, time), "data": os.urandom(size)} for time in times]
                     archive._insert(connection, level, rows)
             at += 60_000
             archive._prune(at)
@@ -62,6 +66,6 @@ def test_chart_data_stays_within_its_size_limit_in_postgresql(postgresql: Postgr
         assert max(sizes) <= 1.4 * max_bytes
         assert archive._used_bytes() <= max_bytes
         [(oldest, newest)] = database.query("select min(id), max(id) from history_raw")
-        assert (oldest > _row_id(number, START), newest) == (True, _row_id(number, at - RAW.row_s))
+        assert (oldest > row_id(number, START), newest) == (True, row_id(number, at - RAW.row_s))
     finally:
         archive.stop()

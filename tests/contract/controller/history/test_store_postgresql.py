@@ -8,8 +8,8 @@ from collections.abc import Callable
 
 import pytest
 
-import wording
 from contract.postgresql import PostgresDatabase, PostgreSQL
+from support import wording
 from unit.controller.history import test_store as suite
 from unit.controller.history.store_harness import StoreOpener, event, opened, save_state
 from vagus_controller.history.store import HistoryStore

@@ -19,7 +19,7 @@ from msgspec.structs import replace
 
 from contract.api_harness import ApiServer
 from contract.clients import CtlRunner, assert_ctl_error, assert_problem
-from unit.controller.core.engine_harness import KEY, MemoryOutbox
+from sim.engine.engine_harness import KEY, MemoryOutbox
 from vagus_controller.config import HttpConfig, JoinConfig
 from vagus_controller.core.engine import Engine
 from vagus_controller.core.fleet.mesh import MAX_FAILOVER_NODES, MAX_MONITORED_NODES

@@ -12,8 +12,8 @@ from msgspec import UNSET
 from msgspec.structs import replace
 
 from contract.controller.joining.shared_line_harness import Controller, machine
-from profiles_under_test import ProfileParts
-from settings_under_test import make_settings_store
+from support.profiles_under_test import ProfileParts
+from support.settings_under_test import make_settings_store
 from vagus_agent.collectors.system import board_hash
 from vagus_controller.api.joining_routes import AddAsk, joining_routes
 from vagus_controller.api.shared_line_routes import SharedLineAsk, shared_line_routes

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import errno
 import os
 import re
+import signal
 import socket
 import ssl
 import subprocess
@@ -16,9 +18,9 @@ from pathlib import Path
 import pytest
 from msgspec.structs import replace
 
-from sources import REPOSITORY
-from vagus_agent.settings.loader import load as load_agent
-from vagus_agent.settings.loader import load_keys
+from support.sources import REPOSITORY
+from vagus_agent.base.settings.loader import load as load_agent
+from vagus_agent.base.settings.loader import load_keys
 from vagus_controller.__main__ import main
 from vagus_controller.joining import provision, registry_file
 from vagus_controller.joining.registry import Registry, RegistryEntry
@@ -27,6 +29,7 @@ from vagus_install import authority, mosquitto
 from vagus_lab.polling import DEFAULT_TIMEOUT_S, until
 from vagus_lab.ports import free_port
 from vagus_protocol.signing import node_key
+from vagus_runtime import durable
 
 EXAMPLES = REPOSITORY
 ProvisionRunner = Callable[..., int]
@@ -72,7 +75,7 @@ def broker(run_provision: ProvisionRunner, tmp_path: Path) -> Iterator[int]:
     text = conf.read_text().replace("listener 8883", f"listener {port} 127.0.0.1")
     text = text.replace("/etc/vagus/", f"{tmp_path}/").replace("/var/lib/vagus-broker/", f"{tmp_path}/state/")
     (tmp_path / "state").mkdir()
-    conf.write_text(f"user root\n{text}")
+    conf.write_text(f"user root\npid_file {tmp_path}/pid\n{text}")
     with (tmp_path / "log").open("w") as log, subprocess.Popen(["mosquitto", "-c", str(conf)], stdout=log) as run:
         deadline = time.monotonic() + DEFAULT_TIMEOUT_S
         while not is_listening(port):
@@ -262,6 +265,27 @@ def test_removed_node_loses_its_broker_user_and_its_keys(run_provision: Provisio
     assert run_provision(change=('"tokyo"', '"lima"')) == 0
     assert not (tmp_path / "nodes/tokyo.tar").exists()
     assert "tokyo:" not in (tmp_path / "broker/passwords").read_text()
+
+
+def test_broker_refuses_a_removed_node_although_no_file_can_be_written(
+    run_provision: ProvisionRunner, broker: int, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def no_space(path: Path, *_: object, **__: object) -> None:
+        raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC), str(path))
+
+    def reports(node: str) -> bool:
+        return can_publish(
+            broker, tmp_path / f"on-{node}/etc/vagus", "agent", node, f"vagus/1/home/nodes/{node}/report"
+        )
+
+    for node in ("tokyo", "austin"):
+        unpack_node(tmp_path, node)
+    assert reports("tokyo")
+    monkeypatch.setattr(durable, "write", no_space)
+    assert run_provision(change=('"tokyo"', '"lima"')) == 1
+    os.kill(int((tmp_path / "pid").read_text()), signal.SIGHUP)
+    until(lambda: not reports("tokyo"), "the broker has reloaded its passwords")
+    assert reports("austin")
 
 
 @pytest.mark.parametrize("issuer", ["vagus", "owner"])

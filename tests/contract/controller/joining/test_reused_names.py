@@ -22,16 +22,16 @@ from msgspec.structs import replace
 from paho.mqtt.client import Client
 from paho.mqtt.enums import CallbackAPIVersion
 
-import previous_release
-from unit.controller.core.engine_harness import KEY, MemoryOutbox
+from sim.engine.engine_harness import KEY, MemoryOutbox
+from support import previous_release
 from vagus_controller.config import HttpConfig, JoinConfig
 from vagus_controller.core.engine import Engine
 from vagus_controller.history import restore_marker
-from vagus_controller.joining import issued_keys, provision, registry_file, registry_merge
+from vagus_controller.joining import issued_keys, provision, registry_file
 from vagus_controller.joining.joiner import Claim, Joiner
 from vagus_controller.joining.membership import FleetMembership, fleet_hooks, known_names
 from vagus_controller.joining.registry import LINE_LIFETIME_S
-from vagus_controller.maintenance import keys, rollback_check
+from vagus_controller.maintenance import keys
 from vagus_controller.maintenance.remote import RootShell
 from vagus_controller.models.records import Refused
 from vagus_controller.upgrade.orders import Upgrades
@@ -240,7 +240,7 @@ def test_standby_gets_the_keys_with_the_list_of_nodes(controller: Controller, tm
     old, standby = controller.join("tokyo", 1), Controller(tmp_path / "standby")
     registry_file.save(standby.folder, earlier := controller.joiner.node_list)
     new = controller.join("tokyo", 2, again=True)
-    registry_file.save(standby.folder, registry_merge.merge(earlier, controller.joiner.node_list))
+    registry_file.save(standby.folder, Joiner.LAYOUT.merge(earlier, controller.joiner.node_list))
     standby.start()
     assert (standby.access(old), standby.access(new)) == (set(), ALL)
 
@@ -295,11 +295,11 @@ def test_node_keeps_its_keys_only_if_its_own_machine_changes_its_settings(contro
 _REWRITE = """
 import sys
 from pathlib import Path
-from vagus_controller.joining import registry, registry_file, replica
+from vagus_controller.joining import registry, registry_file, registry_merge
 folder = Path(sys.argv[1])
-before = replica.merge(registry.Registry(), registry_file.read(folder))
+before = registry_merge.merge(registry.Registry(), registry_file.read(folder))
 after = registry.with_monitored(before, before.nodes[0], monitored=True)
-registry_file.save(folder, replica.with_timestamps(before, after, 5000.0))
+registry_file.save(folder, registry_merge.with_timestamps(before, after, 5000.0))
 """
 
 
@@ -352,23 +352,12 @@ def test_listed_name_gets_other_keys_each_time_it_returns(tmp_path: Path) -> Non
     assert Controller(tmp_path).join("tokyo", 5).key not in {each.key for each in machines}
 
 
-def test_rollback_names_the_nodes_with_salts_until_the_fleet_key_changes(
-    controller: Controller, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(rollback_check, "load", lambda _: controller.config)
-    settings = controller.folder / "controller.toml"
-    for number, name in enumerate(("berlin", "lima", "tokyo"), 1):
-        controller.join(name, number)
-    assert rollback_check.obstacle(settings) == ""
+def test_new_fleet_key_ends_the_salts(controller: Controller) -> None:
+    controller.join("tokyo", 1)
     controller.join("tokyo", 4, again=True)
-    controller.remove("lima")
-    controller.line("lima")
-    assert "lock out lima, tokyo," in rollback_check.obstacle(settings)
-    controller.remove("lima")
     (controller.folder / "fleet.key").write_text("ab" * 32)
     controller.provision()
     controller.start(controller.engine.dump_state(controller.now))
-    assert rollback_check.obstacle(settings) == ""
     renewed = unpack("tokyo", 4, (controller.folder / "nodes/tokyo.tar").read_bytes())
     assert renewed.key == controller.engine.keys.key("tokyo") == node_key(b"\xab" * 32, "tokyo")
 

@@ -23,13 +23,12 @@ from contract.controller.joining.shared_line_harness import (
 from vagus_controller.api.join_site import JoinSite
 from vagus_controller.joining import registry, registry_file
 from vagus_controller.joining.joiner import Claim
-from vagus_controller.joining.kept_nodes import keep_newer_lines
 from vagus_controller.joining.shared_joiner import LINES_FILE
 from vagus_controller.joining.shared_lines import LineRefusal, LineRefused, SharedLines, choose_name
 from vagus_controller.maintenance.backup import state_files
 from vagus_controller.models.records import Refused
 from vagus_controller.models.shared_lines import DAY_S
-from vagus_controller.storage.documents import DocumentFile
+from vagus_controller.storage.state_file import StateFile
 from vagus_controller.storage.tables import Restoring
 from vagus_install import monitoring
 from vagus_protocol.signing import broker_password, node_key, probe_key
@@ -37,17 +36,17 @@ from vagus_protocol.topics import is_name
 
 
 @contextmanager
-def failing_writes(module: object, monkeypatch: pytest.MonkeyPatch, after: int = 0) -> Iterator[None]:
-    """Let the module's `save` succeed `after` times, and then fail as on a full disk."""
-    save, calls = module.save, iter(range(1000))
+def failing_writes(monkeypatch: pytest.MonkeyPatch, after: int = 0) -> Iterator[None]:
+    """Let `after` writes of state files succeed, and the others fail as on a full disk."""
+    write, calls = StateFile.write, iter(range(1000))
 
-    def fail(*arguments: object) -> None:
+    def fail(*arguments: object, **options: object) -> None:
         if next(calls) >= after:
             raise OSError(28, "No space left on device", "file")
-        save(*arguments)
+        write(*arguments, **options)
 
     with monkeypatch.context() as patch:
-        patch.setattr(module, "save", fail)
+        patch.setattr(StateFile, "write", fail)
         yield
 
 
@@ -96,10 +95,10 @@ def test_repeated_line_gives_the_same_node_after_a_restart_and_with_another_line
     assert controller.states() == [("used-up", 1), ("valid", 0)]
 
 
-@pytest.mark.parametrize(("module", "after"), [(DocumentFile, 0), (registry_file, 0), (DocumentFile, 1)])
-def test_join_that_fails_at_any_write_is_finished_with_one_place(controller, monkeypatch, module, after) -> None:
+@pytest.mark.parametrize("after", range(3))
+def test_join_that_fails_at_any_write_is_finished_with_one_place(controller, monkeypatch, after) -> None:
     secret = controller.create(count=1)
-    with failing_writes(module, monkeypatch, after), pytest.raises(Refused):
+    with failing_writes(monkeypatch, after), pytest.raises(Refused):
         controller.join(secret, machine(1))
     controller.start()
     assert (controller.join(secret, machine(1)),) == controller.joiner.names
@@ -211,13 +210,12 @@ def test_file_is_backed_up_and_has_neither_the_secret_nor_a_machines_proof(contr
 
 
 def test_revocation_applies_on_a_full_disk_and_is_saved_later(controller, monkeypatch) -> None:
-    monkeypatch.setattr("vagus_controller.joining.shared_joiner._RETRY_SAVE_S", 0.0)
     secret = controller.create()
-    with failing_writes(DocumentFile, monkeypatch), pytest.raises(Refused):
+    with failing_writes(monkeypatch):
         controller.revoke()
     assert controller.shared.problem
     assert controller.refusal(secret, machine(1)) is LineRefusal.REVOKED
-    controller.tick()
+    asyncio.run(controller.shared.flush())
     assert not controller.shared.problem
     controller.start()
     assert controller.states() == [("revoked", 0)]
@@ -285,7 +283,9 @@ def test_restoring_an_older_backup_keeps_revocations_and_used_places(controller:
     restoring = Restoring(controller.folder, {str(file): file.read_bytes()}, 0, 0)
     controller.join(secret, machine(1))
     controller.revoke()
-    file.write_bytes(keep_newer_lines(restoring).files[file])
+    restored = controller.shared.keep_newer(restoring)
+    assert [*restored.left_out.values()] == [("nodes", "lines", "create", "--count=2", "--expires=24h")]
+    file.write_bytes(restored.files[file])
     controller.start()
     assert controller.states() == [("revoked", 1)]
 

@@ -7,11 +7,13 @@ import json
 from pathlib import Path
 
 import pytest
+from msgspec.structs import replace
 
 from browser.reference_fleet import ONE_HOME, SimulatedFleet
 from contract.controller.joining.shared_line_harness import Controller
-from profiles_under_test import ProfileParts
-from settings_under_test import make_settings_store
+from support.profiles_under_test import ProfileParts
+from support.settings_under_test import make_settings_store
+from vagus_controller.checks.layout import CheckDocument, ids_of
 from vagus_controller.checks.store import FILE_NAME, REMOVED, CheckStore
 from vagus_controller.config import HealthRule
 from vagus_controller.models.records import Refused
@@ -140,3 +142,34 @@ def test_id_and_ignore_rule_follow_a_rename_and_no_new_check_inherits_them(tmp_p
     asyncio.run(run())
     assert set(open_store(tmp_path, []).ids.values()).isdisjoint({"NAS", "Storage"})
     assert rules() == []
+
+
+def test_two_checks_that_got_the_same_name_on_two_controllers_both_stay() -> None:
+    layout, other = CheckStore.LAYOUT, replace(NAS, target="camera.example:80")
+    shared = layout.stamped(CheckDocument(), CheckDocument(checks={"a": NAS, "b": other}), 1)
+    first, second = (
+        layout.stamped(
+            shared, replace(shared, checks=shared.checks | {old: REMOVED, "New": replace(check, id=old)}), at
+        )
+        for old, check, at in (("a", NAS, 2), ("b", other, 3))
+    )
+    for merged in (layout.merge(first, second), layout.merge(second, first)):
+        assert ids_of(merged) == ids_of(layout.merge(merged, second)) == {"New": "a", "New (2)": "b"}
+
+
+def test_backup_of_release_0_10_revives_no_check_that_it_renamed_removed_or_replaced() -> None:
+    def document(at: int, ids: dict[str, str], *freed: str) -> CheckDocument:
+        checks = {name: replace(NAS, id=each) for name, each in ids.items()} | dict.fromkeys(freed, REMOVED)
+        return CheckDocument(checks={name: replace(check, changed_ms=at) for name, check in checks.items()})
+
+    backup = document(10, {"Photos": "NAS", "Removed": "Removed~1", "Replaced": "", "Lost": ""}, "NAS")
+    here = document(20, {"Immich": "NAS", "Replaced": "Replaced~2"}, "NAS", "Photos", "Removed")
+    upgraded = CheckStore.LAYOUT.stamped(here, here, 30)
+    for each in (here, upgraded):
+        merged = CheckStore.LAYOUT.merge(each, backup)
+        assert ids_of(merged) == {"Immich": "NAS", "Replaced": "Replaced~2", "Lost": "Lost"}
+
+
+def test_two_checks_that_release_0_10_stored_with_one_id_both_run() -> None:
+    checks = {name: replace(NAS, id="NAS", changed_ms=at) for name, at in (("Photos", 2), ("Immich", 1))}
+    assert ids_of(CheckDocument(checks=checks)) == {"Immich": "NAS", "Photos": "Photos~00000000"}

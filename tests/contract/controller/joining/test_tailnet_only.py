@@ -34,7 +34,7 @@ def settings(address: str, *, monitor_only: bool = True, more: str = "") -> Conf
     [
         ("100.64.0.1", True, "", True),
         ("pi.tail1234.ts.net", True, "", True),
-        ("100.64.0.2", True, "", False),
+        ("100.64.0.2", True, "", True),
         ("100.64.0.1", True, "[home_assistant]\nenabled = true\n", False),
         ("192.168.1.10", True, "", False),
         ("192.168.1.10", False, "", False),
@@ -46,6 +46,7 @@ def test_broker_is_bound_to_the_tailnet_only_if_every_client_is_there(
     config = settings(address, monitor_only=monitor_only, more=more)
     hosts = tailnet_only.broker_hosts(config, ["fd7a:115c:a1e0::1", "100.64.0.1"])
     assert hosts == (("127.0.0.1", "100.64.0.1") if is_bound else ())
+    assert tailnet_only.broker_hosts(config, []) == (("127.0.0.1",) if is_bound else ())
 
 
 def test_broker_serves_tls_on_each_of_its_addresses_and_on_no_other(tmp_path: Path) -> None:

@@ -8,9 +8,9 @@ from typing import Any
 
 import pytest
 
-import wording
 from contract.controller_process import TOKEN, ControllerProcess
 from contract.webhook_receiver import WebhookReceiver
+from support import wording
 from vagus_controller.maintenance import restore
 from vagus_controller.maintenance.backup import back_up
 from vagus_install.apply import InstallRun

@@ -13,7 +13,7 @@ import jinja2
 import pytest
 
 from contract.controller_process import ControllerProcess
-from sources import REPOSITORY
+from support.sources import REPOSITORY
 from vagus_controller.__main__ import main
 from vagus_controller.joining import provision
 from vagus_lab import polling

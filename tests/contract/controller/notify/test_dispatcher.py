@@ -3,60 +3,24 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from pathlib import Path
 from time import monotonic
-from typing import Any
 
 import pytest
 
-import wording
+from contract.controller.notify.dispatcher_harness import DispatcherHarness, make_harness, make_notification
 from contract.webhook_receiver import SECRET, WebhookReceiver
+from support import wording
 from vagus_controller.config import Channel
-from vagus_controller.core.notifications.notification import Notification
 from vagus_controller.models.records import CauseView, Severity
-from vagus_controller.models.views import ChannelView
 from vagus_controller.notify import dispatcher
-from vagus_controller.notify.dispatcher import Dispatcher
+from vagus_controller.notify.delivery_record import DeliveryRecord
 from vagus_controller.notify.sender import create_service, redact
 from vagus_lab.polling import until
 from vagus_runtime.settings import ConfigError
 
-
-class DispatcherHarness:
-    def __init__(self, *channels: Channel) -> None:
-        self.persisted = 0
-        self.sent: list[Notification] = []
-        self.dispatcher = Dispatcher(channels, self.persist, self.sent.append, timeout_s=1.0)
-        self.dispatcher.start()
-
-    def persist(self) -> None:
-        self.persisted += 1
-
-    @property
-    def view(self) -> ChannelView:
-        return self.dispatcher.views(lambda _: "")[0]
-
-
-@pytest.fixture
-def make_harness(monkeypatch: pytest.MonkeyPatch) -> Iterator[Callable[..., DispatcherHarness]]:
-    monkeypatch.setattr(dispatcher, "_RETRY_S", 0.05)
-    monkeypatch.setattr(dispatcher, "_MAX_RETRY_S", 0.2)
-    harnesses: list[DispatcherHarness] = []
-
-    def make(*channels: Channel) -> DispatcherHarness:
-        harnesses.append(DispatcherHarness(*channels))
-        return harnesses[-1]
-
-    yield make
-    for harness in harnesses:
-        harness.dispatcher.stop()
-
-
-def make_notification(incident: int = 1, stage: str = "began", **changes: Any) -> Notification:
-    fields: dict[str, Any] = {"title": f"incident {incident} {stage}", "text": "Cause: a cable", "channel": "ops"}
-    fields |= {"severity": Severity.CRITICAL, "what": stage, "incident": incident}
-    return Notification(**(fields | changes))
+__all__ = ["make_harness"]
 
 
 def test_notification_arrives_once_with_title_text_and_type(
@@ -132,6 +96,7 @@ def test_hanging_channel_does_not_delay_other_channels(
         until(lambda: harness.view.state == "fails", "the hanging one is given up for now")
         webhook.mode = "takes"
         webhook.unblock.set()
+        harness.wall += 30
         until(lambda: len(harness.sent) == 2, "and has it too in the end")
         assert len(webhook.received) == 1
     finally:
@@ -325,6 +290,21 @@ def test_alert_about_the_line_waits_for_its_recovery_while_other_alerts_are_retr
     harness.dispatcher.send([make_notification(1, "over", cause=line, text_if_missed="the whole story")])
     until(lambda: len(harness.sent) == 2, "the recovery is sent")
     assert [(each.incident, each.text) for each in harness.sent] == [(2, "Cause: a cable"), (1, "the whole story")]
+
+
+def test_alert_about_the_line_still_waits_for_its_recovery_after_a_restart(webhook: WebhookReceiver) -> None:
+    channel = Channel(name="ops", url=webhook.url)
+    line = CauseView(kind="controller", scope="fleet", target="", path="", state="connected")
+    harness = DispatcherHarness(channel, start=False)
+    harness.dispatcher.send([make_notification(1, cause=line), make_notification(2)])
+    harness.dispatcher.restore({"ops": DeliveryRecord(failure="no route to host")})
+    harness.dispatcher.on_line(is_down=False, holds_alerts=True)
+    harness.dispatcher.start()
+    try:
+        until(lambda: bool(harness.sent), "the other alert is sent")
+        assert [each.incident for each in harness.sent] == [2]
+    finally:
+        harness.dispatcher.stop()
 
 
 def test_failed_alert_is_not_retried_while_its_incident_is_ending(webhook, make_harness):

@@ -9,10 +9,10 @@ from typing import Any
 
 import pytest
 
-import previous_release
 from contract.controller_process import ControllerProcess
 from contract.rollback.api_recorder import ApiRecorder
 from contract.webhook_receiver import SECRET, WebhookReceiver
+from support import previous_release
 from vagus_controller.config import Channel, HeartbeatConfig
 from vagus_controller.core.notifications.notification import Notification
 from vagus_controller.history.store import HistoryStore

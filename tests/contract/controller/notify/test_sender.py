@@ -20,7 +20,7 @@ import pytest
 from markdown_it import MarkdownIt
 
 from contract.webhook_receiver import WebhookReceiver
-from settings_under_test import make_settings_store
+from support.settings_under_test import make_settings_store
 from vagus_controller.config import Channel
 from vagus_controller.core.notifications.notification import Notification
 from vagus_controller.models.records import Severity

@@ -7,10 +7,10 @@ from pathlib import Path
 
 import httpx2
 
-import wording
 from contract.controller_process import TOKEN, ControllerProcess, CtlController
 from contract.vagusctl import vagusctl
 from contract.webhook_receiver import SECRET, WebhookReceiver
+from support import wording
 from vagus_lab.mosquitto import Mosquitto
 from vagus_lab.polling import until
 

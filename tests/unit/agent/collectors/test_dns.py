@@ -46,3 +46,20 @@ def test_unknown_name_is_an_answer_only_if_the_server_confirms_it(tmp_path, monk
         query, client = server.recvfrom(512)
         server.sendto(query[:2] + bytes([0x81, 0x80 | code, 0, 1, 0, answers]) + query[8:], client)
         assert result.result() is works
+
+
+@pytest.mark.parametrize(
+    ("flags", "question"),
+    [(b"\x83\x80", b"example"), (b"\x01\x00", b"example"), (b"\x81\x83", b"another")],
+    ids=["truncated", "echo", "other question"],
+)
+def test_only_a_whole_reply_to_the_question_confirms_an_unknown_name(tmp_path, monkeypatch, flags, question):
+    script_lookups(monkeypatch, [socket.EAI_NONAME])
+    (tmp_path / "resolv.conf").write_text("nameserver 127.0.0.1\n")
+    with socket.socket(type=socket.SOCK_DGRAM) as server, ThreadPoolExecutor() as pool:
+        server.bind(("127.0.0.1", 0))
+        server.settimeout(30)
+        result = pool.submit(DnsProbe(str(tmp_path), f"{tmp_path}/resolv.conf", server.getsockname()[1]).gets_answer)
+        query, client = server.recvfrom(512)
+        server.sendto(query[:2] + flags + query[4:].replace(b"example", question), client)
+        assert result.result() is False

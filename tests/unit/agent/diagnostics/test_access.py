@@ -5,11 +5,11 @@ from __future__ import annotations
 import pytest
 from msgspec.structs import replace
 
-from access_samples import PI, VPS, filter_rule, policy, settings
-from vagus_agent.access.plan import unmanaged_paths
+from support.access_samples import PI, VPS, filter_rule, policy, settings
 from vagus_agent.config import PathConfig, TailscaleConfig
 from vagus_agent.diagnostics import access_rules, doctor_text, saved_firewall
 from vagus_agent.diagnostics.access_checks import check_access
+from vagus_agent.overlay.access_state import unmanaged_paths
 from vagus_protocol.messages import Access, AccessState
 
 WITH_LAN = settings(paths=(*settings().paths, PathConfig(name="lan", interface="eth1")))

@@ -12,6 +12,7 @@ import msgspec
 import pytest
 from msgspec.structs import replace
 
+from vagus_agent.base.kernel import host
 from vagus_agent.config import (
     Config,
     CopiesConfig,
@@ -24,7 +25,6 @@ from vagus_agent.config import (
 )
 from vagus_agent.diagnostics import copy_checks, doctor, saved_firewall
 from vagus_agent.diagnostics.model import AgentStatus
-from vagus_agent.kernel import host
 from vagus_protocol.messages import Copies, CopyState, CopySupport, Etcd, EtcdMember, Link, LinkState, PeerCopies
 
 CONFIG = Config(

@@ -8,8 +8,8 @@ from ipaddress import ip_address
 import pytest
 from msgspec.structs import replace
 
-import wording
-from sources import REPOSITORY, parsed, strings
+from support import wording
+from support.sources import REPOSITORY, parsed, strings
 from vagus_agent.__main__ import main
 from vagus_agent.config import Config, MqttConfig, PathConfig, Peer, SteeringConfig
 from vagus_agent.diagnostics.doctor_text import render

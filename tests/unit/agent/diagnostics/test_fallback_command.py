@@ -7,8 +7,8 @@ from unittest.mock import AsyncMock, Mock
 
 import pytest
 
+from vagus_agent.base.kernel.routes import SteeringError
 from vagus_agent.diagnostics import fallback_command
-from vagus_agent.kernel.routes import SteeringError
 
 
 @pytest.mark.parametrize("agent_stops", [False, True])

@@ -14,9 +14,9 @@ from vagus_agent.diagnostics.doctor_text import render
 from vagus_agent.diagnostics.finding import BLIND_SPOT, FAULT, STOPS_PROGRAMS, UNCHECKED, Finding
 from vagus_agent.diagnostics.machine import causes, faults
 from vagus_agent.diagnostics.model import MachineFacts, MachineState
+from vagus_faults.spec import FaultSpec
+from vagus_faults.specs import SPECS
 from vagus_protocol import messages
-from vagus_protocol.machine.spec import FaultSpec
-from vagus_protocol.machine.specs import SPECS
 from vagus_protocol.messages import Disk, Report, System, Throttling, Units, Unread
 
 CONFIG = Config(

@@ -7,7 +7,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from access_samples import settings
+from support.access_samples import settings
 from vagus_agent.diagnostics.obstacle_watch import ObstacleWatch
 from vagus_protocol.messages import LinkState
 

@@ -11,7 +11,9 @@ from typing import Any
 import pytest
 from msgspec import structs
 
-import wording
+from support import wording
+from vagus_agent.base.kernel.entries import Rule
+from vagus_agent.base.kernel.wireguard import parse_uapi
 from vagus_agent.config import Config, MqttConfig, PathConfig, Peer, ProbeConfig, TailscaleConfig
 from vagus_agent.diagnostics.checks.table import find_for_link
 from vagus_agent.diagnostics.checks.tailscale import key_expiry_note
@@ -20,8 +22,6 @@ from vagus_agent.diagnostics.facts import to_tunnel_state
 from vagus_agent.diagnostics.model import AgentStatus, DeviceState, HostFacts, RouteLookup, TunnelPeer, TunnelState
 from vagus_agent.diagnostics.schedule import CheckSchedule, still_applicable
 from vagus_agent.diagnostics.silence import SilenceDetector
-from vagus_agent.kernel.entries import Rule
-from vagus_agent.kernel.wireguard import parse_uapi
 from vagus_agent.links.link import LinkMonitor
 from vagus_agent.links.obstacle import Obstacle, format_obstacles
 from vagus_agent.overlay.checks import TailscaleSelf

@@ -9,11 +9,11 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from vagus_agent.access.probes import refused_links
 from vagus_agent.config import Config, MqttConfig, PathConfig, Peer, TailscaleConfig
 from vagus_agent.diagnostics import doctor, outages, probe_rules
 from vagus_agent.diagnostics.model import AgentStatus, HostFacts
 from vagus_agent.overlay.policy import AccessRule, PortRange, TailnetPolicy
+from vagus_agent.overlay.refused_probes import refused_links
 from vagus_protocol.messages import Access, Link, LinkState
 
 OWN, PEER = "100.64.0.1", "100.64.0.2"

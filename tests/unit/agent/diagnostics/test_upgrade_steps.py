@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
+from vagus_agent.base.schedule import periods
 from vagus_agent.diagnostics import upgrade_steps
-from vagus_agent.schedule import periods
 from vagus_protocol.upgrade_steps import REMEDIES, UpgradeStepCode
 
 SAVED_TABLE = "table inet vagus-copies {\n}\n"

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Collection
 
 from unit.agent.links.network_harness import ProbeNetwork
-from vagus_agent.failover import reflex
+from vagus_agent.failover.selection import reflex
 from vagus_agent.links.link import LinkMonitor
 from vagus_agent.links.prober import ProbeDatagram
 from vagus_protocol.probe import MAX_PACKET

@@ -7,9 +7,9 @@ from ipaddress import IPv4Address
 import pytest
 
 from unit.agent.links.network_harness import KEY, UP, ProbeNetwork, config
+from vagus_agent.failover.wireguard.mesh import Mesh, MeshHost, MeshMember
 from vagus_agent.links.budget import DEPTH, Priority, ProbeBudget, tokens_per_s
 from vagus_agent.links.pace import PROTECTED_S
-from vagus_agent.wireguard.mesh import Mesh, MeshHost, MeshMember
 from vagus_protocol.discovery import Endpoint
 
 WORKERS = tuple(f"n{number:02}" for number in range(17))

@@ -11,8 +11,8 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-import wording
-from seed_share import examples, share
+from support import wording
+from support.seed_share import examples, share
 from unit.agent.links.network_harness import (
     DEGRADED,
     DOWN,

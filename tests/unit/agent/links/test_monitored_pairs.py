@@ -9,9 +9,9 @@ from msgspec.structs import replace
 
 from unit.agent.links.network_harness import DEGRADED, DOWN, UP, ProbeNetwork, config
 from vagus_agent.config import Peer, SteeringConfig
-from vagus_agent.core.pings import next_ping
 from vagus_agent.links import pace
 from vagus_agent.links.link import LinkMonitor
+from vagus_agent.loop.core.pings import next_ping
 from vagus_agent.uplink.batching import SETTLE_S, ReportBatcher
 from vagus_agent.uplink.report import describe_link
 from vagus_protocol.messages import LinkState

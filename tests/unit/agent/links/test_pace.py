@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 from msgspec.structs import replace
 
-from seed_share import share
-from unit.agent.failover.selector_harness import AGENT_CONFIG
+from support.seed_share import share
+from unit.agent.failover.selection.selector_harness import AGENT_CONFIG
 from unit.agent.links.network_harness import ProbeNetwork
 from vagus_agent.config import Peer
 from vagus_agent.diagnostics import volume

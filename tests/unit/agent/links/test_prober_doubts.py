@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 from msgspec.structs import replace
 
-from seed_share import share
+from support.seed_share import share
 from unit.agent.links.network_harness import DEGRADED, KEY, config
 from unit.agent.links.protected_pair import DOUBT_S, PEER_OF, ProtectedPair
 from vagus_agent.links.budget import Priority
@@ -13,6 +13,7 @@ from vagus_agent.links.prober import Prober
 from vagus_protocol.messages import LinkState
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", share(range(9)))
 @pytest.mark.parametrize(("senders", "doubting"), [("ab", "ab"), ("ab", "a"), ("a", "a"), ("a", "b")])
 @pytest.mark.parametrize(("rtt_s", "bound_s"), [(0.002, 0.45), (0.04, 0.55), (0.16, 1.0), (0.28, 1.5)])

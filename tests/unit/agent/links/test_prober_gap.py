@@ -9,7 +9,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from unit.agent.failover.selector_harness import SelectorHarness
+from unit.agent.failover.selection.selector_harness import SelectorHarness
 from unit.agent.links.network_harness import ProbeNetwork, healthy_network
 from vagus_agent.links.move_checks import TrafficGap
 from vagus_agent.links.prober import ProbeDatagram

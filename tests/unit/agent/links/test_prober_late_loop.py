@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import pytest
 
-from seed_share import share
+from support.seed_share import share
 from unit.agent.links.network_harness import DOWN, SUSPECT, ProbeNetwork
+
+pytestmark = pytest.mark.slow
 
 
 class LateLoopNetwork(ProbeNetwork):

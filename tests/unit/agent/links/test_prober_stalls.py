@@ -14,9 +14,11 @@ import pytest
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
-from seed_share import examples, share
+from support.seed_share import examples, share
 from unit.agent.links.network_harness import DEGRADED, DOWN, SUSPECT, UP, ProbeNetwork
-from vagus_agent.failover import reflex
+from vagus_agent.failover.selection import reflex
+
+pytestmark = pytest.mark.slow
 
 BOUND_S = 0.385
 # When a stall ends, one path's packets are released this many seconds after the other's.
@@ -95,7 +97,6 @@ def measure_detection_s(network: StallingNetwork) -> float:
 
 @settings(max_examples=examples(25))
 @given(seed=st.integers(0, 10_000), directions=st.sampled_from(["in", "out", "in out"]), both=st.booleans())
-@pytest.mark.slow
 def test_wifi_stalls_cause_no_move_and_do_not_slow_detection(seed: int, directions: str, both: bool) -> None:
     """The stalls last 100 to 600 ms, occasionally 2 s, and hit one end or both."""
     network, rng = stalling_network(seed), random.Random(seed)
@@ -119,7 +120,6 @@ def test_wifi_stalls_cause_no_move_and_do_not_slow_detection(seed: int, directio
 )
 @example(seed=9, directions="out", one_way_s=0.04, backup_extra_s=-0.03, duration_s=0.28125)
 @example(seed=364, directions="out", one_way_s=0.04, backup_extra_s=-0.03, duration_s=0.3058)
-@pytest.mark.slow
 def test_first_stall_on_a_long_distance_link_causes_no_move(
     seed, directions, one_way_s, backup_extra_s, duration_s
 ) -> None:

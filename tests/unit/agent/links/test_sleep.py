@@ -8,9 +8,9 @@ import pytest
 from msgspec.structs import replace
 
 from unit.agent.links.network_harness import KEY, config
-from vagus_agent.cluster.proof import PingState
 from vagus_agent.config import TailscaleConfig
 from vagus_agent.links.link import UP
+from vagus_agent.links.pods.proof import PingState
 from vagus_agent.links.prober import Prober
 from vagus_agent.links.table import LinkTable
 from vagus_agent.overlay import watch

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from unit.agent.failover.selector_harness import AGENT_CONFIG
+from unit.agent.failover.selection.selector_harness import AGENT_CONFIG
 from vagus_agent.links.prober import Prober
 from vagus_agent.links.table import LinkTable
 from vagus_protocol.messages import LinkState

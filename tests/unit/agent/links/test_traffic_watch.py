@@ -9,11 +9,11 @@ from ipaddress import ip_address, ip_network
 import pytest
 from msgspec.structs import replace
 
-from unit.agent.failover.selector_harness import AGENT_CONFIG
+from unit.agent.failover.selection.selector_harness import AGENT_CONFIG
+from vagus_agent.base.kernel.connections import SocketTraffic, TcpTotals
+from vagus_agent.base.kernel.entries import PeerState
+from vagus_agent.base.kernel.wireguard import WireGuardDevice
 from vagus_agent.config import BrokerConfig, CheckConfig, Config, MqttConfig, Peer, ProbeConfig
-from vagus_agent.kernel.connections import SocketTraffic, TcpTotals
-from vagus_agent.kernel.entries import PeerState
-from vagus_agent.kernel.wireguard import WireGuardDevice
 from vagus_agent.links import own_traffic, traffic_watch
 from vagus_agent.links.link import LinkMonitor
 from vagus_agent.links.traffic_watch import TrafficWatch

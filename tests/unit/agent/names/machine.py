@@ -7,14 +7,14 @@ import socket
 import sys
 from ipaddress import ip_address
 
-from access_samples import VPS as VPS_ADDRESSES
-from access_samples import settings
+from support.access_samples import VPS as VPS_ADDRESSES
+from support.access_samples import settings
 from vagus_agent.config import TailscaleConfig
+from vagus_agent.failover.unprotected import tailnet
 from vagus_agent.names import hosts_file, magicdns
 from vagus_agent.names.updater import HostsUpdater
 from vagus_agent.overlay.checks import TailscaleServices
 from vagus_agent.overlay.devices import ListedDevice
-from vagus_agent.unprotected import tailnet
 
 DOMAIN, VPS = "tail0000.ts.net", VPS_ADDRESSES[4]
 FULL = f"vps.{DOMAIN}"

@@ -7,10 +7,10 @@ import signal
 
 import pytest
 
-from access_samples import settings
+from support.access_samples import settings
 from unit.agent.names.machine import BOTH, USER_LINES
+from vagus_agent.failover.unprotected import findings
 from vagus_agent.names.dns_servers import FORGET_AFTER_S
-from vagus_agent.unprotected import findings
 
 CONTAINER = {"/": ("0:40", "/")}
 

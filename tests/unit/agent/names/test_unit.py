@@ -11,7 +11,7 @@ import sys
 
 import pytest
 
-from sources import REPOSITORY
+from support.sources import REPOSITORY
 from unit.agent.names.machine import USER_LINES
 
 PACKAGE = REPOSITORY / "agent/vagus_agent"

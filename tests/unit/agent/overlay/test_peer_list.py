@@ -9,7 +9,7 @@ from msgspec.structs import replace
 
 from unit.agent.links.network_harness import config, healthy_network
 from vagus_agent.config import Peer
-from vagus_agent.failover.reflex import decide
+from vagus_agent.failover.selection.reflex import decide
 from vagus_agent.overlay.devices import ListedDevice
 from vagus_agent.overlay.peer_list import Listing, PeerList
 from vagus_agent.uplink.report import describe_link

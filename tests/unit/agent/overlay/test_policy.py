@@ -6,7 +6,7 @@ from ipaddress import ip_address
 
 import pytest
 
-from access_samples import PI, VPS, filter_rule, policy
+from support.access_samples import PI, VPS, filter_rule, policy
 from vagus_agent.overlay.policy import TCP, UDP, parse_rule
 
 

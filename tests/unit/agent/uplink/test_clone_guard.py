@@ -9,7 +9,7 @@ from unittest.mock import AsyncMock
 import pytest
 from msgspec.structs import replace
 
-from access_samples import PI, settings
+from support.access_samples import PI, settings
 from vagus_agent.overlay import localapi
 from vagus_agent.overlay.checks import TailscaleSelf
 from vagus_agent.uplink.clone_guard import CloneGuard

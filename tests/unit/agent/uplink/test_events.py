@@ -7,7 +7,7 @@ import logging
 
 import pytest
 
-from unit.agent.failover.selector_harness import AGENT_CONFIG
+from unit.agent.failover.selection.selector_harness import AGENT_CONFIG
 from vagus_agent.config import ProbeConfig
 from vagus_agent.links.link import LinkMonitor
 from vagus_agent.uplink import events

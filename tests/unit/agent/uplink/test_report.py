@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 from msgspec.structs import replace
 
-from unit.agent.failover.selector_harness import AGENT_CONFIG
+from unit.agent.failover.selection.selector_harness import AGENT_CONFIG
 from vagus_agent.config import ProbeConfig
 from vagus_agent.links.link import LinkMonitor
 from vagus_agent.uplink import report

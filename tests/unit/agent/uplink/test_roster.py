@@ -12,7 +12,8 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from unit.controller.core.engine_harness import KEY, ControllerHarness, MemoryOutbox
+from sim.engine.engine_harness import KEY, ControllerHarness, MemoryOutbox
+from vagus_agent.base.kernel.entries import PeerChange, PeerState
 from vagus_agent.config import (
     Config,
     MqttConfig,
@@ -23,10 +24,9 @@ from vagus_agent.config import (
     TailscaleConfig,
     TunnelConfig,
 )
-from vagus_agent.kernel.entries import PeerChange, PeerState
+from vagus_agent.failover.wireguard import peers
+from vagus_agent.failover.wireguard.peers import WantedPeer
 from vagus_agent.uplink import roster
-from vagus_agent.wireguard import peers
-from vagus_agent.wireguard.peers import WantedPeer
 from vagus_lab.offline.messages import presence
 from vagus_protocol import messages, topics
 from vagus_protocol.codec import MAX_LINKS, Rejected

@@ -8,12 +8,12 @@ from ipaddress import ip_network
 import pytest
 from msgspec.structs import replace
 
-from access_samples import PI, VPS, settings
+from support.access_samples import PI, VPS, settings
 from vagus_agent.config import RosterConfig, TailscaleConfig
+from vagus_agent.failover.unprotected import tailnet
 from vagus_agent.names.hosts import HostsContent
 from vagus_agent.overlay.checks import TailscaleServices
 from vagus_agent.overlay.devices import ListedDevice
-from vagus_agent.unprotected import tailnet
 from vagus_agent.uplink import subnets
 
 LAN = "192.168.30.0/24"

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import os
 import shutil
 
 import msgspec
@@ -35,15 +34,15 @@ def test_machine_without_containers_reports_nothing_and_rarely_asks(machine):
     assert [each.name for each in machine.probe.latest.broken] == ["container:web"]
 
 
-def test_calm_runtime_is_rarely_asked_and_its_list_has_the_usage(machine):
+def test_calm_runtime_is_rarely_asked_and_its_processes_are_known(machine):
     machine.start_docker()
     machine.set_viewer()
     machine.process(200, "sh", parent=100)
+    machine.process(201, "ffmpeg", parent=200)
     for now in range(0, 180, 30):
-        machine.process(201, "ffmpeg", parent=200, cpu_s=now // 2)
         machine.poll(now)
     [viewer] = machine.probe.for_report("vps", 180).listed
-    assert (viewer.name, viewer.cpu, viewer.memory_bytes) == ("container:viewer", 0.5, 500 * os.sysconf("SC_PAGE_SIZE"))
+    assert machine.probe.running() == ({ID: viewer.name}, {200: ID, 201: ID}, {100})
     assert (machine.asked, machine.probe.for_report("vps", 190).listed) == (["docker 0"], None)
     assert machine.probe.for_report("standby", 200).listed == (viewer,)
 

@@ -39,7 +39,6 @@ class WorkloadMachine:
     def process(self, pid: int, name: str, *arguments: str, parent: int = 1, cpu_s: int = 0, uid: int = 0) -> None:
         ticks = cpu_s * os.sysconf("SC_CLK_TCK")
         self.write(f"proc/{pid}/stat", f"{pid} ({name}) S {parent}{' 0' * 9} {ticks}{' 0' * 12}")
-        self.write(f"proc/{pid}/statm", "900 300 100")
         self.write(f"proc/{pid}/status", f"Name:\t{name}\nUid:\t{uid}\nNSpid:\t{pid}\n")
         self.write(f"proc/{pid}/cmdline", "\0".join((name, *arguments)))
 

@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-import wording
+from support import wording
 from vagus_controller.accounts import model
 from vagus_controller.accounts.model import Accounts, Role, Token, User
 from vagus_controller.accounts.sessions import MAX_SESSIONS, MAX_SESSIONS_PER_USER, BrowserSession, SessionStore

@@ -17,12 +17,13 @@ import pytest
 from msgspec.structs import replace
 
 from browser import samples
-from static_snapshot import StaticSnapshot
-from unit.controller.core.survival.survival_harness import SITES, SurvivalHarness
+from sim.engine.survival.survival_harness import SITES, SurvivalHarness
+from support.static_snapshot import StaticSnapshot
 from vagus_controller.api import operator
 from vagus_controller.api.compression import PIECE_BYTES, with_compression
 from vagus_controller.api.slices import read_fleet
 from vagus_controller.api.stream import ChangeFeed, StreamSubscriber
+from vagus_controller.core.commands import Commands
 from vagus_controller.history import charts
 from vagus_controller.history.rollup import Chunk
 from vagus_controller.models.views import PAIRS_PER_SLICE, FleetChange, FleetView, Pair, PairView
@@ -121,7 +122,7 @@ class LargeHomes(SurvivalHarness):
         monkeypatch.setattr(self.engine.failover, "candidates", count)
         monkeypatch.setattr(operator, "monotonic", lambda: self.now)
         services: Any = SimpleNamespace(broker="127.0.0.1:8883")
-        self.operator = operator.LiveOperator(self.engine, services, services, float)
+        self.operator = operator.LiveOperator(self.engine, Commands(self.engine), services, services, float)
 
 
 def test_survival_of_a_large_fleet_is_evaluated_in_slices(monkeypatch: pytest.MonkeyPatch) -> None:

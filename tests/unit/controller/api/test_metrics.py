@@ -11,7 +11,7 @@ import pytest
 import yaml
 
 from reference_tables.metrics import exported_metrics
-from sources import REPOSITORY
+from support.sources import REPOSITORY
 from vagus_controller.core.detect.link import status as judgement
 from vagus_controller.core.detect.liveness import detector as liveness
 from vagus_controller.core.detect.quorum import detector as quorum

@@ -11,7 +11,7 @@ from msgspec.structs import replace
 from browser import incident_samples, node_samples, samples
 from browser.reference_fleet import THREE, SimulatedFleet
 from browser.samples import BERLIN, HOSTILE, LISBON, OSAKA, VPS, Severity
-from static_snapshot import StaticSnapshot
+from support.static_snapshot import StaticSnapshot
 from vagus_controller.api import status_page
 from vagus_controller.api.status_page import GroupStatus, StatusPage, group_members, group_status, render
 from vagus_controller.config import PublicStatusConfig, StatusGroup

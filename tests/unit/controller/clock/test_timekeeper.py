@@ -10,9 +10,9 @@ from pathlib import Path
 
 import pytest
 
-import wording
-from accounts_under_test import make_access
-from seed_share import share
+from support import wording
+from support.accounts_under_test import make_access
+from support.seed_share import share
 from vagus_controller.accounts.access import Identity
 from vagus_controller.accounts.sessions import BrowserSession, SessionState, SessionStore
 from vagus_controller.clock.timekeeper import Timekeeper, describe_change
@@ -347,3 +347,11 @@ def test_wrong_clock_deletes_no_history_when_the_database_starts_late(file: Path
 def test_timekeeper_uses_the_system_clock_by_default(file: Path) -> None:
     store = HistoryStore(f"sqlite:///{file}", 90.0, 1000)
     assert abs(Timekeeper(store)() - time.time()) < 1
+
+
+def test_first_small_step_after_a_reboot_corrects_the_timestamps() -> None:
+    saved = Clock(TRUE_TIME, 1000.0, "boot 1").snapshot(0.0, ())
+    clock = Clock(TRUE_TIME + 20, 20.0, "boot 2", saved)
+    assert clock.read(TRUE_TIME + 23, 21.0) is None
+    assert clock.read(TRUE_TIME + 74, 22.0) == ("jumped", 50, 50, True)
+    assert clock.read(TRUE_TIME + 125, 23.0) is None

@@ -11,7 +11,7 @@ from msgspec.structs import replace
 from rich.console import Console
 
 from browser.reference_fleet import THREE, SimulatedFleet
-from vagus_controller.ctl.fault_lines import node_faults, print_faults
+from vagus_controller.ctl.fault_lines import describe_fault, node_faults, print_faults
 from vagus_controller.ctl.incident_tables import print_incident
 from vagus_controller.ctl.node_columns import print_nodes
 from vagus_controller.ctl.status import print_status
@@ -60,7 +60,7 @@ def test_node_has_one_paragraph_for_each_of_its_own_faults(fleet: SimulatedFleet
 
 def test_overviews_shorten_a_long_list_of_one_node(fleet: SimulatedFleet) -> None:
     shown = paragraphs(print_status, fleet.view())
-    assert len(shown) == 6
+    assert len(shown) == 5
     assert shown[-1] == "tokyo-1 has 3 more faults. To list them, run `sudo vagusctl why tokyo-1`."
     table = paragraphs(print_nodes, fleet.view().nodes)[1]
     assert table.count("failed on tokyo-1") == 3
@@ -80,3 +80,9 @@ def test_name_that_looks_like_an_option_can_be_ignored(fleet: SimulatedFleet) ->
     node = replace(node, health=(replace(node.health[0], subject="-a b.mount", rule=""),))
     [entry] = node_faults(replace(fleet.view(), faults=()), node)
     assert "`sudo vagusctl health ignore --node tokyo-1 -- '-a b.mount'`" in entry.details[-1]
+
+
+def test_fault_without_advice_is_not_called_harmless(fleet: SimulatedFleet) -> None:
+    view = fleet.view()
+    lines = describe_fault(view, replace(view.faults[0], advice="", advice_by_node={}))
+    assert "No action" not in " ".join(lines.details)

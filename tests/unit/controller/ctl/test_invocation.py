@@ -12,6 +12,7 @@ from vagus_controller.ctl.client import ApiClient
 from vagus_controller.ctl.main import app
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("options", "environment", "program"),
     [

@@ -12,7 +12,7 @@ from rich.console import Console
 
 from browser import incident_samples, samples
 from browser.samples import BERLIN, LISBON, OSAKA
-from seed_share import examples
+from support.seed_share import examples
 from vagus_controller.ctl.node_columns import print_nodes
 from vagus_controller.ctl.screen import allocate_lines, draw
 from vagus_controller.ctl.symbols import ASCII_SYMBOLS, UNICODE_SYMBOLS, Symbols

@@ -72,3 +72,11 @@ def test_incidents_with_the_same_fault_share_a_row_below_a_worse_one() -> None:
     views.append(replace(osaka_overlay_incident(7), severity=Severity.CRITICAL))
     assert first_words(printed(lambda console: print_incidents(console, views, max_rows=30)), r"\d+") == ["7", "100"]
     assert len(first_words(printed(lambda console: print_incidents(console, views)), r"\d+")) == 41
+
+
+def test_list_folds_merged_incidents_and_shows_which_were_critical() -> None:
+    outage = replace(osaka_overlay_incident(7), state="over", worst=Severity.CRITICAL)
+    merged = [replace(outage, id=number, state="merged", merged_into=into) for number, into in ((8, 7), (9, 8), (5, 2))]
+    output = printed(lambda console: print_incidents(console, [*merged, outage], every=True), UNLIMITED_WIDTH)
+    assert first_words(output, r"\d+") == ["5", "7"]
+    assert all(part in output for part in ("over, was critical", "incidents 8 and 9", "part of incident 2"))

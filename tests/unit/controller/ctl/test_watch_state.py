@@ -7,7 +7,7 @@ from hypothesis import strategies as st
 from msgspec.structs import replace
 
 from browser import samples
-from static_snapshot import StaticSnapshot
+from support.static_snapshot import StaticSnapshot
 from unit.controller.views.fleet_strategies import fleets
 from vagus_controller.ctl.watch_state import WatchState, apply_change, apply_message
 from vagus_controller.models.views import FleetChange, FleetView

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-import wording
+from support import wording
 from unit.controller.history.archive_harness import (
     START,
     ArchiveHarness,

@@ -10,6 +10,7 @@ __all__ = ["_no_write_pauses", "database", "make_harness"]
 HOUR = 3600
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("by_s", [3 * HOUR, -3 * HOUR, 43 * 365 * 24 * HOUR, 300, -300])
 @pytest.mark.parametrize("restarts", [False, True])
 def test_chart_samples_move_to_the_right_time_when_clock_is_set(

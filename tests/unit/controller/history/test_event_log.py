@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 
 from vagus_controller.api.stream import ChangeFeed
+from vagus_controller.core.detect.subject import LinkId
 from vagus_controller.core.detect.verdict import Verdict
 from vagus_controller.history.event_log import EventLog
 from vagus_controller.history.store import HistoryStore
@@ -24,7 +25,7 @@ def store(tmp_path: Path) -> Iterator[HistoryStore]:
 
 
 def verdict(state: str, severity: Severity, reason: str = "because") -> Verdict:
-    return Verdict("link", "a--b/backup", state, severity, reason, (), 0.0)
+    return Verdict("link", LinkId(("a", "b"), "backup"), state, severity, reason, (), 0.0)
 
 
 def log_verdicts(store: HistoryStore, *verdicts: Verdict) -> list[EventEntry]:

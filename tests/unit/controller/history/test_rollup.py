@@ -53,6 +53,7 @@ def test_every_charted_metric_is_extracted_from_a_complete_report() -> None:
         swap_bytes=200,
         swap_used_bytes=50,
         conntrack_used=0.1,
+        wifi_signal_dbm=-61,
         disks=(Disk(mount="/", used=0.41, free_bytes=1),),
         disk_io=(DiskIo(device="mmcblk0", busy=0.5),),
         net_io=(NetIo(interface="eth0", received_bps=2048.0, sent_bps=10.4),),
@@ -71,6 +72,7 @@ def test_every_charted_metric_is_extracted_from_a_complete_report() -> None:
     )
     assert values == {
         "conntrack_used": 100,
+        "wifi_signal": -61,
         "load": 50,
         "runnable": 3,
         "psi_cpu": 400,

@@ -9,8 +9,8 @@ from time import time
 import pytest
 from msgspec.structs import replace
 
-from settings_under_test import FILE_CONFIG, make_settings_store
-from unit.controller.core.engine_harness import KEY, MemoryOutbox
+from sim.engine.engine_harness import KEY, MemoryOutbox
+from support.settings_under_test import FILE_CONFIG, make_settings_store
 from unit.controller.history.store_harness import DatabaseFile, StoreOpener, event, opened
 from vagus_controller.config import Channel, HealthRule, Threshold
 from vagus_controller.core.engine import Engine

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from unit.controller.core.health_harness import HealthHarness, disk, on_a
+from sim.engine.health_harness import HealthHarness, disk, on_a
 from unit.controller.history.store_harness import DatabaseFile, opened
 from vagus_controller.history.availability import Availability
 from vagus_controller.history.saved_state import StatePersistence

@@ -11,8 +11,8 @@ import msgspec
 import pytest
 from msgspec.structs import replace
 
-import wording
 from browser import incident_samples
+from support import wording
 from unit.controller.history.store_harness import DatabaseFile, StoreOpener, event, opened, save_state
 from vagus_controller.history.store import SCHEMA_VERSION, HistoryStore
 from vagus_controller.models.records import LedgerEntry, NoteView
@@ -102,6 +102,7 @@ def test_event_paging_spans_rows_on_disk_and_in_memory(opened: StoreOpener, data
     assert len(store.events(HistoryQuery(-3))) == 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("wanted", "expected"),
     [
@@ -126,6 +127,22 @@ def test_subject_filter_includes_related_pairs_and_links(
     assert {entry.subject for entry in store.events(HistoryQuery(100, subject=wanted))} == expected
 
 
+def test_text_filter_is_the_same_before_and_after_the_rows_are_written(
+    opened: StoreOpener, database: DatabaseFile
+) -> None:
+    store = opened(database)
+    for subject, text in (("a", "the Disk is 100% full"), ("a--b/overlay", "down"), ("b", "quorum is at risk")):
+        event(store, subject, text=text)
+    expected = {"dISK": ["a"], "0%": ["a"], "_": [], "\0": [], "etcd": ["b"], "overlay": ["a--b/overlay"]}
+
+    def search() -> dict[str, list[str]]:
+        return {text: [row.subject for row in store.events(HistoryQuery(10, text=text))] for text in expected}
+
+    assert search() == expected
+    until(lambda: not store._events.waiting, "the rows are written")
+    assert search() == expected
+
+
 def test_incident_is_found_by_any_of_its_subjects(opened: StoreOpener, database: DatabaseFile) -> None:
     store = opened(database)
     store.record_incident(incident_samples.overlay_incident("osaka", ("berlin--osaka", "osaka--vps"), 1))
@@ -139,6 +156,15 @@ def test_incident_is_found_by_any_of_its_subjects(opened: StoreOpener, database:
     assert search() == expected
     until(lambda: not store._incidents.waiting, "the rows are written")
     assert search() == expected
+
+
+def test_incident_is_found_by_a_lost_quorum_that_its_title_omits(opened: StoreOpener, database: DatabaseFile) -> None:
+    store, sample = opened(database), incident_samples.overlay_incident("osaka", ("osaka--vps",), 1)
+    store.record_incident(replace(sample, troubles=sample.troubles[:1]))
+    store.record_incident(replace(sample, id=2))
+    assert [each.id for each in store.incidents(HistoryQuery(10, text="etcd"))] == [2]
+    until(lambda: not store._incidents.waiting, "the rows are written")
+    assert [each.id for each in store.incidents(HistoryQuery(10, text="etcd"))] == [2]
 
 
 def test_incident_is_found_by_its_check(opened: StoreOpener, database: DatabaseFile) -> None:

@@ -2,12 +2,17 @@
 
 from __future__ import annotations
 
+from typing import Any
+
 import pytest
+from hypothesis import given
+from hypothesis import strategies as st
 
 from browser.reference_fleet import THREE, SimulatedFleet
 from vagus_controller.history.availability import Availability
 from vagus_controller.history.saved_uptime import SavedUptime
 from vagus_controller.history.uptime import DAY_S, HALF_HOUR_S, Uptime
+from vagus_lab.offline.store import SimStore
 
 MIDNIGHT = 21_000 * DAY_S
 
@@ -28,11 +33,9 @@ def test_history_is_bounded_and_survives_a_restart() -> None:
         for name in ("nas",) if day > 5 else ("nas", "old"):
             uptime.record(name, MIDNIGHT + day * DAY_S, MIDNIGHT + day * DAY_S + 10, is_up=True)
     saved = uptime.dump()
-    assert len(saved) < 4000
-    assert b"old" not in saved
-    assert restored.restore(saved) == ""
+    assert {key: [len(slots) for slots in steps.values()] for key, steps in saved.items()} == {"nas": [49, 91]}
+    restored.restore(saved, {})
     assert [slot.up_s for slot in restored.slots("nas", DAY_S, 90, MIDNIGHT + 199 * DAY_S)] == [10] * 90
-    assert restored.restore(b"[")
 
 
 def seconds_of(fleet: SimulatedFleet, node: str, availability: Availability | None = None) -> tuple[float, float]:
@@ -55,6 +58,7 @@ def shut_down(fleet: SimulatedFleet, node: str) -> None:
     fleet.power_off(node)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("switch_off", [SimulatedFleet.power_off, shut_down])
 @pytest.mark.parametrize("length_s", [40, 163])
 def test_outage_counts_from_the_last_sign_of_life(switch_off, length_s: float) -> None:
@@ -68,6 +72,7 @@ def test_outage_counts_from_the_last_sign_of_life(switch_off, length_s: float) -
     assert seconds_of(fleet, "berlin-1") == (pytest.approx(length_s + 35, abs=10), 0)
 
 
+@pytest.mark.slow
 def test_overlapping_outages_count_once_for_the_fleet() -> None:
     fleet = SimulatedFleet({**THREE, "lima": ("lima-1",), "oslo": ("oslo-1",)})
     shut_down(fleet, "lima-1")
@@ -94,6 +99,7 @@ def test_outage_of_a_node_does_not_count_for_pairs_that_return_later_than_the_no
     assert total.traffic_down_s < 5
 
 
+@pytest.mark.slow
 def test_stopped_agent_is_neither_up_nor_down() -> None:
     fleet = SimulatedFleet(THREE)
     fleet.agents["austin-1"].stop()
@@ -105,6 +111,7 @@ def test_stopped_agent_is_neither_up_nor_down() -> None:
     assert seconds_of(fleet, "austin-1") == (pytest.approx(25, abs=10), 0)
 
 
+@pytest.mark.slow
 def test_time_without_the_broker_is_unseen_even_if_a_node_fails_meanwhile() -> None:
     fleet = SimulatedFleet(THREE)
     fleet.broker_stops()
@@ -116,9 +123,10 @@ def test_time_without_the_broker_is_unseen_even_if_a_node_fails_meanwhile() -> N
     assert sum(seconds_of(fleet, "berlin-1")) <= 62
 
 
-class MemoryStore(dict):
-    save_state = dict.__setitem__
-    load_state = dict.get
+class MemoryStore(SimStore):
+    def save_state(self, *arguments: Any) -> None:
+        super().save_state(*arguments)
+        self.flush()
 
 
 def restore(store: MemoryStore) -> tuple[Availability, Uptime]:
@@ -127,6 +135,7 @@ def restore(store: MemoryStore) -> tuple[Availability, Uptime]:
     return availability, checks
 
 
+@pytest.mark.slow
 def test_crash_keeps_the_outages_of_nodes_and_pairs() -> None:
     fleet, store = SimulatedFleet(THREE), MemoryStore()
     saved = SavedUptime(store, fleet.availability, Uptime())
@@ -155,7 +164,7 @@ def test_crash_keeps_a_checks_outage_and_its_removal_with_few_writes() -> None:
     for now in range(5, 3600, 5):
         checks.record("nas", MIDNIGHT + now - 5, MIDNIGHT + now, is_up=not 3000 < now <= 3120)
         saved.tick(now)
-        writes.append(store.get("recent-uptime"))
+        writes.append(store.load_state("recent-uptime"))
     assert len(set(writes)) < 45
     assert restore(store)[1].slots("nas", DAY_S, 1, MIDNIGHT)[0].down_s == 120
     checks.forget("nas")
@@ -169,5 +178,50 @@ def test_recent_slots_do_not_replace_what_an_earlier_release_counted_after_a_rol
     checks.record("nas", MIDNIGHT, MIDNIGHT + 10, is_up=True)
     saved.tick(0)
     saved.tick(10)
-    store["check-uptime"] = b'{"nas": {"86400": {"%d": [500, 30]}}}' % MIDNIGHT
+    store.save_state("check-uptime", b'{"nas": {"86400": {"%d": [500, 30]}}}' % MIDNIGHT)
     assert restore(store)[1].slots("nas", DAY_S, 1, MIDNIGHT)[0].down_s == 30
+
+
+@given(st.lists(st.tuples(st.sampled_from(["up", "down", "gap", "withdraw", "restart"]), st.integers(1, 2000))))
+def test_ended_spans_never_change_and_add_up_to_the_downtime(steps: list[tuple[str, int]]) -> None:
+    store, checks, at = MemoryStore(), Uptime(), float(MIDNIGHT)
+    for action, length_s in steps[:40]:
+        ended = list(checks._ended.get("nas", ()))
+        if action == "withdraw":
+            checks.withdraw("nas", at)
+        elif action == "restart":
+            SavedUptime(store, Availability(), checks).save_all(0)
+            checks = restore(store)[1]
+        elif action != "gap":
+            checks.record("nas", at, at + length_s, is_up=action == "up", reason="" if action == "up" else "refused")
+        at += length_s if action in ("up", "down", "gap") else 0
+        spans = checks.spans("nas")
+        assert spans[: len(ended)] == ended
+        down_s = sum(each.end - each.start for each in spans if each.state == "down")
+        assert sum(slot.down_s for slot in checks.slots("nas", DAY_S, 3, at)) == down_s
+
+
+def test_flapping_check_has_bounded_storage_and_rewrites_only_its_own_spans() -> None:
+    store, checks = MemoryStore(), Uptime()
+    saved = SavedUptime(store, Availability(), checks)
+    checks.record("quiet", MIDNIGHT + 99 * DAY_S, MIDNIGHT + 99 * DAY_S + 60, is_up=False, reason="refused")
+    for step in range(100 * 144):
+        at = MIDNIGHT + 600 * step
+        checks.record("nas", at, at + 600, is_up=step % 2 == 0, reason="refused" * (step % 2))
+    saved.save_all(0)
+    before = store.load_parts("check-outages")
+    assert sum(map(len, before.values())) + len(store.load_state("check-uptime")) < 15_000
+    assert restore(store)[1].summary(["nas"], DAY_S, 90, at) == (0.5, 90 * DAY_S, 0)
+    checks.record("nas", at + 600, at + 660, is_up=True)
+    saved.save_all(60)
+    assert len(store.load_parts("check-outages").keys() - before.keys()) == 1
+
+
+@pytest.mark.parametrize("key", ["availability", "node-uptime", "check-uptime", "recent-uptime"])
+def test_corrupt_part_is_reported_and_the_outages_are_kept(key: str) -> None:
+    store, checks, restored, errors = MemoryStore(), Uptime(), Uptime(), []
+    checks.record("nas", MIDNIGHT, MIDNIGHT + 60, is_up=False, reason="refused")
+    SavedUptime(store, Availability(), checks).save_all(0)
+    store.save_state(key, b"{damaged")
+    SavedUptime(store, Availability(), restored).restore(lambda *error: errors.append(error))
+    assert (len(errors), restored.spans("nas")) == (1, checks.spans("nas"))

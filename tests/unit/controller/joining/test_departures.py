@@ -10,8 +10,8 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from settings_under_test import make_settings_store
-from unit.controller.core.engine_harness import KEY, NODES, ControllerHarness
+from sim.engine.engine_harness import KEY, NODES, ControllerHarness
+from support.settings_under_test import make_settings_store
 from vagus_controller.config import HealthRule, Threshold, Window
 from vagus_controller.core.engine import Engine
 from vagus_controller.joining.departures import Departures

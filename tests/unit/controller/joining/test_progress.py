@@ -7,8 +7,8 @@ import json
 import pytest
 from msgspec.structs import replace
 
-import wording
 from browser import samples
+from support import wording
 from vagus_controller.joining.progress import JoinProgress, measure
 from vagus_install import line
 from vagus_protocol.messages import Member, Tunnel

@@ -15,9 +15,9 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from vagus_agent.cluster.plan import ALL_ENABLED
+from vagus_agent.base.settings.loader import load
 from vagus_agent.config import ClusterConfig
-from vagus_agent.settings.loader import load
+from vagus_agent.failover.cluster.plan import ALL_ENABLED
 from vagus_controller.config import JoinConfig
 from vagus_controller.ctl.nodes import as_inventory
 from vagus_controller.joining import endpoints, registry, registry_file

@@ -9,11 +9,11 @@ from pathlib import Path
 
 import pytest
 
-from vagus_agent.failover.state_file import SelectorState, StateFile
+from vagus_agent.links.assigned.state_file import SelectorState, StateFile
 from vagus_controller.accounts.files import ACCOUNTS_FILE, AccountsFile
 from vagus_controller.accounts.model import Accounts
 from vagus_controller.ctl import client
-from vagus_controller.history import archive
+from vagus_controller.history import chart_tables
 from vagus_controller.joining import registry_file
 from vagus_controller.maintenance import backup_file
 from vagus_controller.maintenance.backup_file import Manifest, ManifestItem
@@ -72,4 +72,4 @@ def test_vagusctl_refuses_a_deeply_nested_response() -> None:
 
 def test_compressed_history_row_is_refused_if_it_expands_too_much() -> None:
     with pytest.raises(ValueError, match="expands to more than"):
-        archive._decompress(zlib.compress(bytes(17 << 20), 1))
+        chart_tables.decompress(zlib.compress(bytes(17 << 20), 1))

@@ -10,12 +10,12 @@ import tomllib
 import pytest
 from msgspec.structs import replace
 
+from vagus_agent.base.settings import fleet as fleet_settings
 from vagus_agent.config import BrokerConfig, MqttConfig, ReportConfig
-from vagus_agent.settings import fleet as fleet_settings
 from vagus_controller.config import JoinConfig
 from vagus_controller.joining import registry
+from vagus_controller.joining.layouts import NodeLayout
 from vagus_controller.joining.registry import JoinLine, Registry, RegistryEntry
-from vagus_controller.joining.registry_merge import merge, with_timestamps
 from vagus_controller.maintenance.standby import standby_name
 from vagus_controller.mqtt.redirects import advertised_broker
 from vagus_install.machine import InstallError
@@ -26,6 +26,7 @@ from vagus_protocol.signing import open_redirect, seal_redirect
 from vagus_protocol.topics import is_name
 from vagus_runtime.bug_report import REMOVED, redact
 
+NODES = NodeLayout()
 SETTINGS = """\
 name = "brain"  # ours
 
@@ -100,28 +101,28 @@ def with_invitation(before: Registry, name: str, now: float) -> Registry:
     entry = RegistryEntry(
         name=name, line=JoinLine(secret=registry.digest(name), ends_at=now + registry.LINE_LIFETIME_S)
     )
-    return with_timestamps(before, registry.invite(before, entry, (), again=False), now)
+    return NODES.stamped(before, registry.invite(before, entry, (), again=False), now)
 
 
 def test_merging_node_lists_keeps_changes_from_both_controllers() -> None:
     shared = with_invitation(with_invitation(Registry(), "tokyo", 100), "berlin", 100)
     first = with_invitation(shared, "lima", 300)
     # The second controller's clock is behind.
-    second = with_invitation(with_timestamps(shared, registry.remove(shared, "tokyo"), 50), "oslo", 50)
-    for combined in (merge(first, second), merge(second, first)):
+    second = with_invitation(NODES.stamped(shared, registry.remove(shared, "tokyo"), 50), "oslo", 50)
+    for combined in (NODES.merge(first, second), NODES.merge(second, first)):
         assert [entry.name for entry in combined.nodes] == ["berlin", "lima", "oslo"]
         assert combined.removed == ("tokyo",)
         for old in (shared, first, second, combined):
-            assert merge(combined, old) is combined
-    again = merge(second, with_invitation(merge(first, second), "tokyo", 400))
+            assert NODES.merge(combined, old) == combined
+    again = NODES.merge(second, with_invitation(NODES.merge(first, second), "tokyo", 400))
     assert (again.find("tokyo") is not None, again.removed) == (True, ())
 
 
 def test_joined_node_is_kept_even_if_its_invitation_expired_on_the_other_controller() -> None:
     invited = with_invitation(Registry(), "tokyo", 100)
-    joined = with_timestamps(invited, replace(invited, nodes=(replace(invited.nodes[0], joined_at=101.0),)), 101)
+    joined = NODES.stamped(invited, replace(invited, nodes=(replace(invited.nodes[0], joined_at=101.0),)), 101)
     expired = registry.expire(invited, 1e6)
-    assert merge(expired, joined).nodes == merge(joined, expired).nodes == joined.nodes
+    assert NODES.merge(expired, joined).nodes == NODES.merge(joined, expired).nodes == joined.nodes
 
 
 # --- Fleet-wide settings on a node -----------------------------------------------------------------------------------

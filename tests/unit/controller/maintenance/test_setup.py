@@ -16,10 +16,11 @@ from vagus_controller.accounts.passwords import hash_password
 from vagus_controller.config import Config, HttpConfig
 from vagus_controller.joining import registry_file
 from vagus_controller.joining.registry import Registry, RegistryEntry
-from vagus_controller.maintenance import first_node, page_access, setup_text
+from vagus_controller.maintenance import first_node, page_access, setup, setup_text
 from vagus_controller.maintenance.fleet_settings import FleetOptions, new_settings
 from vagus_controller.maintenance.setup_command import SetupAnswers, SetupPlan, make_plan
 from vagus_controller.settings.loader import ConfigError, load
+from vagus_install import mosquitto
 from vagus_install.apply import InstallRun
 from vagus_install.machine import InstallError
 from vagus_install.system import LocalSystem
@@ -129,6 +130,21 @@ def test_address_that_depends_on_tailscale_is_refused(vps: Vps, settings: Path, 
     for file in (settings, settings.with_name("missing")):
         with pytest.raises(InstallError, match="public address"):
             plan(vps, file, address=address)
+
+
+@pytest.mark.parametrize("interface", ["tailscale0", "ts0"])
+def test_broker_that_is_bound_to_tailscale_is_not_changed_while_tailscale_is_down(
+    vps: Vps, settings: Path, monkeypatch: pytest.MonkeyPatch, interface: str
+) -> None:
+    settings.write_text(new_settings(FleetOptions("farm", TAILSCALE, True, monitor_only=True), [], set(), "austin"))
+    monkeypatch.setattr(vps, "read", lambda _: mosquitto.settings(hosts=("127.0.0.1", TAILSCALE)))
+    vps.interfaces[interface] = vps.interfaces.pop("tailscale0")
+    setup.check_listeners(vps, load(settings))
+    vps.interfaces[interface] = []
+    with pytest.raises(InstallError, match=r"nothing was changed.*tailscale up"):
+        setup.check_listeners(vps, load(settings))
+    monkeypatch.setattr(vps, "read", lambda _: mosquitto.settings(hosts=("127.0.0.1",)))
+    setup.check_listeners(vps, load(settings))
 
 
 def test_only_a_new_fleet_needs_tailscale(vps: Vps, settings: Path) -> None:

@@ -4,7 +4,7 @@ import zlib
 
 import pytest
 
-from unit.controller.core.engine_harness import ControllerHarness
+from sim.engine.engine_harness import ControllerHarness
 from vagus_controller.mqtt.decompression import deliver
 from vagus_lab.offline import messages as build
 from vagus_protocol import compression, topics
@@ -19,7 +19,7 @@ def test_dictionary_never_changes():
     assert zlib.adler32(DICTIONARY) == 0x8834FAC9
 
 
-def test_compressed_report_is_processed_once_although_a_leader_of_the_previous_release_repeats_it():
+def test_compressed_report_is_processed_once_although_it_also_arrives_uncompressed():
     harness = ControllerHarness()
     report = encode(build.report("a", 1000, links=harness.links("a")))
     deliver(harness.engine, COMPRESSED, compression.compress(report), harness.now)

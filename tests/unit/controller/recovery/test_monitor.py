@@ -10,8 +10,8 @@ from types import SimpleNamespace
 import pytest
 from msgspec.structs import replace
 
-from file_damage import DAMAGE, damage
-from unit.controller.core.health_harness import HealthHarness
+from sim.engine.health_harness import HealthHarness
+from support.file_damage import DAMAGE, damage
 from vagus_controller.accounts.files import token_file
 from vagus_controller.config import Config
 from vagus_controller.core.detect.store.facts import TOKEN_FAULTS, FileFaultKind
@@ -60,6 +60,7 @@ def test_running_monitor_repairs_damage_every_minute(config: Config, tmp_path: P
     assert checked_at == pytest.approx([60, 120, 180], abs=5)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", [kind for kind in FileFaultKind if kind.is_usable and kind not in TOKEN_FAULTS])
 def test_warning_outlasts_a_restart_and_ends_after_a_day(
     config: Config, tmp_path: Path, monkeypatch, kind: FileFaultKind

@@ -13,11 +13,11 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from sources import REPOSITORY
-from strategies import toml_values
-from toml_text import INVALID_NUMBERS, numeric_keys, set_key, to_toml
-from vagus_agent.settings.loader import load as load_agent
-from vagus_agent.settings.loader import load_keys
+from support.sources import REPOSITORY
+from support.strategies import toml_values
+from support.toml_text import INVALID_NUMBERS, numeric_keys, set_key, to_toml
+from vagus_agent.base.settings.loader import load as load_agent
+from vagus_agent.base.settings.loader import load_keys
 from vagus_controller.__main__ import main
 from vagus_controller.config import Config, FailoverConfig, HttpConfig, LivenessConfig, LoadConfig, StoreConfig, Window
 from vagus_controller.settings.loader import ConfigError, load, load_fleet_key
@@ -218,6 +218,7 @@ INVALID_SETTINGS: list[tuple[str, Any, str]] = [
 ]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("key", "value", "expected"), INVALID_SETTINGS, ids=lambda v: str(v)[:40])
 def test_config_error_names_key_and_allowed_values(tmp_path: Path, key: str, value: Any, expected: str) -> None:
     raw = tomllib.loads(FULL)
@@ -228,6 +229,7 @@ def test_config_error_names_key_and_allowed_values(tmp_path: Path, key: str, val
     assert any(line.startswith(f"{file}: {expected}") for line in error.value.errors), error.value
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("key", sorted(set(numeric_keys(Config))))
 def test_every_numeric_setting_rejects_negative_or_absurd_values(tmp_path: Path, key: str) -> None:
     for value in INVALID_NUMBERS:

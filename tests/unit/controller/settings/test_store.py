@@ -14,8 +14,8 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-import wording
-from settings_under_test import FILE_CONFIG, make_settings_store
+from support import wording
+from support.settings_under_test import FILE_CONFIG, make_settings_store
 from vagus_controller.config import Channel, Config, FailoverConfig, NotifyConfig, Threshold, Window
 from vagus_controller.core.detect.thresholds import Thresholds
 from vagus_controller.models.records import Refused
@@ -23,7 +23,6 @@ from vagus_controller.settings.files import settings_file
 from vagus_controller.settings.store import SETTINGS_FILE, URLS_DIRECTORY, SettingsStore
 from vagus_controller.settings.targets import unmatched_warnings
 from vagus_controller.storage.state_file import SaveError
-from vagus_protocol.messages import WindowOrder
 
 SUNDAY = Window(at="sun 02:00-04:00", reason="router firmware")
 TOKYO = Window(at="* 03:00-03:30", reason="backup", scope="site", target="tokyo")
@@ -165,6 +164,7 @@ def test_settings_stored_by_newer_release_are_preserved_after_rollback(tmp_path:
     assert make_settings_store(tmp_path).config.failover.windows == (SUNDAY,)
 
 
+@pytest.mark.slow
 def test_file_with_a_notification_url_is_kept_while_any_settings_version_uses_it(tmp_path: Path) -> None:
     store = make_settings_store(tmp_path)
     asyncio.run(store.add_channel(Channel(name="ops", url="json://127.0.0.1:9/x"), who="ines"))
@@ -202,24 +202,11 @@ def test_standby_copies_the_leaders_maintenance_windows_and_refuses_to_edit_them
     for change in (lambda: add_window(standby, SUNDAY), lambda: asyncio.run(standby.remove_window(2, who="ines"))):
         with pytest.raises(Refused, match=rf"{wording.NOT_LEADER} \(brain-1 leads\): {wording.ASK_THE_LEADER}"):
             change()
-    newer = WindowOrder(id=9, at="every full moon", reason="of a newer release")
-    asyncio.run(standby.follow("brain-1", (*leader.window_orders, newer)))
+    asyncio.run(standby.adopt("brain-1", asyncio.run(leader.export())))
     assert [(entry.id, entry.reason) for entry in standby.windows()] == [(2, "backup")]
     assert make_settings_store(standby_dir).config.failover.windows == (TOKYO,)
-    asyncio.run(standby.follow("brain-1", leader.window_orders))
-    assert [entry.what for entry in standby.versions] == [f"{wording.WINDOWS_OF} brain-1"]
     # The former standby is now the leader.
     assert add_window(make_settings_store(standby_dir), SUNDAY) == 3
-
-
-def test_maintenance_windows_are_restored_from_the_broker_only_if_none_were_ever_saved(tmp_path: Path) -> None:
-    store = make_settings_store(tmp_path)
-    orders = (WindowOrder(id=1, at=SUNDAY.at, reason=SUNDAY.reason),)
-    asyncio.run(store.follow(FILE_CONFIG.name, orders))
-    assert store.config.failover.windows == (SUNDAY,), "a controller with an empty disk must adopt its windows"
-    asyncio.run(store.remove_window(1, who="ines"))
-    asyncio.run(store.follow(FILE_CONFIG.name, orders))
-    assert store.config.failover.windows == ()
 
 
 def test_site_names_in_thresholds_are_case_insensitive() -> None:

@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from settings_under_test import make_settings_store
+from support.settings_under_test import make_settings_store
 from vagus_controller.config import Channel, HealthRule, HeartbeatConfig, Threshold, Window
 from vagus_controller.settings.store import SETTINGS_FILE, URLS_DIRECTORY, SettingsStore
 
@@ -45,6 +45,7 @@ def counts(store: SettingsStore) -> dict[str, int]:
     return dict(zip(ALL, map(len, entries), strict=True))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("path", "value", "lost"),
     [

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from file_damage import DAMAGE, damage, flip
+from support.file_damage import DAMAGE, damage, flip
 from vagus_controller.api.auth import load_token
 from vagus_controller.storage.state_file import DamagedFile, FileCondition, StateFile
 from vagus_runtime import durable

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from unit.controller.upgrade.checklist_harness import NEW, OLD, UNDECIDED, ChecklistHarness
+from sim.engine.upgrade.checklist_harness import NEW, OLD, UNDECIDED, ChecklistHarness
 from vagus_controller.models.records import Refused
 from vagus_controller.upgrade.steps import RemainingStep, StepFleet, StepNode, remaining_steps
 from vagus_controller.upgrade.steps_text import describe

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from unit.controller.core.survival.survival_harness import SurvivalHarness
+from sim.engine.survival.survival_harness import SurvivalHarness
 from vagus_controller.views.snapshot import EngineSnapshot
 from vagus_protocol.messages import Access
 

@@ -8,7 +8,7 @@ import pytest
 from msgspec.structs import replace
 from rich.console import Console
 
-from unit.controller.core.copies_harness import CopiesHarness
+from sim.engine.copies_harness import CopiesHarness
 from vagus_controller.api.metrics import render_metrics
 from vagus_controller.config import Window
 from vagus_controller.ctl.pairs import print_pairs

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from unit.controller.core.engine_harness import ControllerHarness
+from sim.engine.engine_harness import ControllerHarness
 from vagus_controller.models.records import Severity
 from vagus_controller.models.views import FleetView, HeartbeatView
 from vagus_controller.views.delivery import delivery_faults

@@ -14,8 +14,8 @@ from msgspec.structs import replace
 
 from browser import samples
 from browser.samples import BERLIN, OSAKA
-from seed_share import examples
-from static_snapshot import StaticSnapshot
+from support.seed_share import examples
+from support.static_snapshot import StaticSnapshot
 from vagus_controller.models.views import FleetChange, FleetView, NodeView, PairView, Snapshot
 from vagus_controller.views.delta import Deltas, without_links
 from vagus_protocol.messages import Link

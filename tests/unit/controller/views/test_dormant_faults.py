@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from unit.controller.core.health_harness import HealthHarness, disk, on_a
+from sim.engine.health_harness import HealthHarness, disk, on_a
 from vagus_controller.models.records import Severity
 
 

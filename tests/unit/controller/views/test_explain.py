@@ -6,7 +6,7 @@ import msgspec
 from hypothesis import example, given
 from hypothesis import strategies as st
 
-import wording
+from support import wording
 from unit.controller.core.failover.policy_harness import BLIND, DEGRADED, DOWN, PAIR, SUSPECT, UP, PolicyHarness
 from vagus_controller import config
 from vagus_controller.config import Window

@@ -6,7 +6,7 @@ import pytest
 from msgspec.structs import replace
 
 from browser import incident_samples
-from unit.controller.core.engine_harness import KEY, ControllerHarness
+from sim.engine.engine_harness import KEY, ControllerHarness
 from vagus_controller.core.engine import Engine
 from vagus_controller.models.records import DrillRequest
 from vagus_controller.models.views import ChannelView, HeartbeatView

@@ -10,7 +10,7 @@ from msgspec.structs import replace
 from browser import reference_fleet, samples
 from browser.reference_fleet import THREE, SimulatedFleet
 from browser.samples import BERLIN, OSAKA
-from static_snapshot import StaticSnapshot
+from support.static_snapshot import StaticSnapshot
 from vagus_controller.config import Threshold
 from vagus_controller.models.records import Severity
 from vagus_controller.models.views import AvailabilitySlot, AvailabilityView, NodeView, WindowView

@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-import wording
+from support import wording
 from vagus_controller.history.timeline import read_timeline
 from vagus_controller.models.records import IncidentView, LedgerEntry, Severity
 from vagus_controller.models.views import EventEntry, HistoryQuery, TimelineEntry
@@ -70,6 +70,13 @@ def test_one_failover_is_one_entry_with_all_its_rows() -> None:
     assert (entry.title, entry.subject, entry.kind) == ("berlin ↔ tokyo", "berlin--tokyo", "failover")
     assert entry.text == f"Traffic moved to the backup because the overlay {wording.WENT_DOWN}."
     assert (len(entry.events), len(entry.ledger)) == (8, 1)
+
+
+def test_failover_is_not_dated_by_an_earlier_recovery_of_the_other_path() -> None:
+    history = History()
+    history.event(91, "controller", "link", "berlin--tokyo/backup", "up", "ok")
+    history.failover(100, "berlin--tokyo")
+    assert [(entry.at, entry.kind) for entry in history.timeline()] == [(100, "failover"), (91, "link")]
 
 
 def test_pairs_that_move_together_share_an_entry() -> None:

@@ -96,9 +96,3 @@ def summary(ready: int, nodes: int, differences: Sequence[Difference]) -> str:
 
 def unreadable(nodes: int) -> str:
     return "The cluster's Nodes cannot be read" + ("; this is the last known list." if nodes else ".")
-
-
-def headline(same: Sequence[Difference]) -> str:
-    """Summarize several disagreements of the same kind: describe the first and count the rest."""
-    more = f" (likewise {count(len(same) - 1, 'more node')})" if len(same) > 1 else ""
-    return describe(same[0]) + more

@@ -21,8 +21,9 @@ from vagus_controller.config import Config, FailoverConfig
 from vagus_controller.core.detect.link import ends, sight, tailnet, tailnet_text, text
 from vagus_controller.core.detect.link.evaluation import LinkEvaluator
 from vagus_controller.core.detect.link.impairments import Impairment
-from vagus_controller.core.detect.link.status import ANSWERING, DEAD, LOSSY, Condition, Ends, LinkStatus
+from vagus_controller.core.detect.link.status import DEAD, LOSSY, Condition, Ends, LinkStatus
 from vagus_controller.core.detect.quorum.members import effective_timers
+from vagus_controller.core.detect.subject import LinkId
 from vagus_controller.core.detect.thresholds import NO_THRESHOLDS, Thresholds
 from vagus_controller.core.detect.verdict import LinkFacts, Verdict, next_verdict
 from vagus_controller.core.fleet.connection import UNKNOWN, TunnelConnection, reported_connection
@@ -373,10 +374,8 @@ def _build_verdict(fleet: Fleet, link: LinkStatus, cache: _LinkCache) -> Verdict
         unrepaired=tuple(node for node, note in notes.items() if note.is_held_back),
         sites=tuple((node, fleet.site_of(node)) for node in link.pair) if link.condition in LOSSY else (),
         has_busy_end=link.overload is not None,
-        relay=link.connection.tailscale_relay if link.condition not in DEAD else None,
         relays=relays,
         has_adapted=cache.evaluator.baseline.has_adapted,
-        step=link.figures.step if link.condition in ANSWERING else None,
         starting=link.condition is Condition.UNPROVEN and _is_starting(link.ends, link.at),
         unproven_ends=unproven_ends(fleet, link.pair) if may_move else (),
         lost_in_a_move=lost_in_a_move(fleet, link.pair) if may_move else (),
@@ -384,7 +383,7 @@ def _build_verdict(fleet: Fleet, link: LinkStatus, cache: _LinkCache) -> Verdict
         public_ports=_public_ports(fleet, link) if link.outage else (),
     )
     severity = Severity.WARNING if healthy and obstructed else link.severity
-    subject, evidence = f"{'--'.join(link.pair)}/{link.path}", () if healthy else text.evidence(link)
+    subject, evidence = LinkId(link.pair, link.path), () if healthy else text.evidence(link)
     # A link that has not come up since an agent started has been failing since then.
     at = cache.verdict.since if cache.verdict and _is_coming_up(cache.verdict) and link.condition in DEAD else link.at
     return next_verdict(cache.verdict, "link", subject, link.condition.value, severity, reason, evidence, at, facts)
@@ -397,7 +396,7 @@ def _is_coming_up(verdict: Verdict) -> bool:
 def _unseen_verdict(link: LinkStatus, node: NodeState, relays: tuple[str, ...], previous: Verdict | None) -> Verdict:
     starting = node.agent_gap is AgentGap.STARTING
     state, severity = (Condition.UNPROVEN, Severity.WARNING) if starting else (Condition.UNKNOWN, Severity.UNKNOWN)
-    reason, subject = text.unseen(node.name, starting=starting), f"{'--'.join(link.pair)}/{link.path}"
+    reason, subject = text.unseen(node.name, starting=starting), LinkId(link.pair, link.path)
     facts = LinkFacts(brief=reason, relays=relays, starting=starting, lacks_agent=not starting)
     return next_verdict(previous, "link", subject, state.value, severity, reason, text.evidence(link), link.at, facts)
 

@@ -14,6 +14,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Sequence
+from dataclasses import dataclass
 from enum import Enum, auto
 from typing import Final, NamedTuple
 
@@ -113,32 +114,26 @@ class LinkMetrics(Struct, frozen=True, gc=False):
     receiving_end: int | None = None
 
 
+@dataclass(slots=True, eq=False)
 class _EndCounters:
     """The probe counters and per-second rates of one end of a link.
 
     `receiving` is whether the other end's probes still arrive while this end reports the link as down.
     """
 
-    __slots__ = (
-        "at",
-        "observed_s",
-        "receive_rate",
-        "received",
-        "receiving",
-        "reorder_share",
-        "reordered",
-        "send_rate",
-        "sent",
-    )
-
-    def __init__(self) -> None:
-        self.at = -math.inf
-        self.sent = self.received = self.reordered = 0
-        self.reset()
+    at: float = -math.inf
+    sent: int = 0
+    received: int = 0
+    reordered: int = 0
+    send_rate: float = 0.0
+    receive_rate: float = 0.0
+    reorder_share: float = 0.0
+    observed_s: float = 0.0
+    receiving: bool | None = None
 
     def reset(self) -> None:
         self.send_rate = self.receive_rate = self.reorder_share = self.observed_s = 0.0
-        self.receiving: bool | None = None
+        self.receiving = None
 
     def update(self, seen: LinkSeen) -> None:
         link, elapsed_s = seen.link, seen.at - self.at

@@ -174,9 +174,7 @@ class LinkStatus(Struct, frozen=True, gc=False, kw_only=True):
 
     @property
     def has_obstacle(self) -> bool:
-        """Agents of release 0.9 also list a key that expires soon, which is a fault of their node."""
-        links = (end.link for end in self.ends if end is not None)
-        return any(link.obstacle and link.obstacles != ("tailscale-key-expires",) for link in links)
+        return any(end.link.obstacle for end in self.ends if end is not None)
 
     @property
     def is_failing(self) -> bool:

@@ -105,7 +105,9 @@ def _lockout_kind(fleet: Fleet, link: LinkStatus, end: int) -> LockoutKind | Non
     if is_connected(status) or not (is_refused or (peer_end is not None and peer_end.link.unlisted)):
         return None
     witnesses = (name for name in fleet.watchers(node) if is_connected(_tailscale(fleet, name, link.at)))
-    views = [seen.link.unlisted for name in witnesses if (seen := fleet.link(name, node, link.path)) is not None]
+    # Tailscale seems to list a deleted node again when its successor gets its address.
+    links = ((name, seen.link) for name in witnesses if (seen := fleet.link(name, node, link.path)) is not None)
+    views = [each.unlisted or locks_out(fleet, name, node) for name, each in links]
     return LockoutKind.REMOVED if (views or is_refused) and all(views) else None
 
 

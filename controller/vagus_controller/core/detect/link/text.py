@@ -297,13 +297,13 @@ def _missing(link: LinkStatus, missing: MissingProof) -> str:
     return _PROOF_GAPS[missing.gap].format(node=node, peer=peer, path=path_name(link.path), age=seconds(missing.age_s))
 
 
-def obstacles(link: LinkStatus, only: str = "", without: Iterable[str] = ()) -> str:
-    """Return the causes that the agents, or `only` one of them, have diagnosed, with their remedies, or "".
+def obstacles(link: LinkStatus, without: Iterable[str] = ()) -> str:
+    """Return the causes that the agents have diagnosed, with their remedies, or "".
 
     `without` names the nodes whose tailscaled does not answer. Their obstacles follow from that, and have its remedy.
     """
     skipped = set(map(node_label, without))
-    ends = ((node, seen.link.obstacle) for node, _, seen in _reporting_ends(link) if node_label(only) in ("", node))
+    ends = ((node, seen.link.obstacle) for node, _, seen in _reporting_ends(link))
     quoted = [(node, obstacle) for node, obstacle in ends if obstacle and node not in skipped]
     return ". ".join(_quote(link, node, obstacle) for node, obstacle in quoted)
 
@@ -325,7 +325,7 @@ def _quote(link: LinkStatus, reporter: str, diagnosis: str) -> str:
         return node_label(word)
 
     labelled = _COMMAND_OR_WORD.sub(relabel, diagnosis)
-    return f"{reporter} reports{f' ({join_and(aliases)})' * bool(aliases)}: {labelled}"
+    return f"{reporter} reports{f' ({join_and(aliases)})' if aliases else ''}: {labelled}"
 
 
 def _names(link: LinkStatus, end: int) -> tuple[str, str]:

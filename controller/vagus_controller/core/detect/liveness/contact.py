@@ -269,6 +269,14 @@ def _follow_loss(fleet: Fleet, contact: ControllerContact, now: float) -> Contro
     if contact.contact is not Contact.CONNECTED:
         return contact
     if loss.first_back_at is None:
+        session_s, waited_for = now - (fleet.session_at or 0.0), (fleet.nodes[name] for name in missing)
+        if (
+            missing
+            and session_s < now - loss.since
+            and not any(_has_timed_out(fleet, each, now) for each in waited_for)
+        ):
+            # A new session with the broker has begun the wait for their reports again.
+            return ControllerContact(Contact.SETTLING, session_s, fleet.session_reason)
         # The nodes have turned out to have failed themselves.
         fleet.contact_loss = None
     elif missing and loss.is_reconnecting(now):

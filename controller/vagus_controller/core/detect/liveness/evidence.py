@@ -116,11 +116,11 @@ def is_gone_after_shutdown(fleet: Fleet, state: NodeState, now: float) -> bool:
 
 def _path_observation(peer: NodeState, seen: LinkSeen, missed_at: float | None, now: float) -> PathObservation:
     answered_s = reply_age(peer, seen, now) if seen.link.state in ALIVE else None
-    stale = _is_stale(peer, seen, missed_at, now)
+    stale = _is_stale(peer, seen, missed_at)
     return PathObservation(seen.link.path, seen.link.state, stale, answered_s, seen.link.pinged_s)
 
 
-def _is_stale(witness: NodeState, seen: LinkSeen, missed_at: float | None, now: float) -> bool:
+def _is_stale(witness: NodeState, seen: LinkSeen, missed_at: float | None) -> bool:
     """Return whether a rarely probed link got its last reply before the node's first missing report was due.
 
     Such an old reply does not show that the silent node is still alive.
@@ -157,9 +157,7 @@ def silence_timeout(fleet: Fleet, state: NodeState, now: float) -> float:
     sites = set()
     for witness in _witnesses(fleet, state.name, now):
         links = [
-            seen.link.state
-            for seen in witness.links_to(state.name)
-            if not _is_stale(witness, seen, state.missed_at, now)
+            seen.link.state for seen in witness.links_to(state.name) if not _is_stale(witness, seen, state.missed_at)
         ]
         if any(link in ALIVE for link in links):
             return max_s

@@ -63,7 +63,7 @@ def _overdue(state: LivenessState, overdue: Overdue) -> str:
     last = "it has not reported since the controller started" if overdue.is_known else "it has not reported yet"
     if overdue.silent_s is not None:
         last = f"its last report came {seconds(overdue.silent_s)} ago"
-    lost = ". Its agent is disconnected from the MQTT broker" * overdue.lost_connection
+    lost = ". Its agent is disconnected from the MQTT broker" if overdue.lost_connection else ""
     match state, overdue.waiting:
         case _, "agent":
             return "its agent has just started"
@@ -146,7 +146,7 @@ def title(observer: ControllerContact) -> str:
         case Contact.NO_LINE if observer.home:
             return f"{site_label(observer.home)} lost its internet connection"
         case Contact.OFFLINE if observer.has_lost_lan:
-            return f"the controller{f' on {node_label(observer.host)}' * bool(observer.host)} lost its local network"
+            return f"the controller{f' on {node_label(observer.host)}' if observer.host else ''} lost its local network"
         case Contact.OFFLINE | Contact.NO_LINE:
             return _LOST_LINE
         case Contact.DISCONNECTED:

@@ -27,6 +27,7 @@ from __future__ import annotations
 
 import math
 from array import array
+from dataclasses import dataclass, field
 from typing import Final, Literal
 
 import msgspec
@@ -46,9 +47,9 @@ from vagus_controller.core.detect.thresholds import NO_THRESHOLDS, Thresholds
 from vagus_controller.core.detect.verdict import AcceptedLoad, Facts, LoadFacts, Verdict, next_verdict
 from vagus_controller.core.fleet.node import NodeState
 from vagus_controller.models.records import Severity
+from vagus_faults.disk_stalls import stalled_disks
 from vagus_protocol.json_text import from_json
 from vagus_protocol.load import MIN_CORES
-from vagus_protocol.machine.disk_stalls import stalled_disks
 from vagus_protocol.messages import Report, System
 
 # Upper limit for a load sample, in tasks per core. The limit prevents overflows when a report contains absurd values.
@@ -118,58 +119,79 @@ class _SavedBaselines(msgspec.Struct):
     nodes: dict[str, _SavedBaseline]
 
 
+@dataclass(slots=True, eq=False)
+class _ProcessBaselines:
+    """Learns how many cores each monitored process uses while there is no spike."""
+
+    _next_sample_at: float = 0.0
+    # Maps each process name to its number of samples and their mean.
+    _stats: dict[str, tuple[int, float]] = field(default_factory=dict)
+
+    def learn(self, system: System, now: float) -> None:
+        if self._next_sample_at - _PROCESS_SAMPLE_S <= now < self._next_sample_at:
+            return
+        self._next_sample_at = now + _PROCESS_SAMPLE_S
+        for process in system.processes[:_MAX_PROCESSES]:
+            count, mean = self._stats.get(process.name, (0, 0.0))
+            if count or len(self._stats) < _MAX_PROCESSES:
+                count = min(count + 1, _MAX_SAMPLES)
+                self._stats[process.name] = (count, mean + (process.cpu - mean) / count)
+
+    @property
+    def usual(self) -> dict[str, float]:
+        return {name: mean for name, (count, mean) in self._stats.items() if count >= _MIN_SAMPLES}
+
+
+@dataclass(slots=True, eq=False)
+class _RetransmitRate:
+    """Computes the TCP retransmission rate from the cumulative counters of resent and sent segments."""
+
+    resent: int | None = None
+    sent: int | None = None
+    per_s: float | None = None
+    share: float | None = None
+
+    def update(self, system: System, step: float) -> None:
+        self.per_s = self.share = None
+        resent, sent = system.tcp_retransmits, system.tcp_segments
+        if resent is not None and self.resent is not None and step > 0.0 and resent >= self.resent:
+            self.per_s = (resent - self.resent) / step
+            if sent is not None and self.sent is not None and sent > self.sent:
+                self.share = min((resent - self.resent) / (sent - self.sent), 1.0)
+        self.resent, self.sent = resent, sent
+
+
+@dataclass(slots=True, eq=False)
 class _NodeLoad:
     """The load detector's state for one node."""
 
-    __slots__ = (
-        "at",
-        "best_causes",
-        "cause_at",
-        "covered",
-        "culprits",
-        "has_workload",
-        "load1",
-        "long_causes",
-        "processes",
-        "progress",
-        "reported_level",
-        "retransmits",
-        "stalls",
-        "steal",
-        "surge",
-        "throttled_at",
-        "uptime",
-        "verdict",
-        "was_accepted",
-    )
-
-    def __init__(self, config: Config) -> None:
-        self.surge = Surge(config.load, 0.0)
-        self.load1 = Load1()
-        self.steal = Steal()
-        self.stalls: dict[str, Stall] = {}
-        # The kinds of stall that the current spike reports, and the main causes of the node's long spikes.
-        self.covered: tuple[str, ...] = ()
-        self.long_causes: tuple[str, ...] = ()
-        self.progress: SpikeProgress | None = None
-        # Whether the last spike became the usual load, and whether an accepted workload still keeps the cores busy.
-        self.was_accepted = self.has_workload = False
-        self.processes = _ProcessBaselines()
-        self.at: float | None = None
-        # The last time at which the reports were consistent with the spike's known cause.
-        self.cause_at = -math.inf
-        # The node's last reported uptime, or 0.0 if it has not reported any system metrics yet.
-        self.uptime = 0.0
-        self.reported_level = -1.0
-        # The processes that were identified as the cause of the current spike.
-        self.culprits: tuple[str, ...] = ()
-        # The causes that have explained the most of the current spike.
-        self.best_causes: tuple[SpikeCause, ...] = ()
-        self.verdict: Verdict | None = None
-        # When the firmware began to throttle the processor, or None if it is not throttling.
-        self.throttled_at: float | None = None
-        # TCP's counters from the last report, and the retransmission rate derived from them.
-        self.retransmits = _RetransmitRate()
+    surge: Surge
+    load1: Load1 = field(default_factory=Load1)
+    steal: Steal = field(default_factory=Steal)
+    stalls: dict[str, Stall] = field(default_factory=dict)
+    # The kinds of stall that the current spike reports, and the main causes of the node's long spikes.
+    covered: tuple[str, ...] = ()
+    long_causes: tuple[str, ...] = ()
+    progress: SpikeProgress | None = None
+    # Whether the last spike became the usual load, and whether an accepted workload still keeps the cores busy.
+    was_accepted: bool = False
+    has_workload: bool = False
+    processes: _ProcessBaselines = field(default_factory=_ProcessBaselines)
+    at: float | None = None
+    # The last time at which the reports were consistent with the spike's known cause.
+    cause_at: float = -math.inf
+    # The node's last reported uptime, or 0.0 if it has not reported any system metrics yet.
+    uptime: float = 0.0
+    reported_level: float = -1.0
+    # The processes that were identified as the cause of the current spike.
+    culprits: tuple[str, ...] = ()
+    # The causes that have explained the most of the current spike.
+    best_causes: tuple[SpikeCause, ...] = ()
+    verdict: Verdict | None = None
+    # When the firmware began to throttle the processor, or None if it is not throttling.
+    throttled_at: float | None = None
+    # TCP's counters from the last report, and the retransmission rate derived from them.
+    retransmits: _RetransmitRate = field(default_factory=_RetransmitRate)
 
     @property
     def is_held(self) -> bool:
@@ -231,52 +253,6 @@ class _NodeLoad:
             self.covered = tuple(sorted({*self.covered, *(set(stall.NAMED_BY.get(cause, ())) - older)}))
         elif lasted_s >= _LONG_SPIKE_S:
             self.long_causes += (cause,)
-
-
-class _ProcessBaselines:
-    """Learns how many cores each monitored process uses while there is no spike."""
-
-    __slots__ = ("_next_sample_at", "_stats")
-
-    def __init__(self) -> None:
-        self._next_sample_at = 0.0
-        # Maps each process name to its number of samples and their mean.
-        self._stats: dict[str, tuple[int, float]] = {}
-
-    def learn(self, system: System, now: float) -> None:
-        if self._next_sample_at - _PROCESS_SAMPLE_S <= now < self._next_sample_at:
-            return
-        self._next_sample_at = now + _PROCESS_SAMPLE_S
-        for process in system.processes[:_MAX_PROCESSES]:
-            count, mean = self._stats.get(process.name, (0, 0.0))
-            if count or len(self._stats) < _MAX_PROCESSES:
-                count = min(count + 1, _MAX_SAMPLES)
-                self._stats[process.name] = (count, mean + (process.cpu - mean) / count)
-
-    @property
-    def usual(self) -> dict[str, float]:
-        return {name: mean for name, (count, mean) in self._stats.items() if count >= _MIN_SAMPLES}
-
-
-class _RetransmitRate:
-    """Computes the TCP retransmission rate from the cumulative counters of resent and sent segments."""
-
-    __slots__ = ("per_s", "resent", "sent", "share")
-
-    def __init__(self) -> None:
-        self.resent: int | None = None
-        self.sent: int | None = None
-        self.per_s: float | None = None
-        self.share: float | None = None
-
-    def update(self, system: System, step: float) -> None:
-        self.per_s = self.share = None
-        resent, sent = system.tcp_retransmits, system.tcp_segments
-        if resent is not None and self.resent is not None and step > 0.0 and resent >= self.resent:
-            self.per_s = (resent - self.resent) / step
-            if sent is not None and self.sent is not None and sent > self.sent:
-                self.share = min((resent - self.resent) / (sent - self.sent), 1.0)
-        self.resent, self.sent = resent, sent
 
 
 class LoadDetector:
@@ -384,7 +360,7 @@ class LoadDetector:
         series = self._series.get(node)
         system = report.system
         if series is None:
-            series = self._series[node] = _NodeLoad(self._config)
+            series = self._series[node] = _NodeLoad(Surge(self._config.load, 0.0))
         if system is None:
             return self._mark_unknown(series, node, "no-figures", now)
         if not series.uptime:

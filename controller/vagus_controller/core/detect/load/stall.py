@@ -13,8 +13,8 @@ from collections.abc import Callable, Mapping
 from typing import Final, Literal
 
 from vagus_controller.core.detect.load.facts import SpikeKind
+from vagus_faults.disk_stalls import stalled_disks
 from vagus_protocol.health import is_losing_cpu, is_thrashing, is_waiting_for_disk
-from vagus_protocol.machine.disk_stalls import stalled_disks
 from vagus_protocol.messages import DiskIo, System
 
 StallKind = Literal["memory", "io", "steal"]

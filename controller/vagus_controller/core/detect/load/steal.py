@@ -21,6 +21,7 @@ Any other queue is a spike. It sends no notification in that time either, unless
 from __future__ import annotations
 
 import math
+from dataclasses import dataclass
 from typing import Final
 
 from vagus_controller.core.detect.verdict import LoadFacts
@@ -58,33 +59,25 @@ class StolenLoad(LoadFacts, frozen=True, gc=False, kw_only=True):
     """Marks a harmless spike that a short episode of steal explains."""
 
 
+@dataclass(slots=True, eq=False)
 class Steal:
     """Tracks CPU steal on one node. `episodes` counts recent steal episodes, with older ones weighted less.
 
     `backlog` is the number of tasks that look like the usual work in a queue.
     """
 
-    __slots__ = (
-        "_calm_at",
-        "_cpu",
-        "_cpu_s",
-        "_has_jumped",
-        "_last_seen_at",
-        "_queue",
-        "_recent",
-        "_started_at",
-        "backlog",
-        "episodes",
-    )
-
-    def __init__(self) -> None:
-        self.episodes = self.backlog = self._queue = 0.0
-        self._started_at = self._last_seen_at = self._calm_at = -math.inf
-        # The usual share of CPU time, and the seconds over which it was measured.
-        self._cpu = self._cpu_s = 0.0
-        # The numbers of tasks in the last two samples, the newest first.
-        self._recent = (0.0, 0.0)
-        self._has_jumped = False
+    episodes: float = 0.0
+    backlog: float = 0.0
+    _queue: float = 0.0
+    _started_at: float = -math.inf
+    _last_seen_at: float = -math.inf
+    _calm_at: float = -math.inf
+    # The usual share of CPU time, and the seconds over which it was measured.
+    _cpu: float = 0.0
+    _cpu_s: float = 0.0
+    # The numbers of tasks in the last two samples, the newest first.
+    _recent: tuple[float, float] = (0.0, 0.0)
+    _has_jumped: bool = False
 
     def update(self, system: System, tasks: float, usual_tasks: float, step: float, now: float) -> float:
         """Process a sample, and return the number of tasks to ignore on a node where steal is routine."""

@@ -1,1 +1,1 @@
-"""Detects the faults of each node's machine. `vagus_protocol/machine/specs` has the table of faults."""
+"""Detects the faults of each node's machine. `vagus_faults/specs` has the table of faults."""

@@ -18,27 +18,27 @@ from vagus_controller.core.detect.machine.fault import (
     WELL,
     MachineFault,
     fault_id,
-    parse_fault,
 )
 from vagus_controller.core.detect.machine.rules import rules_of
 from vagus_controller.core.detect.machine.tracker import FaultRecord, FaultTracker
 from vagus_controller.core.detect.machine.variants import covering
+from vagus_controller.core.detect.subject import NodeFault, as_fault
 from vagus_controller.core.detect.thresholds import NO_THRESHOLDS, Thresholds
 from vagus_controller.core.detect.verdict import Verdict
 from vagus_controller.core.fleet.node import NodeState
 from vagus_controller.models.records import Severity, rank
+from vagus_faults.check_names import CHECK_PREFIX
+from vagus_faults.check_results import EXPIRING_CERTIFICATE, FAILING_CHECK, FailingCheck
+from vagus_faults.fleet_findings import FleetFindings
+from vagus_faults.observation import ClaimRefusal, Observation, RepairNote, Surroundings
+from vagus_faults.oom import EPISODE_S, ETCD, SERVICE
+from vagus_faults.rules import NodeRules
+from vagus_faults.spec import FaultSpec
+from vagus_faults.specs import BY_CODE, SPECS, hardware, network
+from vagus_faults.specs.memory import OutOfMemory
+from vagus_faults.specs.tailscale import BROKEN_TAILSCALE
+from vagus_faults.trends import SavedTrends, Trends
 from vagus_protocol.json_text import from_json
-from vagus_protocol.machine.check_names import CHECK_PREFIX
-from vagus_protocol.machine.check_results import EXPIRING_CERTIFICATE, FAILING_CHECK, FailingCheck
-from vagus_protocol.machine.fleet_findings import FleetFindings
-from vagus_protocol.machine.observation import ClaimRefusal, Observation, RepairNote, Surroundings
-from vagus_protocol.machine.oom import EPISODE_S, ETCD, SERVICE
-from vagus_protocol.machine.rules import NodeRules
-from vagus_protocol.machine.spec import FaultSpec
-from vagus_protocol.machine.specs import BY_CODE, SPECS, hardware, network
-from vagus_protocol.machine.specs.memory import OutOfMemory
-from vagus_protocol.machine.specs.tailscale import BROKEN_TAILSCALE
-from vagus_protocol.machine.trends import SavedTrends, Trends
 from vagus_protocol.messages import ActiveServices, Report, System, Workload
 
 _NOTHING_KNOWN: Final = Surroundings()
@@ -101,10 +101,20 @@ class MachineDetector:
     def ignores(self, node: str, subject: str, variant: str) -> bool:
         return self.rules(node).ignores(subject, covering(variant))
 
+    def last_seen(self, node: str) -> Observation | None:
+        """Return what the table of faults saw in the node's latest report."""
+        return self._machines[node].seen if node in self._machines else None
+
     def is_hidden(self, node: str, code: str, subject: str) -> bool:
         """Return whether the node's latest report could not have shown that fault, as with an unreadable sensor."""
-        seen = self._machines[node].seen if node in self._machines else None
+        seen = self.last_seen(node)
         return seen is not None and all(spec.is_hidden(seen, subject) for spec in SPECS if spec.code == code)
+
+    def clearing(self) -> Iterator[Verdict]:
+        """Yield the faults whose condition has gone, and that will end at that time unless it returns."""
+        for machine in (each for each in self._machines.values() if each.verdicts):
+            stages = _leading_stages(machine.tracker.records.values())
+            yield from (verdict for name, verdict in machine.verdicts.items() if stages[name].absent_s)
 
     def count_ignored(self, node: str) -> int:
         return len(self._ignored(node))
@@ -262,14 +272,14 @@ class MachineDetector:
             is_removed = any((each.key, each.state) == (verdict.key, REMOVED) for each in self._updates)
             if verdict.kind != "machine" or is_removed:
                 continue
-            node, _, subject = parse_fault(verdict.key[1])
+            fault = as_fault(verdict.about)
             rows = (spec for spec in SPECS if spec.code == verdict.state)
             spec = min(rows, key=lambda row: row.severity is not verdict.severity, default=None)
-            if spec is None or fault_id(spec, subject) != verdict.fault:
+            if spec is None or spec.family != fault.family:
                 # Only a newer release knows this fault.
                 self._updates.append(replace(verdict, state=IGNORED, severity=Severity.OK))
-            elif verdict.fault not in _leading_stages(self._machines[node].tracker.records.values()):
-                self.restore_fault(node, FaultRecord(spec, subject, None, verdict.since, is_fault=True))
+            elif fault.id not in _leading_stages(self._machines[fault.node].tracker.records.values()):
+                self.restore_fault(fault.node, FaultRecord(spec, fault.name, None, verdict.since, is_fault=True))
 
     def retain(self, nodes: Collection[str]) -> None:
         """Forget every node that is not in `nodes`. The saved state may include nodes that have left the fleet."""
@@ -315,15 +325,18 @@ def _verdict(node: str, record: FaultRecord, previous: Verdict | None, repair: R
         awaiting_restart=(node,) if is_cause and repair and repair.is_planned else (),
         unrepaired=(node,) if is_cause and repair and repair.is_held_back else (),
     )
-    name = fault_id(spec, subject)
-    return Verdict("machine", node, spec.code, record.severity, text.describe(fault), (), record.began_at, fault, name)
+    about = NodeFault(node, spec.family, subject)
+    return Verdict("machine", about, spec.code, record.severity, text.describe(fault), (), record.began_at, fault)
 
 
 def _ending(node: str, record: FaultRecord, state: str, now: float) -> Verdict:
     describe = text.recovery if state in (WELL, RECOVERED) else text.title_of
     reason = describe(record.spec.code, node, record.subject)
-    name = fault_id(record.spec, record.subject)
+    about = NodeFault(node, record.spec.family, record.subject)
     # An OOM kill is a moment that stays on show for a while. If it has killed etcd, it lasts until etcd is back.
     is_moment = isinstance(record.facts, OutOfMemory) and ETCD not in record.facts.victims
     gone_at = max(now - record.absent_s - EPISODE_S * is_moment, record.began_at)
-    return Verdict("machine", node, state, Severity.OK, reason, (), gone_at, fault=name)
+    if isinstance(record.facts, FailingCheck) and record.absent_s:
+        # A check's result holds until its next run, as in its list of outages.
+        gone_at = record.absent_at
+    return Verdict("machine", about, state, Severity.OK, reason, (), gone_at)

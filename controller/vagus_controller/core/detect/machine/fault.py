@@ -7,12 +7,12 @@ from typing import Any, Final
 
 from vagus_controller.core.detect.machine.variants import variant_of
 from vagus_controller.core.detect.verdict import RepairableFacts
-from vagus_protocol.machine.check_names import named
-from vagus_protocol.machine.check_results import FailingCheck
-from vagus_protocol.machine.observation import RepairNote
-from vagus_protocol.machine.spec import LASTING, FaultSpec
-from vagus_protocol.machine.specs.mounts import SERVICE_FAULTS
-from vagus_protocol.machine.specs.service_checks import ExpiringHttpsCertificate, UnwatchedChecks
+from vagus_faults.check_names import named
+from vagus_faults.check_results import FailingCheck
+from vagus_faults.observation import RepairNote
+from vagus_faults.spec import LASTING, FaultSpec
+from vagus_faults.specs.mounts import SERVICE_FAULTS
+from vagus_faults.specs.service_checks import ExpiringHttpsCertificate, UnwatchedChecks
 from vagus_protocol.metrics import SENSORS
 
 # The states of the verdict that ends a fault. It is "well" if the machine has no other fault, and "recovered" if it
@@ -82,13 +82,6 @@ class MachineFault(RepairableFacts, frozen=True, gc=False, kw_only=True):
 
 def fault_id(spec: FaultSpec[Any], subject: str) -> str:
     return f"{spec.family}:{subject}"
-
-
-def parse_fault(name: str) -> tuple[str, str, str]:
-    """Split the second part of a problem's key, "NODE/CODE:SUBJECT", into those three."""
-    node, _, fault = name.partition("/")
-    code, _, subject = fault.partition(":")
-    return node, code, subject
 
 
 def explains(cause: FaultSpec[Any], cause_subject: str, code: str, subject: str, facts: object, later_s: float) -> bool:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from vagus_protocol.machine.specs import BY_CODE, SPECS
+from vagus_faults.specs import BY_CODE, SPECS
 from vagus_protocol.metrics import SENSORS
 
 _ABBREVIATIONS: Final = {
@@ -15,6 +15,7 @@ _ABBREVIATIONS: Final = {
     "io": "I/O",
     "magicdns": "MagicDNS",
     "raid": "RAID",
+    "ssd": "SSD",
     "tailscale": "Tailscale",
 }
 
@@ -52,12 +53,14 @@ SUBJECT_LABELS: Final = {
     "mounts": "the list of mounts",
     "oom": "running out of memory",
     "power": "the power supply",
+    "reboot": "the pending reboot",
     "stalls": "network stalling",
     "systemd": "the state of systemd",
     "tailscale": "Tailscale's coordination server",
     "tailscale-key": "the Tailscale key",
     "tailscale-routing": "Tailscale's routing",
     "temperature": "CPU temperature",
+    "updates": "the age of updates",
     **{sensor.name: _in_sentence(sensor.title) for sensor in SENSORS},
 }
 

@@ -7,7 +7,7 @@ from typing import Final
 
 from vagus_controller.config import HealthRule
 from vagus_controller.models.names import name_key
-from vagus_protocol.machine.rules import NodeRules
+from vagus_faults.rules import NodeRules
 
 _SCOPES: Final = ("fleet", "site", "node")
 

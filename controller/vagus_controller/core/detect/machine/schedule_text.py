@@ -9,8 +9,8 @@ from typing import Final
 
 from vagus_controller.core.detect.machine.fault import MachineFault
 from vagus_controller.models.records import IncidentView
-from vagus_protocol.machine.specs.services import StoppedUnit
-from vagus_protocol.machine.specs.workloads import StoppedWorkload
+from vagus_faults.specs.services import StoppedUnit
+from vagus_faults.specs.workloads import StoppedWorkload
 
 _DAY_S: Final = 86_400
 _DAYS: Final = 3

@@ -11,15 +11,15 @@ from vagus_controller.core.detect.machine.label_text import SUBJECT_LABELS
 from vagus_controller.core.detect.machine.variants import MILDER_STAGES, parse_rule, rule_name
 from vagus_controller.models.labels import node_label, node_labels
 from vagus_controller.models.phrases import join_limited, printable, sentence
+from vagus_faults.check_names import CHECK_PREFIX, named
+from vagus_faults.observation import RepairNote
+from vagus_faults.spec import FaultSpec
+from vagus_faults.specs import BY_CODE
+from vagus_faults.specs.kubernetes_services import SERVICE_PREFIX
+from vagus_faults.specs.service_checks import ALL_CHECKS
+from vagus_faults.specs.unwatched_cluster import UNWATCHED_PROGRAMS
+from vagus_faults.text import fill
 from vagus_protocol import workloads
-from vagus_protocol.machine.check_names import CHECK_PREFIX, named
-from vagus_protocol.machine.observation import RepairNote
-from vagus_protocol.machine.spec import FaultSpec
-from vagus_protocol.machine.specs import BY_CODE
-from vagus_protocol.machine.specs.kubernetes_services import SERVICE_PREFIX
-from vagus_protocol.machine.specs.service_checks import ALL_CHECKS
-from vagus_protocol.machine.specs.unwatched_cluster import UNWATCHED_PROGRAMS
-from vagus_protocol.machine.text import fill
 from vagus_protocol.phrases import join_names
 
 _HIDDEN: Final = "vagus cannot check this at the moment"
@@ -100,7 +100,7 @@ def _remedy_on(place: str, spec: FaultSpec[Any], facts: object, repair: RepairNo
     if facts is None:
         return ""
     return printable(
-        f"on {place}, " * spec.is_remedy_local
+        (f"on {place}, " if spec.is_remedy_local else "")
         + spec.remedy(facts)
         + (f". {more}" if more else "")
         + (f". {repair.text}" if repair else "")
@@ -134,7 +134,7 @@ def shared_advice(faults: Sequence[MachineFault]) -> str:
     for same in by_step.values():
         first, place = same[0], join_names(node_labels(sorted(each.node for each in same)))
         lines.append(sentence(_remedy_on(place, first.spec, first.facts, first.repair, first.more_remedy)))
-    return " ".join(lines[:_MAX_STEPS] + [_OTHER_STEPS] * (len(lines) > _MAX_STEPS))
+    return " ".join(lines[:_MAX_STEPS] + ([_OTHER_STEPS] if len(lines) > _MAX_STEPS else []))
 
 
 def how_to_ignore(fault: MachineFault, *, everywhere: bool = False) -> str:
@@ -160,7 +160,7 @@ def coverage(rule: str) -> str:
     label = printable(subject_label(subject) or subject)
     if not variant:
         return f"every fault of {label}"
-    return f'only the fault "{variant}" of {label}' + ", and its milder stages" * (variant in MILDER_STAGES)
+    return f'only the fault "{variant}" of {label}' + (", and its milder stages" if variant in MILDER_STAGES else "")
 
 
 def describe(fault: MachineFault) -> str:

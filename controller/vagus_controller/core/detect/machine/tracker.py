@@ -19,9 +19,9 @@ from vagus_controller.core.detect.machine.fault import (
 )
 from vagus_controller.core.detect.machine.variants import covering, error_count, variant_of
 from vagus_controller.models.records import Severity
-from vagus_protocol.machine.observation import Observation
-from vagus_protocol.machine.rules import NodeRules
-from vagus_protocol.machine.spec import WARM_UP_S, FaultSpec
+from vagus_faults.observation import Observation
+from vagus_faults.rules import NodeRules
+from vagus_faults.spec import WARM_UP_S, FaultSpec
 
 # Seconds after a boot in which most conditions do not count.
 _BOOT_S: Final = 180.0
@@ -50,6 +50,8 @@ class FaultRecord:
     is_hidden: bool = False
     present_s: float = 0.0
     absent_s: float = 0.0
+    # The time of the first report without the condition.
+    absent_at: float = 0.0
     # The evidence that is still missing, in seconds. A record without any missing may still wait for a summary.
     due_in_s: float = math.inf
     # The lowest number of errors since a rule began to ignore them.
@@ -192,6 +194,7 @@ class FaultTracker:
                 return False
         elif record.due_in_s <= 0:
             return False
+        record.absent_at = record.absent_at if record.absent_s else seen.now
         # A condition that comes and goes may have been there while a few reports were missing.
         is_brief = record.is_fault and timing.comes_and_goes
         record.absent_s += min(step_s, seen.report.interval_s) if is_brief else step_s

@@ -10,15 +10,15 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, Final
 
-from vagus_protocol.machine.check_names import named
-from vagus_protocol.machine.specs import BY_CODE
-from vagus_protocol.machine.specs.blind_spots import OmittedUnits
-from vagus_protocol.machine.specs.memory import Thrashing
-from vagus_protocol.machine.specs.mounts import BtrfsErrors, CrashedMount, DiskErrors
-from vagus_protocol.machine.specs.redundancy import InactiveRaid
-from vagus_protocol.machine.specs.services import RestartingUnit, StoppedUnit
-from vagus_protocol.machine.specs.space import FullDisk, LowInodes, LowSpace
-from vagus_protocol.machine.specs.workloads import (
+from vagus_faults.check_names import named
+from vagus_faults.specs import BY_CODE
+from vagus_faults.specs.blind_spots import OmittedUnits
+from vagus_faults.specs.memory import Thrashing
+from vagus_faults.specs.mounts import BtrfsErrors, CrashedMount, DiskErrors
+from vagus_faults.specs.redundancy import InactiveRaid
+from vagus_faults.specs.services import RestartingUnit, StoppedUnit
+from vagus_faults.specs.space import FullDisk, LowInodes, LowSpace
+from vagus_faults.specs.workloads import (
     RestartingWorkload,
     StoppedWorkload,
     UnhealthyContainer,

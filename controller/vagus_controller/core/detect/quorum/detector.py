@@ -54,7 +54,6 @@ from vagus_controller.core.detect.quorum.facts import (
     EtcdFinding,
     EtcdNote,
     EtcdTimers,
-    ImpairedLink,
     Learner,
     NearQuota,
     QuorumCauses,
@@ -75,7 +74,7 @@ from vagus_controller.core.fleet.fleet import Fleet
 from vagus_controller.core.fleet.node import NodeState
 from vagus_controller.core.skipping import Results
 from vagus_controller.models.records import SEVERITY_ORDER, Severity
-from vagus_protocol.machine.oom import ETCD
+from vagus_faults.oom import ETCD
 from vagus_protocol.messages import Etcd, EtcdMember
 
 _HISTORY_S: Final = 3600.0
@@ -113,8 +112,7 @@ _STATE: Final = {
 class QuorumFindings(msgspec.Struct, frozen=True):
     """The facts on which the quorum verdict is based.
 
-    `margin` is the number of voting members that can still fail without losing quorum. `impaired` lists the links
-    between members that are relayed or not up.
+    `margin` is the number of voting members that can still fail without losing quorum.
     """
 
     voters: tuple[Voter, ...] = ()
@@ -123,9 +121,6 @@ class QuorumFindings(msgspec.Struct, frozen=True):
     margin: int | None = None
     # The node name of every member, including learners. A member without an agent appears under its own name.
     members: tuple[str, ...] = ()
-    impaired: tuple[ImpairedLink, ...] = ()
-    # The links ("a--b/path") that carry members' traffic but are too slow or lossy for etcd's timers.
-    blamed: tuple[str, ...] = ()
 
 
 class QuorumDetector:
@@ -161,7 +156,7 @@ class QuorumDetector:
         self.findings = QuorumFindings()
         self._results: Results[str, Verdict] = Results()
 
-    def members(self, fleet: Fleet) -> frozenset[str]:
+    def members(self) -> frozenset[str]:
         """Return the nodes that run a voting etcd member, as of the last `evaluate`."""
         return self._member_nodes
 
@@ -230,8 +225,6 @@ class QuorumDetector:
             term=term,
             margin=tally.margin,
             members=self._all_members(voters),
-            impaired=causes.impaired,
-            blamed=tuple(link.subject for link in causes.blamed),
         )
         notes: list[EtcdNote] = [
             *strangers,
@@ -600,6 +593,8 @@ def _build_facts(
         doubt=tally.doubt,
         write_alarms=tuple(sorted({each.kind for each in findings if isinstance(each, Alarm) and each.refuses_writes})),
         oom_killed=tuple(each.name for each in voters if each.oom_killed),
+        member_problems=tuple(text.member_problems(voters)),
+        has_running_member=any(each.etcd is not None for each in voters),
         is_k3s=members.is_k3s(listed),
         election_limit_s=timers.election_limit_s,
     )

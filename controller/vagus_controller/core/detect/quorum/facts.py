@@ -6,6 +6,7 @@ from enum import Enum, StrEnum, auto
 from typing import Final, Literal, NamedTuple
 
 from vagus_controller.core.detect.certificates.facts import ExpiringCertificate
+from vagus_controller.core.detect.subject import LinkId
 from vagus_controller.core.detect.verdict import QuorumDoubt
 from vagus_protocol.messages import Etcd, EtcdMember, Link
 
@@ -203,7 +204,7 @@ class BlamedLink(NamedTuple):
     `rtt_s` and `loss` are set only if they are too high. Otherwise they are None.
     """
 
-    subject: str
+    subject: LinkId
     rtt_s: float | None
     loss: float | None
     relayed: bool
@@ -212,7 +213,7 @@ class BlamedLink(NamedTuple):
 class ImpairedLink(NamedTuple):
     """A link between two etcd members that is relayed or not up. `node` is the end that reported the problem."""
 
-    subject: str
+    subject: LinkId
     node: str
     link: Link
     relayed: bool
@@ -263,7 +264,7 @@ class QuorumCauses(NamedTuple):
 
 
 class Alarm(NamedTuple):
-    """An etcd alarm. `name` has the form that agents report, such as "NOSPACE on pi-1"."""
+    """An etcd alarm. `name` has the form that agents report, such as "NOSPACE on pi-1" or "CORRUPT"."""
 
     name: str
 

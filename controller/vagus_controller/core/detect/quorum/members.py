@@ -41,6 +41,7 @@ from vagus_controller.core.detect.quorum.facts import (
     Unnamed,
     Voter,
 )
+from vagus_controller.core.detect.subject import LinkId
 from vagus_controller.core.fleet.connection import RELAYED
 from vagus_controller.core.fleet.fleet import Fleet
 from vagus_controller.core.fleet.node import LinkSeen
@@ -142,7 +143,7 @@ def find_blamed_links(fleet: Fleet, nodes: list[str], timers: EtcdTimers, now: f
         slow, lossy = rtt_s > timers.max_rtt_s, loss >= MAX_LOSS
         if slow or lossy:
             relayed = any(end.link.relay in RELAYED for end in ends)
-            blamed = BlamedLink(f"{a}--{b}/{path}", rtt_s if slow else None, loss if lossy else None, relayed)
+            blamed = BlamedLink(LinkId((a, b), path), rtt_s if slow else None, loss if lossy else None, relayed)
             scored.append((rtt_s / timers.max_rtt_s + loss / MAX_LOSS, blamed))
     return [blamed for _, blamed in sorted(scored, key=lambda each: (-each[0], each[1].subject))]
 
@@ -161,7 +162,7 @@ def find_impaired_links(fleet: Fleet, nodes: list[str], now: float) -> list[Impa
             link = seen.link
             relayed = link.relay in RELAYED and link.state is not LinkState.DOWN
             if relayed or link.state not in (LinkState.UP, LinkState.UNKNOWN):
-                links.append(ImpairedLink(f"{a}--{b}/{path}", node, link, relayed))
+                links.append(ImpairedLink(LinkId((a, b), path), node, link, relayed))
                 break
     return links
 

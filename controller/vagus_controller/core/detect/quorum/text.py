@@ -125,7 +125,8 @@ _ALARMS: Final = {
     ),
     CORRUPT: (
         f" (its data is inconsistent: {WRITES_REFUSED})",
-        f"replace the affected member, then run `etcdctl alarm disarm`. {_ETCDCTL}",
+        "run `etcdctl endpoint hashkv --cluster`, and replace the member whose hash differs from the majority's. "
+        f"Without a majority, restore a snapshot. Then run `etcdctl alarm disarm`. {_ETCDCTL}",
     ),
 }
 _CHANGES: Final = {
@@ -243,8 +244,8 @@ def election_cause(causes: QuorumCauses) -> tuple[str, str] | None:
     # A link may always have been a little slow. A disk that stalls for a second is the better explanation.
     is_stall = first is not None and first.resource == "disk" and first.value >= 1.0
     if causes.blamed and not is_stall:
-        pair, _, path = causes.blamed[0].subject.partition("/")
-        link = f"{path_name(path)} between {' and '.join(node_labels(pair.split('--')))}"
+        pair, path = causes.blamed[0].subject
+        link = f"{path_name(path)} between {' and '.join(node_labels(pair))}"
         problem = "is too slow" if causes.blamed[0].loss is None else "loses too many packets"
         return (
             f"{link} {problem} for etcd",
@@ -299,7 +300,7 @@ def describe(note: EtcdNote) -> str:
             return certificates.describe(note)
         case ImpairedLink(subject, node, link, relayed):
             state = f"relayed ({link.relay.value})" if relayed and link.relay else link.state.value
-            return f"{node_label(node)} reports the link {subject_label(subject)} as {state}"
+            return f"{node_label(node)} reports the link {subject_label(str(subject))} as {state}"
         case Learner(name, behind):
             state = "does not answer" if behind is None else f"is {behind} entries behind"
             return f"{node_label(name)} is a learner without a vote, and {state}"
@@ -360,7 +361,7 @@ def _headline(tally: Tally, voters: Sequence[Voter]) -> str:
         case QuorumOutcome.NO_ETCD:
             return "no node runs etcd"
         case QuorumOutcome.HEALTHY:
-            state = [f"{quorum}, and can lose {tally.margin}{' more' * (len(readers) < total)}", *leader]
+            state = [f"{quorum}, and can lose {tally.margin}{' more' if len(readers) < total else ''}", *leader]
         case QuorumOutcome.SINGLE:
             state = ["etcd works, but its single member tolerates no failure"]
         case QuorumOutcome.NO_MARGIN if len(readers) <= total // 2:
@@ -425,7 +426,7 @@ def _status(voter: Voter) -> str:
 def _blamed(link: BlamedLink) -> str:
     figures = [] if link.rtt_s is None else [f"RTT {format_ms(link.rtt_s)}"]
     figures += [] if link.loss is None else [f"{link.loss:.0%} lost"]
-    return f"{subject_label(link.subject)} ({', '.join(figures + ['relayed'] * link.relayed)})"
+    return f"{subject_label(str(link.subject))} ({', '.join(figures + (['relayed'] if link.relayed else []))})"
 
 
 def _machines(causes: QuorumCauses) -> list[str]:
@@ -450,7 +451,7 @@ def _starved(finding: StarvedMember) -> str:
 
 
 def _reachability(finding: MissingVoter) -> str:
-    if finding.reached:
-        lost = f", but not via {' or '.join(finding.unreached)}" if finding.unreached else ""
-        return f"peers reach its node via {' and '.join(finding.reached)}{lost}"
-    return f"no peer reaches its node via {' or '.join(finding.unreached)}" if finding.unreached else ""
+    reached, lost = " and ".join(map(path_name, finding.reached)), " or ".join(map(path_name, finding.unreached))
+    if reached:
+        return f"peers reach its node via {reached}" + (lost and f", but not via {lost}")
+    return lost and f"no peer reaches its node via {lost}"

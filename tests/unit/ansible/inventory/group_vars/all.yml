@@ -3,7 +3,7 @@ ansible_user: root
 
 vagus_fleet: home
 # scripts/build-release creates this directory. The path is relative to the playbooks.
-vagus_release_dir: ../dist/vagus-0.10.0
+vagus_release_dir: ../dist/vagus-0.11.0
 vagus_backup_networks: [10.88.0.0/24, "fd88::/64"]
 
 # In "recommend" mode, the controller only reports what it would move and why. Switch to "auto" once you trust it.

@@ -8,7 +8,7 @@ from vagus_controller import config
 from vagus_controller.core.detect.link.detector import LinkDetector
 from vagus_controller.core.detect.verdict import Verdict
 from vagus_controller.core.failover.decision import PlanSummary
-from vagus_controller.core.failover.pauses import Pause
+from vagus_controller.core.failover.pause import Pause
 from vagus_controller.core.failover.policy import Decision, FailoverPolicy, Situation
 from vagus_controller.core.fleet.fleet import Fleet
 from vagus_controller.models.records import Severity

@@ -10,7 +10,7 @@ from typing import Any, NamedTuple
 import pytest
 from msgspec.structs import replace
 
-from unit.controller.core.engine_harness import ControllerHarness, MemoryOutbox
+from sim.engine.engine_harness import ControllerHarness, MemoryOutbox
 from vagus_controller.config import Channel, NotifyConfig
 from vagus_controller.core.engine import TICK_S
 from vagus_controller.history.availability import AvailabilityMeter

@@ -7,7 +7,8 @@ import math
 import pytest
 
 from unit.controller.core.failover.policy_harness import PolicyHarness
-from vagus_controller.core.failover.pauses import Pause, Pauses, as_orders
+from vagus_controller.core.failover.pause import Pause
+from vagus_controller.core.failover.pauses import Pauses, as_orders
 from vagus_controller.models.records import Refused
 
 

@@ -8,8 +8,8 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-import wording
-from seed_share import examples
+from support import wording
+from support.seed_share import examples
 from unit.controller.core.failover.policy_harness import BLIND, DEGRADED, DOWN, PAIR, SUSPECT, UP, PolicyHarness
 from vagus_controller import config
 from vagus_controller.core.failover import guards

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import pytest
 
-import wording
+from support import wording
 from vagus_controller.core.failover import policy_text
 from vagus_controller.core.failover.decision import Decision
 from vagus_controller.core.failover.guards import DegradedShare, Guard, GuardFacts, GuardName, MoveCount, OptOut
-from vagus_controller.core.failover.pauses import Pause
+from vagus_controller.core.failover.pause import Pause
 
 PROPOSAL = Decision(
     kind="failover", pair=("a", "b"), path="backup", origin="auto", reason=f"the overlay {wording.WENT_DOWN}"

@@ -6,7 +6,7 @@ from collections.abc import Mapping
 
 import pytest
 
-import wording
+from support import wording
 from unit.controller.core.failover.policy_harness import DEGRADED, DOWN, PAIR, UP, PolicyHarness
 from vagus_controller.core.failover.policy import Decision
 from vagus_controller.views.explain import explain

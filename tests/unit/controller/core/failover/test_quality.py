@@ -13,7 +13,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-import wording
+from support import wording
 from unit.controller.core.failover.policy_harness import (
     BLIND,
     CONNECTED,

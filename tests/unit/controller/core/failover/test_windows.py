@@ -49,6 +49,7 @@ def test_window_covers_exactly_its_days_and_hours(at: str, inside: list[str], ou
             assert bool(open_window(at, when)) == covered, (at, moment)
 
 
+@pytest.mark.slow
 @given(
     st.sets(st.sampled_from(DAYS), min_size=1),
     st.integers(0, 1439),

@@ -10,7 +10,7 @@ from random import Random
 import pytest
 from msgspec.structs import replace
 
-from seed_share import share
+from support.seed_share import share
 from vagus_lab.offline import messages as build
 from vagus_lab.offline.incidents import REPORT_INTERVAL_S, TICK_S, IncidentHarness
 from vagus_lab.offline.notifications import NOON, NotificationHarness, channel, notification_kinds

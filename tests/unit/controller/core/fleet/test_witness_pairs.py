@@ -9,6 +9,7 @@ import pytest
 from vagus_controller.core.fleet.witness_pairs import WitnessInput, WitnessPairs
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", [*range(12), 254, 262])
 def test_witnesses_settle_within_their_limits_and_cover_every_silent_node(seed: int) -> None:
     rng = random.Random(seed)

@@ -4,12 +4,15 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
+import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from seed_share import examples
+from support.seed_share import examples
 from vagus_controller.core.assessment.problem import Key
 from vagus_lab.offline.incidents import TICK_S, IncidentHarness
+
+pytestmark = pytest.mark.slow
 
 SITES = st.sampled_from(
     (

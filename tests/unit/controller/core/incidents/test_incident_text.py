@@ -8,8 +8,9 @@ import msgspec
 import pytest
 
 from vagus_controller.core.detect.quorum.detector import QuorumDetector
-from vagus_controller.core.detect.verdict import Facts, LinkFacts, LoadFacts, QuorumFacts, Verdict, VerdictKind
-from vagus_controller.core.incidents.incident_text import cause_chain, describe_cause, doubts, time_of_day
+from vagus_controller.core.detect.subject import parse_key
+from vagus_controller.core.detect.verdict import Facts, LinkFacts, LoadFacts, QuorumFacts, Verdict
+from vagus_controller.core.incidents.incident_text import cause_chain, describe_cause
 from vagus_controller.core.incidents.scopes import IncidentCause, Trouble
 from vagus_controller.models.records import Severity
 from vagus_lab.offline import messages as build
@@ -20,23 +21,21 @@ THREE_NODES = {"austin": ("austin",), "tokyo": ("tokyo",), "berlin": ("berlin",)
 PAIR = ("austin", "tokyo")
 
 
-def trouble(kind: VerdictKind, subject: str, state: str, facts: Facts, at: float) -> Trouble:
-    return Trouble(Verdict(kind, subject, state, Severity.WARNING, "in other words", (), at, facts), at)
+def trouble(kind: str, subject: str, state: str, facts: Facts, at: float) -> Trouble:
+    return Trouble(Verdict(*parse_key(kind, subject), state, Severity.WARNING, "in other words", (), at, facts), at)
 
 
 def test_incident_explanation_runs_from_cause_to_consequence() -> None:
-    relayed = LinkFacts(relay=Relay.DERP, step=(0.038, 0.21))
+    relayed = LinkFacts()
     link = trouble("link", "austin--tokyo/overlay", "relayed", relayed, 100.0)
     quorum = trouble("quorum", "test", "churning", QuorumFacts(leader_changes=4), 160.0)
     busy = LoadFacts(load=25.0, kinds=("process",), takers=("etcd", "tailscaled"))
     load = trouble("load", "tokyo", "spike", busy, 170.0)
     cause = IncidentCause("link", "pair", "austin--tokyo", "overlay")
-    text = cause_chain(
-        cause, [load, quorum, link], lambda candidate: candidate is link, lambda at: time_of_day(11_424.0 + at)
-    )
+    text = cause_chain(cause, [load, quorum, link], lambda candidate: candidate is link)
     assert text == (
-        "The overlay between austin and tokyo goes through a relay. This began at 03:12:04 UTC. "
-        "It goes through a DERP relay, and the round trip rose from 38 ms to 210 ms. "
+        "The overlay between austin and tokyo goes through a relay. "
+        "In other words. "
         "As a result, etcd keeps changing its leader. The load on tokyo is high, with 25 tasks running or waiting. "
         "Likely cause: etcd and tailscaled."
     )
@@ -184,24 +183,16 @@ def test_dead_node_incident_states_what_is_unknown_and_how_to_check() -> None:
     harness.down = {"tokyo"}
     harness.run(40.0)
     incident = harness.only_incident()
-    assert incident.why.startswith("tokyo is unreachable. This began at ")
-    assert "2 other nodes get no replies from tokyo." in incident.why
+    assert incident.why.startswith("tokyo is unreachable. ")
     assert "quorum with 2 of 3 members" in incident.why
     assert any("no power" in doubt and "`uptime`" in doubt for doubt in incident.doubts)
 
 
-def test_dead_link_incident_notes_that_both_ends_reach_other_nodes() -> None:
-    harness = CausalChainHarness()
-    harness.dead = {(PAIR, "overlay")}
-    harness.run(20.0)
-    assert any("Both still reach other nodes over the overlay" in doubt for doubt in harness.only_incident().doubts)
-
-
-def test_incident_in_a_two_node_fleet_notes_that_either_end_may_be_at_fault() -> None:
+def test_dead_link_incident_notes_that_either_end_may_be_at_fault() -> None:
     harness = IncidentHarness({"x": ("a",), "y": ("b",)})
     harness.dead = {(("a", "b"), "overlay")}
     harness.run(20.0)
-    assert any("which end is failing" in doubt for doubt in harness.only_incident().doubts)
+    assert any("at both ends" in doubt for doubt in harness.only_incident().doubts)
 
 
 def test_incident_notes_when_order_of_cause_and_effect_is_unclear() -> None:
@@ -226,18 +217,18 @@ def test_incident_keeps_its_explanation_after_a_controller_restart_and_after_it_
     harness.heal()
     harness.run(120.0)
     assert harness.published[-1].state == "over"
-    assert harness.published[-1].why.startswith("tokyo is unreachable")
+    assert harness.published[-1].why.startswith("tokyo was unreachable")
 
 
 @pytest.mark.parametrize(
-    ("reason", "doubt"),
+    ("reason", "member"),
     [
-        ("127.0.0.1:2379 refused the connection", "why etcd on db-3 stopped"),
-        ("no answer from 127.0.0.1:2379 in 2 s", "whether etcd on db-3 is frozen"),
-        (None, "the state of etcd on db-3, because no agent reports it"),
+        ("127.0.0.1:2379 refused the connection", "etcd is not running on db-3"),
+        ("no answer from 127.0.0.1:2379 in 2 s", "etcd on db-3 is frozen, short of CPU or unable to join"),
+        (None, "The agent on db-3 is stopped"),
     ],
 )
-def test_quorum_incident_states_what_is_unknown_about_a_missing_member(reason: str | None, doubt: str) -> None:
+def test_quorum_incident_explains_a_missing_member(reason: str | None, member: str) -> None:
     harness = build.FleetHarness("db-1", "db-2", "db-3")
     quorum = QuorumDetector(harness.config)
     for name in harness.names:
@@ -247,22 +238,9 @@ def test_quorum_incident_states_what_is_unknown_about_a_missing_member(reason: s
     if reason is None:
         harness.deliver(build.goodbye("db-3"))
     quorum_trouble = Trouble(quorum.evaluate(harness.fleet, harness.now), harness.now)
-    unknowns = doubts(harness.fleet, IncidentCause("quorum", "fleet"), [quorum_trouble], lambda _: True)
-    assert len(unknowns) == 1, unknowns
-    assert unknowns[0].startswith(doubt)
-    chain = cause_chain(IncidentCause("quorum", "fleet"), [quorum_trouble], lambda _: True, lambda _: "12:00:00")
-    member = {
-        "why": "etcd is not running on db-3",
-        "whether": "etcd on db-3 is frozen, short of CPU or unable to join",
-        "the": "The agent on db-3 is stopped",
-    }[doubt.partition(" ")[0]]
+    chain = cause_chain(IncidentCause("quorum", "fleet"), [quorum_trouble], lambda _: True)
     state = "2 of 3 members, and would lose it with one more failure" if reason else "at least 2 of 3 members"
-    assert chain == f"etcd has quorum with {state}. {member}. This began at 12:00:00 UTC."
-
-
-@pytest.mark.parametrize(("wall", "expected"), [(0.0, "00:00:00"), (86_399.9, "23:59:59"), (-1.0, "23:59:59")])
-def test_time_of_day_is_formatted_as_hours_minutes_and_seconds(wall: float, expected: str) -> None:
-    assert time_of_day(wall) == expected
+    assert chain == f"etcd has quorum with {state}. {member}."
 
 
 @pytest.mark.parametrize(

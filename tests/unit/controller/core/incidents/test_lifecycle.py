@@ -10,9 +10,12 @@ from itertools import product
 import pytest
 from msgspec.structs import replace
 
+from vagus_controller.core.detect.subject import LinkId, parse_key
 from vagus_controller.core.detect.verdict import Verdict
 from vagus_controller.models.records import Refused, Severity
 from vagus_lab.offline.incidents import CITIES, IncidentHarness, incident_code
+
+pytestmark = pytest.mark.slow
 
 THREE_NODES = {"austin": ("a",), "berlin": ("b",), "tokyo": ("c",)}
 FIVE_NODES = {"austin": ("a", "d"), "berlin": ("b", "e"), "tokyo": ("c",)}
@@ -35,7 +38,9 @@ def test_problem_on_a_link_that_is_not_configured_opens_no_incident(subject: str
     Nothing would ever report that link as healthy, so its incident would never end.
     """
     harness = IncidentHarness(THREE_NODES)
-    harness.feed(Verdict("link", subject, "unproven", Severity.WARNING, "never had a reply", (), harness.now))
+    harness.feed(
+        Verdict(*parse_key("link", subject), "unproven", Severity.WARNING, "never had a reply", (), harness.now)
+    )
     harness.run(60)
     assert harness.published == []
 
@@ -421,7 +426,7 @@ def test_incident_title_names_the_links_that_are_still_down() -> None:
     harness.run(20)
     harness.dead = {(("austin-1", "tokyo-1"), "overlay")}
     harness.run(60)
-    assert harness.only_incident().title.endswith("(now only austin-1 ↔ tokyo-1)")
+    assert harness.only_incident().title == "the overlay between austin-1 and tokyo-1 is down"
 
 
 def test_quorum_lost_after_load_spike_ended_is_a_separate_incident() -> None:
@@ -448,10 +453,10 @@ def test_ended_incident_title_describes_the_whole_outage() -> None:
     harness.link_states = {}
     harness.dead = {(pair, "overlay") for pair in peers[:2]}
     harness.run(60)
-    assert "(now only austin-1 ↔ tokyo-1, austin-2 ↔ tokyo-1)" in harness.only_incident().title
+    assert harness.only_incident().title == "the overlay is down for austin-1 ↔ tokyo-1 and austin-2 ↔ tokyo-1"
     harness.dead = {(peers[0], "overlay")}
     harness.run(20)
-    assert "(now only austin-1 ↔ tokyo-1)" in harness.only_incident().title
+    assert harness.only_incident().title == "the overlay between austin-1 and tokyo-1 is down"
     harness.heal()
     harness.run(120)
     assert harness.published[-1].state == "over"
@@ -463,7 +468,9 @@ def test_incident_keeps_its_title_until_the_cause_gets_worse() -> None:
     """A link's state may change from "relayed" to "overloaded" or "slow", but for the operator it is one problem."""
     harness = IncidentHarness(CITIES)
     link = (("austin-1", "tokyo-1"), "overlay")
-    path = Verdict("link", "austin-1--tokyo-1/overlay", "relayed", Severity.WARNING, "x", (), harness.now)
+    path = Verdict(
+        "link", LinkId(("austin-1", "tokyo-1"), "overlay"), "relayed", Severity.WARNING, "x", (), harness.now
+    )
     harness.link_states = {link: "degraded"}
     for state in ("relayed", "overloaded", "slow"):
         harness.transform_verdict = lambda verdict, state=state: (  # type: ignore[method-assign,misc]
@@ -796,3 +803,12 @@ def test_etcd_member_failure_is_blamed_on_load_only_if_its_own_node_is_busy(busy
     harness.etcd = {"a": "fails"}
     harness.run(30)
     assert harness.open_codes == expected
+
+
+def test_stopped_etcd_member_is_not_blamed_on_load() -> None:
+    harness = IncidentHarness(THREE_NODES, members=("a", "b", "c"))
+    harness.busy = {"a"}
+    harness.run(30)
+    harness.etcd = {"a": "stopped"}
+    harness.run(30)
+    assert harness.open_codes == ["load a spike", "quorum at-risk"]

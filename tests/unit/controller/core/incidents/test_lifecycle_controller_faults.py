@@ -6,8 +6,10 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from seed_share import examples
+from support.seed_share import examples
 from vagus_lab.offline.incidents import IncidentHarness
+
+pytestmark = pytest.mark.slow
 
 CITIES = {"austin": ("austin-1", "austin-2"), "tokyo": ("tokyo-1",), "berlin": ("berlin-1",)}
 MEMBERS = ("austin-1", "berlin-1", "tokyo-1")

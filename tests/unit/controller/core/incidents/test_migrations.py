@@ -1,4 +1,4 @@
-"""Tests the conversion of the state that earlier releases saved. test_engine_health_upgrade.py has that of 0.6."""
+"""Tests the conversion of the state that earlier releases saved. sim/engine/test_health_upgrade.py has that of 0.6."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from typing import Any
 import msgspec
 import pytest
 
-from unit.controller.core.health_harness import HealthHarness, on_a
+from sim.engine.health_harness import HealthHarness, on_a
 from vagus_controller.core.incidents import migrations
 from vagus_controller.core.incidents.occurrences import Occurrences, SavedSeries
 from vagus_controller.core.incidents.spikes import spike_key
@@ -44,7 +44,7 @@ def test_disguised_cause_and_kind_get_their_names_and_a_dead_link_its_rating() -
     ]
 
 
-def test_recent_losses_spikes_and_traffic_move_to_their_present_places() -> None:
+def test_recent_losses_and_spikes_are_moved_and_ended_faults_are_dropped() -> None:
     state = converted(
         told=[["ops", 1, {}], ["mail", 1, {}]],
         quorum={"ops\nquorum": 5.0, "mail\nquorum": 500.0},
@@ -52,7 +52,7 @@ def test_recent_losses_spikes_and_traffic_move_to_their_present_places() -> None
         ended=[{"faults": {"link:a--b/x": {"traffic": 4}}}],
     )
     assert [sent for _, _, sent in state["notices"]["told"]] == [{"losses": ["quorum"]}, {}]
-    assert state["notices"]["ended"][0]["faults"]["link:a--b/x"]["pair_traffic"] == 4
+    assert state["notices"]["ended"][0]["faults"] == {}
     occurrences = Occurrences()
     occurrences.restore(msgspec.convert(state["occurrences"], list[SavedSeries]), 1000.0)
     [spike] = occurrences.get(spike_key("ops", "a", "backup"), 1000.0).latest

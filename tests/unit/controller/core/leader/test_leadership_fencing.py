@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from unit.controller.core.engine_harness import KEY, NODES, ControllerHarness, MemoryOutbox
+from sim.engine.engine_harness import KEY, NODES, ControllerHarness, MemoryOutbox
 from vagus_controller.core.engine import TICK_S, Engine
 from vagus_controller.core.leader.leadership import TAKEOVER_S, Leadership
 from vagus_protocol import topics
@@ -77,7 +77,7 @@ def test_leader_warns_about_a_second_controller_with_its_name() -> None:
     topic = topics.controller("test", harness.config.name)
     twin = Engine(harness.config, KEY, "s0", MemoryOutbox(), harness.now)
     own_presence = outbox.retained[topic]
-    outbox.retained[topic] = twin.presence(online=True)[1]
+    outbox.retained[topic] = twin.leader.presence(online=True)[1]
     harness.engine.on_message(topic, outbox.retained[topic], harness.now)
     assert outbox.retained[topic] == own_presence, "otherwise agents conclude that no controller leads"
     [warning] = outbox.warnings
@@ -101,7 +101,9 @@ def test_standby_still_takes_over_after_its_own_old_announcement_is_replayed() -
     receive_presence(own, session="s0", online=True, leader=True, epoch=49)
     receive_presence(other, session="s9", online=False)
     harness.run(TICK_S)
-    assert outbox.retained[own] == harness.engine.presence(online=True)[1], "otherwise agents follow a dead leader"
+    assert outbox.retained[own] == harness.engine.leader.presence(online=True)[1], (
+        "otherwise agents follow a dead leader"
+    )
     harness.run(TAKEOVER_S + 2 * TICK_S)
     assert harness.engine.leadership.leads
 

@@ -14,8 +14,8 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from msgspec.structs import replace
 
-import wording
-from seed_share import examples
+from support import wording
+from support.seed_share import examples
 from vagus_controller.core.failover.policy import Decision, Pair
 from vagus_controller.core.moves.transaction import (
     MAX_TRIAL_S,

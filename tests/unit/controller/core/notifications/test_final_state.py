@@ -15,10 +15,13 @@ from vagus_lab.offline.incidents import IncidentHarness
 from vagus_lab.offline.notifications import NotificationHarness, VerdictFeedHarness, channel, notification_kinds
 from vagus_protocol.messages import Link
 
+pytestmark = pytest.mark.slow
+
 PAIR = ("berlin-1", "tokyo-1")
 OVERLAY = "berlin-1--tokyo-1/overlay"
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("stopped", [False, True])
 @pytest.mark.parametrize(("after_s", "restarts"), [(0, False), (10, False), (25, False), (10, True)])
 def test_a_link_that_dies_as_its_node_returns_is_notified(stopped: bool, after_s: int, restarts: bool) -> None:
@@ -63,16 +66,16 @@ def test_incident_title_follows_the_current_link_states() -> None:
     harness = IncidentHarness({"x": ("a",), "y": ("b",), "z": ("c",)})
     for overlay, backup, title in (
         ("down", "down", "every path between a and c is down"),
-        ("down", "degraded", "the overlay between a and c is down, and the backup loses packets"),
+        ("down", "degraded", "the overlay between a and c is down"),
         ("degraded", "degraded", "every path between a and c loses packets"),
         ("up", "down", "the backup between a and c is down"),
-        ("up", "up", "every path between a and c has recovered, so this incident will close soon"),
+        ("up", "up", "every path between a and c has recovered"),
     ):
         harness.link_states = {(("a", "c"), "overlay"): overlay, (("a", "c"), "backup"): backup}
         harness.run(15)
         assert harness.titles == [title]
     harness.run(30)
-    assert (harness.published[-1].state, harness.published[-1].title) == ("over", "every path between a and c is down")
+    assert (harness.published[-1].state, harness.published[-1].title) == ("over", "every path between a and c was down")
 
 
 @pytest.mark.parametrize(
@@ -235,6 +238,7 @@ def test_notifications_sent_by_release_0_2_are_not_repeated() -> None:
 # --- Random fault sequences ------------------------------------------------------------------------------------------
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("seed", range(12))
 def test_notifications_match_actual_faults_after_any_fault_sequence(seed: int) -> None:
     """Covers what the simulation tests do not: faults that last minutes, several sites, and nodes that stay down."""

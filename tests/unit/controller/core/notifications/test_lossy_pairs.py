@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-import wording
+from support import wording
 from vagus_controller.config import Window
 from vagus_lab.offline.notifications import NotificationHarness, channel, notification_kinds
 
@@ -41,6 +41,7 @@ def test_pair_that_joins_later_is_reported_after_an_hour_and_the_recovery_once(r
     assert end.title.endswith(f"every link that lost packets has {wording.RECOVERED}")
 
 
+@pytest.mark.slow
 def test_window_for_one_node_does_not_hide_the_loss_of_other_pairs():
     window = Window(at="sun 12:00-12:30", reason="new cable", scope="node", target="tokyo-1")
     harness = NotificationHarness(windows=(window,))
@@ -58,6 +59,7 @@ def test_channel_of_a_site_hears_of_its_lossy_pair():
     assert notification_kinds(harness.run(200)) == ["began"]
 
 
+@pytest.mark.slow
 def test_recovery_of_the_whole_network_excepts_a_link_that_loses_packets():
     harness = NotificationHarness()
     harness.incident_harness.link_states[unrelated_pairs(harness)[0], "backup"] = "degraded"

@@ -12,14 +12,16 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-import wording
-from seed_share import examples
+from support import wording
+from support.seed_share import examples
 from vagus_controller.config import Window
 from vagus_controller.core.failover.windows import Windows
 from vagus_controller.models.records import Severity
 from vagus_lab.offline.incidents import CITIES, IncidentHarness
 from vagus_lab.offline.notifications import NOON, NotificationHarness, channel, notification_kinds
 from vagus_protocol.messages import Unprotected
+
+pytestmark = pytest.mark.slow
 
 HOUR = 3600.0
 
@@ -117,7 +119,7 @@ def test_each_outage_that_ends_before_it_is_reported_sends_one_notification(reco
         harness.incident_harness.heal()
         [notification] = harness.run(90)
         assert notification.title == f"[harbour] resolved after {length}: the overlay has {wording.RECOVERED}"
-        assert "This problem is over.\nProblem: The overlay is down" in notification.text
+        assert "This problem is over.\nProblem: The overlay was down" in notification.text
 
 
 def test_outage_that_returns_before_its_incident_closes_is_reported_as_new() -> None:
@@ -336,6 +338,7 @@ SCENARIOS: dict[str, list[tuple[int, str, list[str]]]] = {
 }
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("scenario", SCENARIOS)
 def test_each_occurrence_of_a_fault_is_notified_exactly_once(scenario: str) -> None:
     members = ("austin-1", "berlin-1", "tokyo-1") if "member" in scenario else ()
@@ -374,6 +377,7 @@ def lose_quorum(harness: IncidentHarness, *dead: str) -> None:
     harness.etcd = {name: "stuck" for name in harness.members if name not in dead}
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(("sites", "busy"), list(product((THREE_NODES, FIVE_NODES), ("", "abc", "c"))))
 def test_each_quorum_loss_is_blamed_on_dead_members_not_load(sites: dict[str, tuple[str, ...]], busy: str) -> None:
     harness = NotificationHarness(incident_harness=IncidentHarness(sites, members=("a", "b", "c")))

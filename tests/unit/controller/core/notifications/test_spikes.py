@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import pytest
+from msgspec.structs import replace
 
 from vagus_controller.core.detect.verdict import LoadFacts
 from vagus_controller.models.records import Severity
@@ -32,6 +33,7 @@ def spike(
     return notification_kinds(feed.sent[before:])
 
 
+@pytest.mark.slow
 def test_nightly_backup_spike_is_notified_once_across_restarts() -> None:
     feed = VerdictFeedHarness()
     assert spike(feed) == NOTIFIED
@@ -40,6 +42,23 @@ def test_nightly_backup_spike_is_notified_once_across_restarts() -> None:
         assert spike(feed, duration_s=600 + 20 * night) == []
         incident = feed.incident_harness.incidents.find(night + 2, feed.incident_harness.now)
         assert abs(incident.duration_s - (620 + 20 * night)) <= 10
+
+
+@pytest.mark.parametrize(
+    ("subsiding", "advice"),
+    [
+        ([True], "The load has dropped. If it rises again, reduce the work on tokyo-1."),
+        ([True, False], "Reduce the load on tokyo-1."),
+    ],
+)
+def test_first_warning_has_the_advice_for_the_present_load(subsiding: list[bool], advice: str) -> None:
+    feed = VerdictFeedHarness()
+    for is_subsiding in subsiding:
+        feed.set_verdict("load", "tokyo-1", "spike", facts=replace(BACKUP, subsiding=is_subsiding))
+        feed.run(1)
+    feed.run(20)
+    [warning] = feed.sent
+    assert f"To do: {advice}" in warning.text
 
 
 def test_routine_spike_is_news_once_when_it_becomes_much_more_frequent() -> None:

@@ -21,6 +21,7 @@ def test_tunnel_never_uses_a_tailscale_address(address: str) -> None:
     assert tunnel(address) == HTTP.ssh_tunnel(None)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("path", "offered"), [("overlay", True), ("backup", False)])
 def test_tunnel_is_offered_only_while_tailscale_is_down(path: str, offered: bool) -> None:
     fleet = SimulatedFleet(ONE_HOME)

@@ -9,7 +9,7 @@ from msgspec import UNSET
 from msgspec.structs import replace
 
 from vagus_controller.config import NotifyConfig
-from vagus_controller.core.assessment.problem import parse_link
+from vagus_controller.core.detect.subject import parse_key
 from vagus_controller.core.failover.windows import Windows
 from vagus_controller.core.incidents.peripheral import is_peripheral
 from vagus_controller.core.notifications.policy import NotificationPolicy
@@ -26,7 +26,7 @@ DEAD_LINK = ("link", "austin-1--berlin-1/overlay", "down", Severity.WARNING)
 def report_of(verdict):
     harness = VerdictFeedHarness()
     if verdict[0] == "link":
-        harness.incident_harness.dead.add(parse_link(verdict[1]))
+        harness.incident_harness.dead.add(parse_key(*verdict[:2])[1])
         harness.incident_harness.run(20)
     else:
         harness.set_verdict(*verdict)

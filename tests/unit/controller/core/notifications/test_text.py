@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from unit.controller.core.assessment.owner_harness import OwnerHarness, default_channel
-from unit.controller.core.health_harness import HealthHarness, on_a
+from sim.engine.assessment.owner_harness import OwnerHarness, default_channel
+from sim.engine.health_harness import HealthHarness, on_a
 from vagus_controller.core.detect.verdict import Facts
 from vagus_lab.offline.notifications import VerdictFeedHarness
 from vagus_protocol.messages import Disk, LinkState

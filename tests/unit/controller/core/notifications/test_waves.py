@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 from msgspec.structs import replace
 
+from vagus_controller.core.notifications.notification import Progress
 from vagus_controller.models.records import Severity
 from vagus_lab.offline.incidents import IncidentHarness
 from vagus_lab.offline.notifications import VerdictFeedHarness, channel
@@ -111,3 +112,11 @@ def test_summary_follows_if_a_shared_message_is_replaced_in_the_queue():
     [shared] = fleet.sent
     fleet.notifier.on_queued([replace(shared, other_incidents=())], [shared], fleet.incident_harness.now)
     assert [(each.what, each.faults) for each in fleet.run(10)] == [("summary", shared.faults)]
+
+
+def test_no_summary_follows_if_the_replaced_message_has_reached_a_recipient():
+    fleet = three_down()
+    [shared] = fleet.sent
+    arrived = replace(shared, progress=Progress(since=0.0, reached=frozenset({"owner"})))
+    fleet.notifier.on_queued([replace(shared, other_incidents=())], [arrived], fleet.incident_harness.now)
+    assert fleet.run(10) == []

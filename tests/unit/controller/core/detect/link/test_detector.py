@@ -9,7 +9,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 from msgspec.structs import replace
 
-import wording
+from support import wording
 from vagus_controller.core.detect.link.detector import LinkDetector
 from vagus_controller.core.detect.link.status import Confirmation, LinkStatus, Outage, ProofGap
 from vagus_controller.core.detect.link.text import obstacles, unproven

@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-import wording
+from support import wording
 from vagus_controller.core.detect.link import detector as link_module
 from vagus_controller.core.detect.link.detector import LinkDetector
 from vagus_controller.core.detect.liveness.detector import LivenessDetector

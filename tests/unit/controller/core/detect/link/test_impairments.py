@@ -10,7 +10,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-import wording
+from support import wording
 from vagus_controller.core.detect.link.detector import LinkDetector
 from vagus_controller.core.detect.link.status import Confirmation, LinkStatus, Outage
 from vagus_controller.core.detect.verdict import Verdict
@@ -180,7 +180,7 @@ def test_sustained_round_trip_increase_marks_the_link_slow(harness: ImpairedLink
     assert harness.run_for(10, rtt_s=0.21).state == "up", "the increase has not lasted long enough"
     verdict = harness.run_for(20, rtt_s=0.21)
     assert (verdict.state, verdict.severity) == ("slow", Severity.WARNING)
-    assert verdict.facts.step == pytest.approx((BASELINE_RTT_S, 0.21), abs=0.0005)
+    assert "from 38 ms to 210 ms" in verdict.reason
     assert harness.run_for(30).state == "up"
 
 

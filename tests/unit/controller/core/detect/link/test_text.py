@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 from msgspec.structs import replace
 
-import wording
+from support import wording
 from vagus_controller.core.detect.link import text
 from vagus_controller.core.detect.link.detector import LinkDetector
 from vagus_controller.core.detect.link.status import Confirmation, LinkStatus, MissingProof, Outage, ProofGap

@@ -9,7 +9,7 @@ import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
 
-import wording
+from support import wording
 from vagus_controller.core.detect.liveness.detector import LivenessDetector
 from vagus_controller.core.detect.verdict import Hysteresis, Verdict, next_verdict
 from vagus_controller.core.fleet.contact_loss import RECONNECT_S

@@ -9,7 +9,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-import wording
+from support import wording
 from unit.controller.core.detect.load.load_harness import LoadHarness
 from vagus_controller.core.detect.load.facts import SpikeCause
 from vagus_controller.core.detect.verdict import LoadFacts

@@ -7,12 +7,12 @@ from typing import Any, NamedTuple
 
 from msgspec.structs import asdict, replace
 
-from unit.controller.core.health_harness import HEALTHY_UNITS, Fault, HealthHarness, cluster, disk
+from sim.engine.health_harness import HEALTHY_UNITS, Fault, HealthHarness, cluster, disk
 from vagus_controller.config import HealthRule, Threshold
 from vagus_controller.core.detect.load.stall import Stall
+from vagus_faults.observation import ClaimRefusal
 from vagus_lab.offline import messages as build
 from vagus_protocol.checks import revision
-from vagus_protocol.machine.observation import ClaimRefusal
 from vagus_protocol.messages import (
     Certificate,
     CheckOrder,
@@ -22,6 +22,7 @@ from vagus_protocol.messages import (
     DegradedRaid,
     Disk,
     DiskIo,
+    Drive,
     Kubernetes,
     Pressure,
     RefusedClaim,
@@ -35,6 +36,8 @@ from vagus_protocol.messages import (
     Unread,
     UnreadyService,
     Unwritten,
+    Updates,
+    Upkeep,
     Workload,
     Workloads,
     WornDisk,
@@ -136,6 +139,18 @@ def _runtime(code: str, runtime: str, cause: str) -> Sample:
     return Sample(code, "RuntimeProblem", f"runtime:{runtime}", {"workloads": workloads})
 
 
+def _drive(code: str, device: str, **fields: Any) -> Sample:
+    drive = Drive(**{"device": device, "model": "Samsung SSD 980 1TB", "id": device, "is_healthy": True, **fields})
+    return Sample(code, "Drive", device, {"upkeep": Upkeep(drives=(drive,))})
+
+
+def _overdue(subject: str, **fields: Any) -> Sample:
+    return Sample(
+        *(f"overdue-{subject}", "LongWait", subject, {"upkeep": Upkeep(updates=Updates(**fields))}),
+        prepare=lambda harness: harness.set_thresholds(Threshold(scope="node", target="a", update_age_days=14.0)),
+    )
+
+
 _VOLUME = "/var/lib/kubelet/pods/1/volumes/kubernetes.io~csi/db/mount"
 _PRESSURE = {"kubernetes": cluster(pressures=("MemoryPressure",))}
 _RUNNING = Tailscale(backend_state="Running")
@@ -163,6 +178,12 @@ SAMPLES = (
     Sample("disk-errors", "BtrfsErrors", "/music", _disk("/music", errors=3, type="btrfs")),
     Sample("disk-errors", "CrashedMount", "/pool", _unread("/pool", "ENOTCONN")),
     Sample("worn-disk", "WornDisk", "/dev/mmcblk0", {"worn_disks": (WornDisk(device="/dev/mmcblk0", life_used=0.9),)}),
+    _drive("failing-disk", "/dev/nvme0n1", is_healthy=False, warnings=0x5),
+    _drive("disk-temperature", "/dev/nvme1n1", is_healthy=False, warnings=0x2),
+    _drive("rising-bad-sectors", "/dev/sdb", bad_sectors=24, bad_sectors_before=8),
+    _drive("worn-ssd", "/dev/sdc", life_used=0.93),
+    _overdue("updates", pending=12, security=3, pending_s=20 * 86_400.0),
+    _overdue("reboot", reboot_s=20 * 86_400.0),
     Sample("unresponsive-device", "Unread", "/nas", _unread("/nas", "hangs", since_s=90.0)),
     Sample("unwritable-disk", "Unwritten", "agent-state", {"unwritten": Unwritten(what="state.json", cause="EACCES")}),
     Sample("degraded-raid", "DegradedRaid", "/dev/md0", _raid("/dev/md0", working=1)),
@@ -332,7 +353,9 @@ def _combine(first: Any, second: Any) -> Any:
         return first | second
     if isinstance(first, Workloads):
         return Workloads(**{name: value + getattr(second, name) for name, value in asdict(first).items()})
-    if isinstance(first, Units | Throttling):
+    if isinstance(first, Upkeep):
+        return Upkeep(drives=first.drives + second.drives, updates=_combine(first.updates, second.updates))
+    if isinstance(first, Units | Throttling | Updates):
         defaults = asdict(type(second)())
         changes = {name: value for name, value in asdict(second).items() if value != defaults[name]}
         # A new revision without a list makes the list of services unknown.

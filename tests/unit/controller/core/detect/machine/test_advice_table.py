@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from advice_table import FIRST_ROUND, NOT_CAUSED, OWN_KERNEL, RUNTIME_FAULTS, SECOND_ROUND, WORKLOADS, row_name
-from vagus_protocol.machine.specs import SPECS
+from support.advice_table import FIRST_ROUND, NOT_CAUSED, OWN_KERNEL, RUNTIME_FAULTS, SECOND_ROUND, WORKLOADS, row_name
+from vagus_faults.specs import SPECS
 
 FAULTS = (*FIRST_ROUND, *SECOND_ROUND, *OWN_KERNEL, *WORKLOADS, *RUNTIME_FAULTS)
 

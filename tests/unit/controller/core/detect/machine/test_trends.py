@@ -6,8 +6,8 @@ from collections.abc import Callable
 
 import pytest
 
-from vagus_protocol.machine.cpu import CpuWatch
-from vagus_protocol.machine.forecast import DiskForecast
+from vagus_faults.cpu import CpuWatch
+from vagus_faults.forecast import DiskForecast
 
 
 def forecasts(free_gb: Callable[[float], float], hours: int) -> dict[float, float]:

@@ -9,8 +9,8 @@ from typing import Any, NamedTuple, get_args
 import pytest
 from msgspec.structs import replace
 
-from unit.controller.core.detect.quorum.etcd_harness import K3S, NO_LEADER, EtcdHarness
-from unit.controller.core.engine_harness import NODES
+from sim.engine.detect.quorum.etcd_harness import K3S, NO_LEADER, EtcdHarness
+from sim.engine.engine_harness import NODES
 from vagus_controller.core.detect.certificates.facts import ExpiringCertificate, ExpiryStage
 from vagus_controller.core.detect.quorum.facts import EtcdFinding, Learner
 from vagus_controller.core.detect.quorum.text import describe
@@ -163,6 +163,7 @@ def test_each_etcd_problem_alone_sets_headline_and_notification(problem: EtcdPro
         assert f"To do: {sentence(cluster.engine.quorum_verdict.facts.remedy)}\n" in cluster.notifications[-1].text
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(("first", "second"), PAIRS, ids=lambda each: each.name)
 @pytest.mark.slow
 def test_more_serious_of_two_etcd_problems_is_reported_first(first: EtcdProblemCase, second: EtcdProblemCase) -> None:
@@ -194,12 +195,16 @@ def test_etcd_refusing_writes_is_reported_ahead_of_a_dead_node(node_dies_first: 
     for step in steps[::-1] if node_dies_first else steps:
         step(cluster)
         cluster.run(40)
-    assert cluster.summary[0].startswith("etcd needs attention: alarm NOSPACE on a; writes are refused, and etcd on c")
+    title = "etcd refuses writes, and c is unreachable" if node_dies_first else "etcd needs attention: alarm NOSPACE"
+    assert cluster.summary[0].startswith(title)
+    assert all(
+        part in cluster.summary[0].lower() for part in ("nospace on a", "writes are refused", "c is unreachable")
+    )
     assert CauseView(kind="liveness", scope="node", target="c", path="", state="node down") in [
         sent.cause for sent in cluster.notifications
     ]
-    notification = next(sent for sent in cluster.notifications if "NOSPACE" in sent.title)
-    assert "critical: etcd needs attention: alarm NOSPACE on a, so writes are refused" in notification.title
+    notification = next(sent for sent in cluster.notifications if f"critical: {title}" in sent.title)
+    assert "alarm NOSPACE on a" in notification.title + notification.text
     assert "Impact: Writes are refused" in notification.text
     assert "`etcdctl defrag` on one member at a time" in notification.text
     assert "`etcdctl alarm disarm`" in notification.text
@@ -209,7 +214,8 @@ def test_etcd_election_does_not_replace_an_existing_warning() -> None:
     cluster = EtcdHarness(K3S | {"members": ON_TAILSCALE})
     cluster.set("abc", **NO_LEADER)
     cluster.run(10)
-    assert cluster.summary[0] == "etcd needs attention: its members use Tailscale addresses, which cannot fail over"
+    warning = "etcd needs attention: its members use Tailscale addresses, which cannot fail over."
+    assert cluster.summary[0].startswith(warning)
 
 
 def test_unresponsive_etcd_learner_is_mentioned_but_raises_no_warning() -> None:

@@ -1,0 +1,1 @@
+"""Finds flannel's pod networks, and pings the peers' pod subnets. `failover/cluster` adapts them."""

@@ -1,0 +1,1 @@
+"""Reads which path the kernel uses for each peer. It changes nothing; `failover/routing` does."""
