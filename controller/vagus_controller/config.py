@@ -303,8 +303,9 @@ class Window(Section, frozen=True, kw_only=True):
     # Europe/Berlin".
     at: str
     reason: str
-    scope: Literal["fleet", "site", "node"] = "fleet"
-    # Name of the site or node that `scope` refers to.
+    # A check's window only holds back its notifications, and blocks no move.
+    scope: Literal["fleet", "site", "node", "check"] = "fleet"
+    # Name of the site, node or check that `scope` refers to. The stored settings have "check:ID" for a check.
     target: str = ""
 
 

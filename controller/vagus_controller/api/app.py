@@ -116,7 +116,7 @@ def create_app(
                     api_routes(operator, history, changes, checks),
                     history_routes(operator, charts, availability, clock, checks),
                     account_routes(access),
-                    settings_routes(operator, settings, check_editor),
+                    settings_routes(operator, settings, check_editor, checks),
                     channel_routes(operator, settings),
                     heartbeat_routes(heartbeat or HeartbeatSender(clock), settings),
                     guide_routes(guide or Guide()),

@@ -81,7 +81,7 @@ from vagus_controller.core.moves.interrupted import InterruptedEntries
 from vagus_controller.core.moves.plans import PlanRecord
 from vagus_controller.core.notifications.manager import IncidentManager, IncidentOutbox
 from vagus_controller.core.notifications.policy import NotificationPolicy
-from vagus_controller.core.notifications.silences import active_mutes, is_muted
+from vagus_controller.core.notifications.silences import without_checks
 from vagus_controller.core.outbox import Outbox
 from vagus_controller.core.skipping import Results
 from vagus_controller.core.state import TICK_S
@@ -214,8 +214,11 @@ class Engine:
             outbox.new_incident_id,
             self.quorum.missing,
             self._thresholds,
-            self._is_planned,
+            lambda name: self._silences.cover(name, self._wall),
             self.machines,
+            lambda check, at: (
+                check in self._silences.checks_in_window(self._wall and self._wall - self._last_call_at + at)
+            ),
         )
         notification_policy = NotificationPolicy(
             config.notify,
@@ -226,6 +229,8 @@ class Engine:
             config.http.ssh_tunnel(config.join),
             occurrences=tracker.occurrences,
         )
+        self._silences = notification_policy.silences
+        self.handover.read_mutes = lambda: without_checks(self._silences.mutes)
         self.incidents = IncidentManager(tracker, notification_policy, outbox)
         self.account: Accountant = Accountant(self, tracker, notification_policy.fixes_for)
         self._disk_verdict: Verdict | None = None
@@ -279,10 +284,10 @@ class Engine:
 
     def _on_checks_set(self) -> None:
         self.machines.reword()
-        self.incidents.policy.silences.muted_checks = self.checks.muted_until
+        self._silences.set_checks(self.checks.options)
 
     def set_mutes(self, mutes: tuple[Mute, ...]) -> None:
-        self.incidents.policy.silences.mutes = self.handover.mutes = mutes
+        self._silences.set_mutes(mutes)
 
     # --- Saving and restoring state ----------------------------------------------------------------------------------
 
@@ -723,11 +728,6 @@ class Engine:
     def _is_in_window(self, node: str) -> bool:
         """Return whether a maintenance window covers the node now, or the whole fleet if `node` is ""."""
         return bool(self.failover.windows.covering(node, self.fleet.site_of(node), self._wall))
-
-    def _is_planned(self, node: str) -> bool:
-        """Return whether a maintenance window or a mute covers the node now, or the whole fleet if `node` is ""."""
-        mutes = active_mutes(self.handover.mutes, self._wall)
-        return self._is_in_window(node) or is_muted(mutes, node, self.fleet.site_of(node))
 
     @property
     def _wall(self) -> float | None:

@@ -50,6 +50,7 @@ from vagus_controller.ctl.settings import (
     channel_body,
     scope_body,
     settings,
+    silences,
     thresholds,
     warn_unmatched,
     windows,
@@ -807,6 +808,7 @@ def resolve(
 
 notify = typer.Typer(invoke_without_command=True)
 app.command()(upgrade)
+app.command()(silences)
 app.add_typer(nodes, name="nodes")
 app.add_typer(checks, name="checks")
 app.add_typer(notify, name="notify")

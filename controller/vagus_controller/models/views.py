@@ -28,6 +28,7 @@ from vagus_controller.models.records import (
     View,
 )
 from vagus_controller.models.row_facts import EventFacts
+from vagus_controller.models.silences import SilenceView
 from vagus_controller.models.survival import KubernetesView, RebootView, SurvivalView
 from vagus_faults.check_names import CHECK_PREFIX
 from vagus_protocol.messages import ActiveServices, Etcd, Link, Mute, Report, Usage, Verification, Workload
@@ -422,7 +423,7 @@ class WindowView(View, frozen=True, kw_only=True):
     from 1970. They refer to the time zone `zone`, where "" means UTC.
     """
 
-    scope: Literal["fleet", "site", "node"]
+    scope: Literal["fleet", "site", "node", "check"]
     target: str
     at: str
     reason: str
@@ -647,6 +648,8 @@ class FleetView(View, frozen=True, kw_only=True):
     monitor_only: bool = False
     # The mutes that apply now. They hold back notifications, but do not affect failover.
     mutes: tuple[Mute, ...] = ()
+    # All mutes and maintenance windows that apply now, including those of checks.
+    silences: tuple[SilenceView, ...] = ()
 
 
 class FleetChange(View, frozen=True, kw_only=True):
