@@ -217,7 +217,8 @@ def test_check_has_a_page_and_commands_with_its_outages_and_its_mute(
     page.get_by_role("link", name="Files").click()
     expect(page.locator(".outages li")).to_have_text([re.compile("so far.*refused the connection")])
     expect(page.locator("#charts")).to_contain_text("20")
-    page.get_by_role("button", name="Mute for an hour").click()
+    page.get_by_role("button", name="Silence…").click()
+    page.get_by_role("dialog").get_by_role("button", name="Silence").click()
     expect(page.locator("#state")).to_contain_text("muted until")
     # This is the second click of a slow double click. It must not end the mute.
     page.get_by_role("button", name="Unmute").dispatch_event("click", {"detail": 2})
@@ -355,7 +356,7 @@ def test_check_from_the_settings_file_offers_only_a_mute_and_a_new_certificate(
     expect(page.locator("#checks")).to_contain_text("set in controller.toml")
     expect(page.get_by_role("button", name="Change Router")).to_have_count(0)
     page.get_by_role("link", name="Router").click()
-    expect(page.locator("#actions button")).to_have_text(["Mute for an hour"])
+    expect(page.locator("#actions button")).to_have_text(["Silence…"])
     assert "in controller.toml" in ctl("")
     assert "is set in controller.toml on brain: change it there" in ctl("change Router --timeout 20")
     assert ctl("change Router --self-signed").endswith("Router changed")

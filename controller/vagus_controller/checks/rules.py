@@ -1,4 +1,4 @@
-"""Keeps the stored rules that ignore a check in step with its name."""
+"""Keeps the stored rules that ignore a check in step with its name, and removes the windows of a removed check."""
 
 from __future__ import annotations
 
@@ -18,6 +18,8 @@ async def copy_rules(settings: SettingsStore, old: str, new: str, *, who: str) -
 async def remove_rules(settings: SettingsStore, name: str, *, who: str) -> None:
     for rule in _rules_of(settings, name):
         await settings.remove_health_rule(rule, who=who)
+    # A window has the check's ID, so after a rename none has the old name.
+    await settings.forget_check(name, who=who)
 
 
 def _rules_of(settings: SettingsStore, name: str) -> list[HealthRule]:

@@ -6,13 +6,14 @@ import { openCheckForm } from './checkform.js';
 import { row } from './checks.js';
 import { h, replaceChildren } from './dom.js';
 import { clock, closed, duration } from './format.js';
+import { muteButton, muteList, mutesOf, onMuteClick } from './mutes.js';
 import { OverTime, ofNode } from './overtime.js';
 import { page, subject } from './shell.js';
+import { checkTarget } from './silence.js';
 import { drawSoon } from './store.js';
 import { toast } from './toast.js';
 
 const EVERY_MS = 5000;
-const MUTE_S = 3600;
 
 const place = (/** @type {string} */ id) => /** @type {HTMLElement} */ (document.getElementById(id));
 /** @type {Api.CheckDetailView | null} */
@@ -66,8 +67,6 @@ async function change(fields, done) {
 
 /** @type {Record<string, (check: Api.CheckDetailView) => unknown>} */
 const ACTIONS = {
-  mute: ({ muted_until: until }) =>
-    change({ mute_s: until ? 0 : MUTE_S }, until ? 'The mute has ended.' : 'Muted for an hour.'),
   critical: ({ critical }) =>
     change({ critical: !critical }, `Its alert is now ${critical ? 'a warning' : 'critical'}.`),
   change: (shown) => openCheckForm({ check: shown, onSaved: load }),
@@ -81,22 +80,22 @@ function outageLine({ at, lasted_s: lasted, ongoing, reason, down_s: down = 0, u
   return h('li', {}, h('strong', {}, `${clock(at)}, ${length}`), h('span.muted.below', {}, closed(reason)));
 }
 
-function draw() {
+/** @param {Api.FleetView} fleet */
+function draw(fleet) {
   place('name').textContent = check?.name ?? subject();
   place('trouble').textContent = trouble || time.trouble;
   place('trouble').hidden = !place('trouble').textContent;
   place('known').hidden = !check;
   if (!check) return;
   const labels = {
-    mute: check.muted_until ? 'Unmute' : 'Mute for an hour',
     critical: check.critical ? 'Make it a warning' : 'Make it critical',
     change: 'Change',
   };
-  const offered = check.in_file
-    ? []
-    : Object.entries(labels).filter(([action]) => !check?.declared_by || action === 'mute');
+  const offered = check.in_file || check.declared_by ? [] : Object.entries(labels);
+  replaceChildren(place('silenced'), muteList(mutesOf(fleet, [checkTarget(check)])));
   replaceChildren(
     place('actions'),
+    muteButton([checkTarget(check)]),
     offered.map(([action, label]) => h('button', { type: 'button', 'data-command': true, 'data-key': action }, label)),
   );
   replaceChildren(place('state'), row(check, { isAlone: true }));
@@ -130,7 +129,9 @@ function draw() {
 
 place('actions').addEventListener('click', (event) => {
   const action = /** @type {Element} */ (event.target).closest('button')?.dataset.key;
-  if (check && action) ACTIONS[action](check);
+  if (check && action) ACTIONS[action]?.(check);
 });
+document.addEventListener('click', onMuteClick);
+document.addEventListener('saved', load);
 setInterval(() => document.hidden || document.body.classList.contains('stale') || load(), EVERY_MS);
 page({ draw, opened: load, title: () => check?.name ?? subject() });

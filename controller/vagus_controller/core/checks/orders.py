@@ -103,9 +103,9 @@ class FleetChecks:
         self._on_set()
 
     @property
-    def muted_until(self) -> dict[str, float]:
-        """The Unix time at which each check's mute ends, by the check's ID."""
-        return {key: each.options.muted_until for key, each in self._running.items() if each.options.muted_until}
+    def options(self) -> dict[str, CheckOptions]:
+        """The options of each check, by its name."""
+        return {each.order.name: each.options for each in self._running.values()}
 
     def _distribute(self) -> None:
         self._revisions, self._orders = {}, {}

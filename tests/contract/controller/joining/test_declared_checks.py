@@ -9,7 +9,7 @@ import pytest
 
 from browser.reference_fleet import ONE_HOME, SimulatedFleet
 from vagus_controller.checks.declared import DeclaredChecks
-from vagus_controller.config import Config, HealthRule
+from vagus_controller.config import Config, HealthRule, Window
 from vagus_controller.models.records import Refused
 from vagus_controller.models.service_checks import StoredCheck
 from vagus_controller.settings import reload
@@ -121,6 +121,21 @@ def test_rename_in_the_file_keeps_the_id_and_the_ignore_rule(home: Home) -> None
     home.reload(NAS)
     assert home.parts.store.ids["NAS"] != "NAS"
     assert home.parts.settings.config.health == ()
+
+
+def test_window_follows_a_rename_in_the_file_and_ends_with_its_check(home: Home) -> None:
+    home.reload(NAS)
+    settings, window = (
+        home.parts.settings,
+        Window(at="* 03:00-04:00", reason="backup", scope="check", target="check:NAS"),
+    )
+    asyncio.run(settings.add_window(window, who="ann"))
+    home.reload(NAS.replace("NAS", "Storage"))
+    assert [(each.id, each.target) for each in settings.windows()] == [(1, "Storage")]
+    home.reload(NAS.replace("NAS", "Storage") + settings.toml())
+    assert [(each.id, each.target) for each in settings.windows()] == [(None, "Storage")]
+    home.reload(ROUTER)
+    assert settings.windows() == ()
 
 
 def test_only_the_mute_and_the_certificate_can_be_changed_outside_the_file(home: Home) -> None:
