@@ -10,7 +10,7 @@ import httpx2
 import pytest
 from msgspec import UNSET
 from msgspec.structs import replace
-from playwright.sync_api import Browser, Page, expect
+from playwright.sync_api import Browser, Locator, Page, expect
 
 from browser.axe import serious_violations
 from browser.site_harness import TOKEN, SiteHarness
@@ -22,6 +22,13 @@ from vagus_controller.config import FailoverConfig, Threshold, Window
 from vagus_lab.chromium import bounding_box
 
 FILE_WINDOW = Window(at="sun 02:00-04:00", reason="firmware")
+
+
+def open_silence(page: Page, when: str) -> Locator:
+    page.get_by_role("button", name="Silence…").click()
+    dialog = page.get_by_role("dialog")
+    dialog.get_by_label("When").select_option(when)
+    return dialog
 
 
 def test_maintenance_window_can_be_added_removed_and_restored(page: Page, site: SiteHarness) -> None:
@@ -40,12 +47,11 @@ def test_maintenance_window_can_be_added_removed_and_restored(page: Page, site: 
     line = page.locator("[data-day] > svg").nth(1)
     box = bounding_box(line)
     line.click(position={"x": box["width"] * 12.5 / 24, "y": 3})
-    form = page.locator("#window-form")
+    form = page.get_by_role("dialog")
     expect(form.get_by_label("Reason")).to_be_focused()
     form.get_by_label("Reason").fill("new disk")
-    form.get_by_label("Covers").select_option("node")
-    form.get_by_label("Name").select_option("pi-osaka")
-    form.get_by_role("button", name="Add window").click()
+    form.get_by_label("About").select_option(label="node pi-osaka")
+    form.get_by_role("button", name="Silence and pause failover").click()
     added = windows.filter(has_text="new disk")
     expect(added).to_contain_text(re.compile(r"\d{4}-\d\d-\d\d 12:00-14:00"))
     expect(page.locator(".bar-of-window")).to_have_count(2)
@@ -64,19 +70,17 @@ def test_weekly_window_form_rejects_equal_start_and_end(
     page: Page, site: SiteHarness, browser_errors: list[str]
 ) -> None:
     site.open(page, "/settings")
-    form = page.locator("#window-form")
-    form.get_by_label("Repeats").select_option("weekly")
-    for day in ("Mon", "Tue", "Wed"):
+    form = open_silence(page, "weekly")
+    for day in ("Thu", "Fri", "Sat", "Sun"):
         form.get_by_text(day, exact=True).click()
-    form.get_by_text("Sun", exact=True).click()
     form.get_by_label("From").fill("22:00")
     form.get_by_label("To", exact=True).fill("22:00")
     form.get_by_label("Reason").fill("backup")
-    form.get_by_role("button", name="Add window").click()
+    form.get_by_role("button", name="Silence").click()
     expect(form.get_by_role("alert")).to_contain_text("starts and ends at the same time")
     assert browser_errors.pop().endswith("409 (Conflict)")
     form.get_by_label("To", exact=True).fill("00:00")
-    form.get_by_role("button", name="Add window").click()
+    form.get_by_role("button", name="Silence").click()
     expect(page.locator("#windows tbody")).to_contain_text("Mon-wed 22:00-24:00")
 
 
@@ -89,16 +93,18 @@ def test_maintenance_window_uses_the_browsers_time_zone_unless_another_is_select
         page = context.new_page()
         site.open(page, "/settings")
         expect(page.locator("main h2").first).to_have_text("Notification channels")
-        form = page.locator("#window-form")
+        form = open_silence(page, "weekly")
         expect(form.get_by_label("Time zone")).to_have_value(re.compile("^Asia/(Kolkata|Calcutta)$"))
         form.get_by_label("Time zone").select_option("Asia/Tokyo")
-        form.get_by_label("Repeats").select_option("weekly")
+        for day in ("Mon", "Tue", "Wed", "Thu", "Fri", "Sat"):
+            form.get_by_text(day, exact=True).click()
         form.get_by_label("Reason").fill("router")
-        form.get_by_role("button", name="Add window").click()
+        form.get_by_role("button", name="Silence").click()
         expect(page.locator("#windows tbody")).to_contain_text("Sun 02:00-04:00 Asia/Tokyo")
         days = page.locator("[data-day]")
+        page.get_by_label("Calendar’s time zone").select_option("Asia/Tokyo")
         expect(days.nth(6).locator(".bar-of-window")).to_have_attribute("x", re.compile(r"^8\.33"))
-        form.get_by_label("Time zone").select_option("")
+        page.get_by_label("Calendar’s time zone").select_option("")
         expect(days.nth(5).locator(".bar-of-window")).to_have_attribute("x", re.compile(r"^70\.83"))
 
 
@@ -190,6 +196,21 @@ def test_channel_form_shows_what_is_saved_and_saves_only_changes(
     expect(row).to_contain_text("The service answered HTTP 500 (Internal server error).")
 
 
+def test_second_edit_of_a_quiet_period_replaces_the_first(
+    page: Page, site: SiteHarness, webhook: WebhookReceiver
+) -> None:
+    lunch = "tue 12:00-13:00"
+    as_colleague(site, "POST", "/notifications", name="phone", url=webhook.url, quiet=["* 22:00-06:00", lunch])
+    site.open(page, "/settings")
+    row, form = page.locator("#channels tbody").filter(has_text="phone"), page.locator("#channel-form")
+    row.get_by_role("button", name="Change").click()
+    form.get_by_label("To", exact=True).fill("07:00")
+    as_colleague(site, "PUT", "/notifications/phone", quiet=["* 23:00-06:00", lunch])
+    form.get_by_role("button", name="Save and send a test").click()
+    expect(row).to_contain_text("works")
+    assert site.settings.config.notify.channel[0].quiet == ("* 22:00-07:00", lunch)
+
+
 def test_undo_and_thresholds_keep_what_a_colleague_has_changed_meanwhile(
     page: Page, site: SiteHarness, browser_errors: list[str]
 ) -> None:
@@ -239,10 +260,10 @@ def test_thresholds_of_a_site_without_nodes_can_only_be_removed(page: Page, site
 
 def test_window_that_has_already_ended_is_refused(page: Page, site: SiteHarness, browser_errors: list[str]) -> None:
     site.open(page, "/settings")
-    form = page.locator("#window-form")
+    form = open_silence(page, "once")
     form.get_by_label("Date").fill("2020-01-01")
     form.get_by_label("Reason").fill("new disk")
-    form.get_by_role("button", name="Add window").click()
+    form.get_by_role("button", name="Silence").click()
     expect(form.get_by_role("alert")).to_contain_text("already passed")
     assert site.settings.config.failover.windows == ()
     browser_errors.clear()
@@ -261,10 +282,10 @@ def test_page_says_that_a_colleague_has_removed_the_window_or_changed_the_role(
     expect(dialog.get_by_role("alert")).to_contain_text("That no longer exists")
     dialog.get_by_role("button", name="Cancel").click()
 
+    open_silence(page, "once").get_by_label("Reason").fill("new disk")
     as_colleague(site, "POST", "/users", name="bob", role="operator", password="bobs own password")
     as_colleague(site, "PUT", "/users/operator", role="viewer")
-    page.locator("#window-form").get_by_label("Reason").fill("new disk")
-    page.get_by_role("button", name="Add window").click()
+    dialog.get_by_role("button", name="Silence").click()
     expect(page.locator("#toasts")).to_contain_text("you are now a viewer")
     expect(page.get_by_role("button", name="Add channel")).to_be_hidden()
     assert [error.rpartition("status of ")[2] for error in browser_errors] == ["404 (Not Found)", "403 (Forbidden)"]
@@ -358,9 +379,9 @@ def test_viewer_can_see_settings_but_not_edit_them(anonymous_page: Page, site: S
     site.sign_in(anonymous_page, VIEWER, VIEWER_PASSWORD)
     site.open(anonymous_page, "/settings")
     expect(anonymous_page.locator("#windows tbody")).to_contain_text("firmware")
-    expect(anonymous_page.locator("#window-form")).to_be_hidden()
+    expect(anonymous_page.get_by_role("button", name="Silence…")).to_be_hidden()
     anonymous_page.locator("[data-day] > svg").first.click(position={"x": 40, "y": 3})
-    expect(anonymous_page.locator("#window-form")).to_be_hidden()
+    expect(anonymous_page.get_by_role("dialog")).to_be_hidden()
     site.open(anonymous_page, "/nodes/pi-osaka")
     field = anonymous_page.locator("input[name=disk_used]")
     expect(field).to_have_attribute("readonly", "")

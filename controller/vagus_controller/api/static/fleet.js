@@ -14,7 +14,7 @@ import { drawLinks, hasManyPairs } from './links.js';
 import { Nodes } from './nodes.js';
 import { drawVitals, incidentsBody, unlistedIncidents } from './overview.js';
 import { blockedList, onMoveClick } from './moves.js';
-import { muteList, onMuteClick } from './mutes.js';
+import { muteList, mutesOf, onMuteClick } from './mutes.js';
 import { heldList, onPauseClick } from './pauses.js';
 import { drawQuorum, hasEtcd } from './quorum.js';
 import { page } from './shell.js';
@@ -127,7 +127,7 @@ function draw(fleet) {
   replaceChildren(place('incidents'), ...incidentsBody(fleet, incidents));
   drawQuorum(place('quorum'), fleet);
   drawLinks(place, fleet, ui);
-  const held = [heldList(fleet), blockedList(fleet), muteList(fleet.mutes ?? [])].flat().filter(Boolean);
+  const held = [heldList(fleet), blockedList(fleet), muteList(mutesOf(fleet))].flat().filter(Boolean);
   place('pauses').hidden = !held.length;
   replaceChildren(place('pauses'), ...held);
   redraw(place('ledger'), [ledger, phone.matches], () => [

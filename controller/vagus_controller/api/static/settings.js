@@ -7,12 +7,13 @@ import { ask } from './dialog.js';
 import { withAdvice } from './commands.js';
 import { h, icon, replaceChildren } from './dom.js';
 import { closed, sentence } from './format.js';
-import { asked, drawTargets, onSubmit, saved, where } from './forms.js';
+import { saved, where } from './forms.js';
 import { loadHeartbeat } from './heartbeat.js';
 import { when } from './history.js';
-import { at, dayBoxes, daysOf } from './hours.js';
 import { page } from './shell.js';
-import { drawNow, drawSoon, listen, serverTime, store } from './store.js';
+import { FLEET, openSilence } from './silence.js';
+import { drawSilenced } from './silenced.js';
+import { drawNow, drawSoon, listen, serverTime } from './store.js';
 import { Table } from './table.js';
 import { drawThresholds, loadThresholds } from './thresholds.js';
 import { toast } from './toast.js';
@@ -131,10 +132,9 @@ const versionTable = new Table(place('versions'), {
 function draw(fleet) {
   place('trouble').textContent = trouble;
   place('trouble').hidden = trouble === '';
-  const zone = form.elements.zone.value;
+  const zone = place('calendar-zone').value;
   const now = onClock(serverTime() / 60, zone);
   const begin = monday(now, week);
-  place('zone').textContent = zone || 'UTC';
   place('week').textContent = `${dayWords(begin)} – ${dayWords(begin + 6 * 1440)}`;
   replaceChildren(place('calendar'), ...calendar(windows, begin, now, zone));
   windowTable.show(windows);
@@ -142,7 +142,7 @@ function draw(fleet) {
   drawChannels(fleet);
   drawThresholds(fleet);
   drawUpgrades(fleet);
-  drawTargets(place('window-form'), fleet);
+  drawSilenced(fleet);
 }
 
 for (const [id, step] of [
@@ -157,25 +157,9 @@ for (const [id, step] of [
 
 // --- a new window ------------------------------------------------------------------------------------------------------
 
-const form = place('window-form');
-const days = form.querySelector('.days');
-dayBoxes(days, ['sun']);
-
-function drawForm() {
-  const once = form.elements.repeats.value === 'once';
-  form.querySelector('[data-once]').hidden = !once;
-  form.elements.date.disabled = !once;
-  days.hidden = once;
-  drawSoon();
-  if (store.fleet) drawTargets(form, store.fleet);
-}
-
 // Without the list, UTC remains; the banners say what is wrong with the controller.
 offerZones([...document.querySelectorAll('select[name=zone]')]).then(drawSoon, () => {});
-
-form.addEventListener('input', drawForm);
-form.elements.date.value = new Date(Date.now() + 86_400_000).toISOString().slice(0, 10);
-drawForm();
+place('calendar-zone').addEventListener('input', drawNow);
 
 // A click on the calendar chooses that day and hour.
 place('calendar').addEventListener('click', (event) => {
@@ -184,26 +168,9 @@ place('calendar').addEventListener('click', (event) => {
   const box = line.getBoundingClientRect();
   const hour = Math.min(23, Math.max(0, Math.floor((24 * (event.clientX - box.left)) / box.width)));
   const time = (value) => `${String(value % 24).padStart(2, '0')}:00`;
-  form.elements.repeats.value = 'once';
-  form.elements.date.value = new Date(Number(line.parentElement.dataset.day) * 60_000).toISOString().slice(0, 10);
-  form.elements.from.value = time(hour);
-  form.elements.to.value = time(hour + 2);
-  drawForm();
-  form.elements.reason.focus();
-});
-
-onSubmit(form, async () => {
-  const { repeats, date, from, to, zone, reason } = form.elements;
-  const chosen = repeats.value === 'once' ? date.value : daysOf(days);
-  if (!chosen) throw new Error('Choose a day.');
-  const made = await api.addWindow({
-    at: at(chosen, from.value, to.value, zone.value),
-    reason: reason.value.trim(),
-    ...asked(form),
-  });
-  reason.value = '';
-  toast(`Window added: ${hours(made)}.`);
-  saved();
+  const date = new Date(Number(line.parentElement.dataset.day) * 60_000).toISOString().slice(0, 10);
+  const slot = { date, from: time(hour), to: time(hour + 2), zone: place('calendar-zone').value };
+  openSilence([FLEET], slot).catch((error) => toast(error.message, 'warning'));
 });
 
 document.addEventListener('click', (event) => {
@@ -213,12 +180,14 @@ document.addEventListener('click', (event) => {
 });
 
 function askRemoveWindow(window) {
+  const failover = window.open
+    ? `The window is open: traffic of ${where(window)} may move automatically as soon as it is removed.`
+    : `Automatic failover of ${where(window)} will also run at these times.`;
   ask({
     title: `Remove window: ${hours(window)}`,
     consequence: [
-      window.open
-        ? `The window is open: traffic of ${where(window)} may move automatically as soon as it is removed.`
-        : `Automatic failover of ${where(window)} will also run at these times.`,
+      `You will also be notified about ${where(window)} at these times.`,
+      ...(window.scope === 'check' ? [] : [failover]),
     ],
     warn: window.open,
     confirm: 'Remove',
