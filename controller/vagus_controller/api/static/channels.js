@@ -249,8 +249,12 @@ async function edits() {
   const latest = (await api.channels()).find((one) => one.name === changed.name) ?? changed;
   for (const [field, list] of Object.entries(fields).filter(([, value]) => Array.isArray(value))) {
     const [before, now] = [changed, latest].map((channel) => channel[field === 'quiet' ? 'quiet_hours' : field]);
+    // If the form's quiet period has been edited meanwhile, this edit replaces what that one made of it.
+    const isReplaced = field === 'quiet' && period && !now.includes(period);
+    const successor = isReplaced && now.find((one) => !before.includes(one) && weeklyFields(one));
+    const merged = [...list, ...now.filter((one) => one !== successor)];
     fields[field] = [
-      ...new Set([...list, ...now].filter((one) => !before.includes(one) || (list.includes(one) && now.includes(one)))),
+      ...new Set(merged.filter((one) => !before.includes(one) || (list.includes(one) && now.includes(one)))),
     ];
   }
   return fields;
@@ -261,6 +265,7 @@ onSubmit(form, async () => {
   if (form.elements.hasQuiet.checked && !daysOf(days)) throw new Error('Choose a day for the quiet hours.');
   await (changed ? api.changeChannel(name, await edits()) : api.addChannel({ name, ...settings() }));
   form.hidden = true;
+  saved();
   test(name);
 });
 
