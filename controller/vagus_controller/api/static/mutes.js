@@ -1,48 +1,41 @@
-// Mutes, which hold back notifications for a while and leave failover on.
+// Shows what is silenced, and has the buttons that silence something or end a mute.
 
-import { call } from './api.js';
-import { ask } from './dialog.js';
 import { h, icon } from './dom.js';
-import { joinAnd } from './format.js';
-import { sameName, where } from './forms.js';
+import { closed, sentence } from './format.js';
+import { sameName, saved, where } from './forms.js';
 import { when } from './history.js';
+import { FLEET, mute, openSilence } from './silence.js';
 import { toast } from './toast.js';
 
-/** @typedef {Pick<Api.Mute, 'scope' | 'target'>} Target */
-
-/** @type {Record<string, string>} */
-const DURATIONS = {
-  900: '15 minutes',
-  3600: '1 hour',
-  14400: '4 hours',
-  43200: '12 hours',
-  86400: '1 day',
-  604800: '1 week',
-};
-const HOUR_S = '3600';
-/** @type {Target} */
-const FLEET = { scope: 'fleet', target: '' };
+/** @typedef {import('./silence.js').Target} Target */
 
 /**
- * Return the active mutes that cover one of the targets.
- * @param {Api.FleetView} fleet @param {Target[]} targets
+ * Return the mutes and the checks' windows that cover one of the targets, or all of them without `targets`.
+ * pauses.js shows the other windows, because they stop failover.
+ * @param {Api.FleetView} fleet @param {Target[]} [targets]
  */
 export function mutesOf(fleet, targets) {
-  return (fleet.mutes ?? []).filter((mute) =>
-    targets.some(({ scope, target }) => {
-      if (mute.scope === 'site' && scope === 'node')
-        return sameName(mute.target, fleet.nodes.find(({ name }) => name === target)?.site ?? '');
-      return mute.scope === 'fleet' || (mute.scope === scope && sameName(mute.target, target));
-    }),
+  const covers = (/** @type {Api.SilenceView} */ one, /** @type {Target} */ { scope, target, subject }) => {
+    if (one.scope === 'check') return one.subject === subject;
+    if (one.scope === 'site' && scope === 'node')
+      return sameName(one.target, fleet.nodes.find(({ name }) => name === target)?.site ?? '');
+    return one.scope === 'fleet' || (one.scope === scope && sameName(one.target, target));
+  };
+  return (fleet.silences ?? []).filter(
+    (one) => !one.stops_failover && (targets?.some((target) => covers(one, target)) ?? true),
   );
 }
 
 /**
- * Return what must be muted to silence the incident: its node or site, one node for each cause, or else the fleet.
+ * Return what silences the incident: its checks, its node or site, one node for each cause, or else the fleet.
  * @param {Api.IncidentView} incident @param {Api.FleetView} fleet @returns {Target[]}
  */
 export function incidentTargets({ cause, troubles, quorum_lost: quorumLost, causes_total: total }, fleet) {
   if (quorumLost || cause.kind === 'controller' || cause.kind === 'quorum') return [FLEET];
+  const ongoing = troubles.filter(({ over }) => !over);
+  const subjects = [...new Set((ongoing.length ? ongoing : troubles).map(({ name }) => name ?? ''))];
+  if (subjects.length > 0 && subjects.every((name) => name.startsWith('check:')))
+    return subjects.map((subject) => ({ scope: 'check', target: '', subject }));
   if (cause.scope === 'node' || cause.scope === 'site') return [{ scope: cause.scope, target: cause.target }];
   const causes = troubles.filter((trouble) => trouble.is_cause);
   const names = [...new Set(causes.map(({ subject }) => subject.split(/--|\//)[0]))];
@@ -61,76 +54,75 @@ export function muteButton(targets) {
       'data-command': true,
       'data-key': 'mute',
     },
-    'Mute…',
+    'Silence…',
   );
 }
 
-/** @param {Api.Mute[]} mutes */
-export function muteList(mutes) {
-  const rows = mutes.map(({ scope, target, who, until }) =>
-    h(
+/** Return a row's headline, its explanation, and its button or link. @param {Api.SilenceView} silence */
+function rowParts({ kind, scope, target, detail, who, until, stops_failover: stopsFailover }) {
+  const place = where({ scope, target });
+  const link = (/** @type {string} */ href, words = 'Change') => h('a', { href }, words);
+  switch (kind) {
+    case 'mute':
+      return [
+        [`Notifications about ${place} are muted until `, when(until), '. '],
+        `Whatever is still wrong is sent then.${who ? ` Muted by ${who}.` : ''}`,
+        h(
+          'button',
+          {
+            type: 'button',
+            'data-mute': 'end',
+            'data-targets': JSON.stringify([{ scope, target }]),
+            'data-command': true,
+          },
+          'Unmute',
+        ),
+      ];
+    case 'window':
+      return [
+        `${sentence(place)} is in a maintenance window. `,
+        [`${sentence(detail)}.`, stopsFailover && h('span', { 'data-failover': true }, ' Failover is paused too.')],
+        link('/settings/silences'),
+      ];
+    case 'acknowledged':
+      return [`Incident ${target} is acknowledged by ${who}. `, closed(detail), link(`/incidents/${target}`, 'Open')];
+    case 'quiet':
+      return [`Channel ${target} has quiet hours. `, closed(sentence(detail)), link('/settings')];
+    default:
+      return [
+        `${detail} is ignored for ${place}. `,
+        '',
+        scope === 'node' && link(`/nodes/${encodeURIComponent(target)}`),
+      ];
+  }
+}
+
+/** @param {Api.SilenceView[]} silences */
+export function muteList(silences) {
+  const rows = silences.map((one) => {
+    const [headline, explanation, action] = rowParts(one);
+    return h(
       'li',
-      { 'data-key': `${scope} ${target}` },
+      { 'data-key': `${one.kind} ${one.scope} ${one.target} ${one.detail}` },
       icon('info', 'info', 16),
-      h(
-        'p',
-        {},
-        h('strong', {}, `Notifications about ${where({ scope, target })} are muted until `, when(until), '. '),
-        h('span.muted', {}, `Whatever is still wrong is sent then. Muted by ${who}.`),
-      ),
-      h(
-        'button',
-        {
-          type: 'button',
-          'data-mute': 'end',
-          'data-targets': JSON.stringify([{ scope, target }]),
-          'data-command': true,
-        },
-        'Unmute',
-      ),
-    ),
-  );
-  return rows.length > 0 && h('ul.pauses', { 'data-key': 'mutes' }, rows);
-}
-
-/** @param {Target[]} targets @param {string} seconds */
-async function mute(targets, seconds) {
-  await Promise.all(targets.map((target) => call('POST', '/mutes', { ...target, for_s: Number(seconds) })));
-  toast(`Muted ${joinAnd(targets.map(where))} for ${DURATIONS[seconds]}.`);
-}
-
-/** @param {Target} muted */
-async function unmute({ scope, target }) {
-  await call('DELETE', scope === 'fleet' ? '/mutes' : `/mutes?${new URLSearchParams({ [scope]: target })}`);
-  toast(`The mute of ${where({ scope, target })} has ended.`);
-}
-
-/** @param {Target[]} targets */
-function askDuration(targets) {
-  const isFleet = targets[0].scope === 'fleet';
-  ask({
-    title: `Mute ${joinAnd(targets.map(where))}`,
-    consequence: [
-      'This only holds back notifications. When the mute ends, you are notified of whatever is still wrong.',
-      isFleet
-        ? 'Until then, you get no notifications at all.'
-        : 'A lost etcd quorum and an outage of other nodes are still sent.',
-    ],
-    warn: isFleet,
-    choice: { title: 'For', options: Object.entries(DURATIONS), first: Object.keys(DURATIONS).indexOf(HOUR_S) },
-    confirm: 'Mute',
-    act: (/** @type {{choice: string}} */ { choice }) => mute(targets, choice),
+      h('p', {}, h('strong', {}, headline), h('span.muted', {}, explanation)),
+      action,
+    );
   });
+  return rows.length > 0 && h('ul.pauses', { 'data-key': 'mutes' }, rows);
 }
 
 /** @param {Event} event */
 export async function onMuteClick(event) {
   const { mute: action, targets: encoded } = /** @type {Element} */ (event.target).closest('button')?.dataset ?? {};
-  if (!action || !encoded) return;
-  const targets = JSON.parse(encoded);
+  if (!action) return;
+  const targets = encoded ? JSON.parse(encoded) : [FLEET];
   try {
-    if (action === 'end') await unmute(targets[0]);
-    else askDuration(targets);
+    if (action === 'end') {
+      await mute(targets[0], 0);
+      toast(`The mute of ${where(targets[0])} has ended.`);
+      saved();
+    } else await openSilence(targets);
   } catch (error) {
     toast(/** @type {Error} */ (error).message, 'warning');
   }

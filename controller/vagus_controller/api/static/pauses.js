@@ -48,7 +48,11 @@ export function heldList(fleet, node = null) {
             {},
             h('strong', {}, `${(SCOPES[scope] ?? ((name) => name))(target)} is in a maintenance window. `),
             reason && `${closed(sentence(reason))} `,
-            h('span.muted', {}, `${sentence(withZone(at))}. Nothing moves automatically until it ends.`),
+            h(
+              'span.muted',
+              {},
+              `${sentence(withZone(at))}. Until it ends, notifications are held back and nothing moves automatically.`,
+            ),
           ),
           h('a', { href: '/settings', 'data-command': true }, 'Change'),
         ),
@@ -100,7 +104,7 @@ export const pauseButton = (node) =>
 
 // What a pause of `place` means.
 export const pauseMeans = (place) =>
-  `automatic failover is off for ${place}, even if a path goes down. Plans and drills there stop. Agents that lose every controller still move their own traffic. You still get notifications; to hold them back, mute the node on its page.`;
+  `automatic failover is off for ${place}, even if a path goes down. Plans and drills there stop. Agents that lose every controller still move their own traffic. You still get notifications; to hold them back, choose Silence… on the node’s page.`;
 
 // Clicks on the buttons above.
 export function onPauseClick(event) {
