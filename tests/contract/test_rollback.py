@@ -66,6 +66,8 @@ HISTORY: Final = {
 RULE: Final = "see docs/contributing/formats.md"
 # The previous release ignores this threshold with a warning, and keeps the others of the same entry.
 NEW_LIMIT: Final = "update_age_days"
+# Such windows are written to a field of their own; see controller/test_check_windows_rollback.py.
+CHECK_WINDOW: Final = "settings.json.kept[].additions.windows[].scope: new value 'check'"
 
 
 @pytest.fixture(scope="module")
@@ -82,7 +84,7 @@ def test_previous_release_accepts_every_value_of_the_stored_types(old_schemas: d
     rejected = stored_types.rejections(stored_types.load_schemas({}), old_schemas)
     # `CurrentIncidents.snapshot` always leaves this table empty.
     rejected = [each for each in rejected if not each.startswith("saved notifications.notices.ended[].faults[]")]
-    rejected = [each for each in rejected if NEW_LIMIT not in each]
+    rejected = [each for each in rejected if NEW_LIMIT not in each and each != CHECK_WINDOW]
     assert not rejected, f"release {previous_release.VERSION} would reject {rejected}: store them elsewhere; {RULE}"
 
 
@@ -102,6 +104,7 @@ def test_new_field_or_value_that_the_previous_release_rejects_is_found(
         (package / file).write_text(source.replace(before, after))
     rejected = stored_types.rejections(stored_types.load_schemas({"PYTHONPATH": str(tmp_path)}), old_schemas)
     assert {problem for problem in rejected if not problem.startswith("saved") and NEW_LIMIT not in problem} == {
+        CHECK_WINDOW,
         "settings.json.kept[].additions.channels[].loud: new field",
         "settings.json.kept[].additions.health[].action: new value 'restart'",
         "incidents.timeline[].kind: new value 'repair'",

@@ -14,15 +14,18 @@ from msgspec.structs import asdict, replace
 from vagus_controller.api.auth import ApiRequest, get_identity, require_manager
 from vagus_controller.api.routes import RequestModel, find_target, get_actor, not_found
 from vagus_controller.checks.editor import CheckEditor
+from vagus_controller.checks.listing import CheckListing, fault_subject
 from vagus_controller.config import HealthRule, Threshold, Window, with_limits
 from vagus_controller.core.detect.machine.text import coverage
 from vagus_controller.models.hours import zones
 from vagus_controller.models.records import MAX_PAUSE_S, MAX_REASON_LENGTH, Refused, View
+from vagus_controller.models.silences import SilenceView
 from vagus_controller.models.views import NodeLimitsView, Operator, WindowView
 from vagus_controller.settings.loader import canonical_window, validation_errors
 from vagus_controller.settings.store import Scope, SettingsStore
-from vagus_controller.settings.targets import unmatched_warnings
+from vagus_controller.settings.targets import unmatched_checks, unmatched_warnings
 from vagus_controller.views.limits import node_limits
+from vagus_controller.views.silences import silenced
 from vagus_controller.views.timeline_rows import settings_change
 from vagus_protocol.messages import Mute
 from vagus_protocol.metrics import LIMITS
@@ -38,7 +41,7 @@ class WindowAsk(RequestModel, frozen=True, kw_only=True):
 
     at: Annotated[str, Meta(min_length=1, max_length=200)]
     reason: Annotated[str, Meta(min_length=1, max_length=MAX_REASON_LENGTH)]
-    scope: Literal["fleet", "site", "node"] = "fleet"
+    scope: Literal["fleet", "site", "node", "check"] = "fleet"
     target: Target = ""
 
 
@@ -126,7 +129,7 @@ class RestoreAsk(RequestModel, frozen=True, kw_only=True):
 
 
 def settings_routes(
-    operator: Operator, settings: SettingsStore, checks: CheckEditor | None
+    operator: Operator, settings: SettingsStore, checks: CheckEditor | None, listing: CheckListing | None
 ) -> tuple[HTTPRouteHandler, ...]:
     @get("/windows", sync_to_thread=False, summary="All maintenance windows")
     def windows() -> tuple[WindowView, ...]:
@@ -140,8 +143,11 @@ def settings_routes(
     async def add_window(request: ApiRequest, data: RequestBody[WindowAsk]) -> WindowView:
         window = Window(at=data.at, reason=data.reason.strip(), scope=data.scope, target=data.target)
         validate_section(window)
-        window = replace(canonical_window(window), target=find_target(operator.snapshot(), data.scope, data.target))
-        return await settings.add_window(window, who=get_actor(request))
+        is_check = data.scope == "check"
+        target = (
+            _find_check(listing, data.target) if is_check else find_target(operator.snapshot(), data.scope, data.target)
+        )
+        return await settings.add_window(replace(canonical_window(window), target=target), who=get_actor(request))
 
     @delete("/windows/{window_id:int}", summary="Remove a maintenance window (except those in the settings file)")
     async def remove_window(request: ApiRequest, window_id: FromPath[int]) -> None:
@@ -183,7 +189,13 @@ def settings_routes(
     def warnings() -> list[str]:
         snapshot = operator.snapshot()
         sites = {name: snapshot.node(name).site for name in snapshot.names}
-        return [*settings.problems, *settings.notes, *unmatched_warnings(settings.config, sites)]
+        known = [
+            name
+            for each in (listing.current() if listing else ())
+            for name in (each.name, each.id, fault_subject(each))
+        ]
+        unmatched = (*unmatched_warnings(settings.config, sites), *unmatched_checks(settings.config, known))
+        return [*settings.problems, *settings.notes, *unmatched]
 
     @get("/settings/toml", sync_to_thread=False, summary="Settings changed at runtime, as TOML for the settings file")
     def toml(request: ApiRequest) -> TomlView:
@@ -208,6 +220,13 @@ def settings_routes(
         *_mute_routes(operator, settings),
         *(windows, time_zones, add_window, remove_window, versions, warnings, toml, restore),
     )
+
+
+def _find_check(listing: CheckListing | None, typed: str) -> str:
+    """Return the subject of the check's faults, which outlasts a rename."""
+    if listing and (view := listing.find(typed)):
+        return fault_subject(view)
+    raise not_found("check", typed, {each.name for each in listing.current()} if listing else ())
 
 
 def _limit_routes(operator: Operator, settings: SettingsStore) -> tuple[HTTPRouteHandler, ...]:
@@ -235,7 +254,11 @@ def _limit_routes(operator: Operator, settings: SettingsStore) -> tuple[HTTPRout
 
 
 def _mute_routes(operator: Operator, settings: SettingsStore) -> tuple[HTTPRouteHandler, ...]:
-    @get("/mutes", sync_to_thread=False, summary="Active mutes")
+    @get("/silences", sync_to_thread=False, summary="All that holds back notifications now")
+    def silences() -> list[SilenceView]:
+        return list(silenced(operator.snapshot().head, settings.config))
+
+    @get("/mutes", sync_to_thread=False, summary="Active mutes of the fleet, sites and nodes")
     def mutes() -> tuple[Mute, ...]:
         return operator.snapshot().head.mutes
 
@@ -253,7 +276,7 @@ def _mute_routes(operator: Operator, settings: SettingsStore) -> tuple[HTTPRoute
         scope: Scope = "node" if node is not None else "site" if site is not None else "fleet"
         await settings.unmute(scope, node or site or "", who=get_actor(request))
 
-    return mutes, mute, unmute
+    return silences, mutes, mute, unmute
 
 
 def _health_routes(operator: Operator, settings: SettingsStore) -> tuple[HTTPRouteHandler, ...]:

@@ -6,10 +6,11 @@ from typing import Final
 
 COMMAND_GROUPS: Final = {
     "See what is happening": ("status", "watch", "nodes", "top", "checks", "links", "quorum", "why", "events"),
-    "Handle incidents": ("incidents", "incident", "ack", "note", "resolve", "mute", "unmute", "health", "repair"),
+    "Handle incidents": ("incidents", "incident", "ack", "note", "resolve", "health", "repair"),
+    "Silence notifications": ("silences", "mute", "unmute", "windows"),
     "Move traffic": ("switchover", "failback", "approve", "plans", "pause", "resume"),
     "Prepare for a failure": ("survival", "may-reboot", "kubernetes", "drill", "drills"),
-    "Set up and maintain": ("notify", "heartbeat", "windows", "thresholds", "settings", "users", "tokens", "upgrade"),
+    "Set up and maintain": ("notify", "heartbeat", "thresholds", "settings", "users", "tokens", "upgrade"),
 }
 
 # Maps a command to its examples, each a purpose and the arguments of vagusctl. "" is the main page.
@@ -71,6 +72,7 @@ EXAMPLES: Final[dict[str, tuple[tuple[str, str], ...]]] = {
     "heartbeat set": (("Call the monitor once a minute", "heartbeat set --every 1m"),),
     "windows add": (
         ("Every Sunday night, for one site", "windows add 'sun 02:00-04:00' --site tokyo --reason updates"),
+        ("Every night, for a service's backup", "windows add 'daily 02:55-03:20' --check Cloud --reason backup"),
         ("Once, for the whole fleet", "windows add '2030-12-24 22:00-02:00' --reason 'new switch'"),
     ),
     "health ignore": (("Ignore a disk that is often unplugged", "health ignore missing-mount:/mnt/usb --node tokyo"),),

@@ -17,7 +17,9 @@ from vagus_controller.ctl.client import CtlError, decode
 from vagus_controller.ctl.grid import TableColumn
 from vagus_controller.ctl.output import Json, api_client, new_console, parse_duration, parse_number, show
 from vagus_controller.ctl.prose import print_wrapped
+from vagus_controller.ctl.status import print_silences
 from vagus_controller.models.names import same_name
+from vagus_controller.models.silences import SilenceView
 from vagus_controller.models.views import WindowView
 from vagus_protocol.metrics import LIMITS, Limit
 
@@ -114,7 +116,7 @@ def warn_unmatched(context: typer.Context) -> None:
 
 @windows.callback(invoke_without_command=True)
 def windows_list(context: typer.Context, json: Json = False) -> None:
-    """Manage maintenance windows, which block automatic moves.
+    """Manage maintenance windows, which hold back notifications and automatic moves.
 
     Without a command, this lists them. To change one that is in the settings file, edit that file.
     """
@@ -137,11 +139,28 @@ def windows_add(
     reason: Annotated[str, typer.Option("--reason", metavar="TEXT", help="Shown while the window is open.")],
     site: SiteOption = None,
     node: NodeOption = None,
+    check: Annotated[
+        list[str] | None, typer.Option("--check", metavar="NAME", help="Apply to this check only. Repeatable.")
+    ] = None,
     json: Json = False,
 ) -> None:
-    """Add a window, for the fleet, a site or a node."""
-    data = api_client(context).request("POST", "/windows", {"at": at, "reason": reason, **scope_body(site, node)})
-    show(json, data, WindowView, lambda console, window: tables.print_windows(console, [window]))
+    """Add a window, for the fleet, a site, a node or a check.
+
+    A window holds back notifications. Unless it is for a check, it also stops automatic failover.
+    """
+    if check and (site, node) != (None, None):
+        raise CtlError("specify only one of --site, --node and --check", 2)
+    for scope in [{"scope": "check", "target": name} for name in check or ()] or [scope_body(site, node)]:
+        data = api_client(context).request("POST", "/windows", {"at": at, "reason": reason, **scope})
+        show(json, data, WindowView, lambda console, window: tables.print_windows(console, [window]))
+
+
+def silences(context: typer.Context, json: Json = False) -> None:
+    """List all that holds back notifications now.
+
+    These are mutes, open maintenance windows, acknowledged incidents, quiet hours and ignored faults.
+    """
+    show(json, api_client(context).request("GET", "/silences"), list[SilenceView], print_silences)
 
 
 @windows.command("remove")

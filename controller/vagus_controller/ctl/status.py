@@ -9,13 +9,15 @@ from msgspec.structs import replace
 from rich.console import Console
 
 from vagus_controller.ctl.fault_lines import fleet_faults, print_faults
+from vagus_controller.ctl.grid import TableColumn
 from vagus_controller.ctl.prose import NO_ACTION, explain, heading, hint, print_wrapped, with_stop
 from vagus_controller.ctl.site_summary import MAX_ROWS, should_shorten
-from vagus_controller.ctl.tables import duration, format_time, print_links, print_verdicts
+from vagus_controller.ctl.tables import duration, format_time, print_links, print_verdicts, table
 from vagus_controller.models.guide import GuideView
 from vagus_controller.models.hours import with_zone
 from vagus_controller.models.phrases import count, limit_lines
 from vagus_controller.models.records import PauseView, Severity
+from vagus_controller.models.silences import SilenceView
 from vagus_controller.models.views import FleetView, VerdictView, WindowView
 from vagus_protocol.messages import Mute
 
@@ -65,6 +67,9 @@ def print_overview(console: Console, fleet: FleetView, *, every: bool = False) -
     for mute in fleet.mutes:
         console.print()
         print_mute(console, mute, fleet.at)
+    if checks := sorted({each.target for each in fleet.silences if each.scope == "check"}):
+        console.print()
+        print_wrapped(console, f"Silenced checks: {', '.join(checks)}. For details, run `sudo vagusctl silences`.")
     for window in fleet.windows:
         console.print()
         headline = f"Automatic moves are off for {_scope(window)} during the maintenance window {with_zone(window.at)}."
@@ -93,6 +98,15 @@ def print_mute(console: Console, mute: Mute, now: float | None = None) -> None:
     )
 
 
+def print_silences(console: Console, silences: list[SilenceView]) -> None:
+    columns = (TableColumn("what"), TableColumn("how"), TableColumn("details", wraps=True), TableColumn("by", 1))
+    rows = []
+    for each in silences:
+        detail = f"until {format_time(each.until)} UTC" if each.until else each.detail
+        rows.append((_scope(each), each.kind, detail + "; stops failover too" * each.stops_failover, each.who))
+    table(console, columns, rows, "Nothing is silenced now.")
+
+
 def print_guide(console: Console, guide: GuideView, *, has_fault: bool = False) -> None:
     """Print the next step of setting up a new fleet, if there is one."""
     if guide.next is None:
@@ -105,7 +119,7 @@ def print_guide(console: Console, guide: GuideView, *, has_fault: bool = False) 
     print_wrapped(console, "To stop showing these steps, run `sudo vagusctl status --hide-guide`.")
 
 
-def _scope(view: PauseView | WindowView | Mute) -> str:
+def _scope(view: PauseView | WindowView | Mute | SilenceView) -> str:
     return "the whole fleet" if view.scope == "fleet" else f"{view.scope} {view.target}"
 
 

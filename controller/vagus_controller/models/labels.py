@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
+from vagus_faults.check_names import CHECK_PREFIX, named
 from vagus_protocol.labels import node_label as node_label
 from vagus_protocol.labels import node_labels as node_labels
 from vagus_protocol.labels import split_sentences as split_sentences
@@ -20,9 +21,14 @@ def site_label(site: str) -> str:
     return f"site {site}" if node == site else f"the {UNNAMED_HOME}{node_label(node)}"
 
 
+def target_name(scope: str, target: str) -> str:
+    """Return a check's present name in place of "check:ID", and any other target unchanged."""
+    return named(target).removeprefix(CHECK_PREFIX) if scope == "check" else target
+
+
 def place_label(scope: str, target: str) -> str:
     """Return the label of `target` if it is a node. A site may have the same name as a node."""
-    return node_label(target) if scope == "node" else target
+    return node_label(target) if scope == "node" else target_name(scope, target)
 
 
 def scope_label(scope: str, target: str) -> str:

@@ -17,7 +17,7 @@ from msgspec.structs import replace
 
 from vagus_controller.config import Channel, Config, HealthRule, HeartbeatConfig, NotifyConfig, Threshold, Window
 from vagus_controller.core.failover.windows_text import covered
-from vagus_controller.models.labels import scope_label
+from vagus_controller.models.labels import scope_label, target_name
 from vagus_controller.models.names import name_key
 from vagus_controller.models.records import Refused
 from vagus_controller.models.row_facts import SettingsFacts
@@ -104,7 +104,7 @@ SettingsChange = Callable[[Additions, int], Additions]
 def merge(file_config: Config, additions: Additions) -> Config:
     """Return the effective configuration: the settings file (`file_config`) combined with `additions`."""
     file_windows = file_config.failover.windows
-    windows = (*file_windows, *(item for item in additions.windows.values() if item not in file_windows))
+    windows = (*file_windows, *(item for item in additions.windows.values() if by_name(item) not in file_windows))
     names = {item.name for item in file_config.notify.channel}
     channels = (*file_config.notify.channel, *(item for item in additions.channels if item.name not in names))
     scopes = {scope_key(item) for item in file_config.thresholds}
@@ -120,6 +120,11 @@ def merge(file_config: Config, additions: Additions) -> Config:
     )
 
 
+def by_name(window: Window) -> Window:
+    """Return the window as the settings file would have it: with a check's name instead of its ID."""
+    return replace(window, target=target_name(window.scope, window.target))
+
+
 def scope_key(threshold: Threshold) -> tuple[str, str]:
     return threshold.scope, name_key(threshold.target)
 
@@ -130,7 +135,7 @@ def rule_key(rule: HealthRule) -> tuple[str, str, str]:
 
 def add_window(window: Window, file_config: Config) -> SettingsChange:
     def change(current: Additions, number: int) -> Additions:
-        if window in (*file_config.failover.windows, *current.windows.values()):
+        if by_name(window) in file_config.failover.windows or window in current.windows.values():
             raise Refused(f"a window {window.at} for {covered(window)} with this reason already exists")
         if len(current.windows) >= _MAX_WINDOWS:
             raise Refused(

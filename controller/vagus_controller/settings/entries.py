@@ -123,4 +123,6 @@ def _whole(value: Channel | Threshold | HealthRule) -> Part:
 
 
 def _place(entry: Threshold | HealthRule | Window | Mute) -> str:
+    if entry.scope == "check":
+        return entry.target
     return f"{entry.scope} {name_key(entry.target)}" if entry.target else "the fleet"

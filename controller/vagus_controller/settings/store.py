@@ -37,6 +37,7 @@ from vagus_controller.settings.additions import (
     SettingsVersion,
     add_channel,
     add_window,
+    by_name,
     change_channel,
     change_limits,
     is_for_node,
@@ -568,6 +569,15 @@ class SettingsStore:
     async def remove_window(self, window_id: int, *, who: str) -> None:
         """Remove a maintenance window. Raises KeyError unless it was created on the web page or with vagusctl."""
         self._require_leader()
+        await self._remove_window(window_id, who)
+
+    async def forget_check(self, name: str, *, who: str) -> None:
+        """Remove the windows of the removed check that last had this name."""
+        for number, window in self._versions.current.windows.items():
+            if window.scope == "check" and by_name(window).target == name:
+                await self._remove_window(number, who)
+
+    async def _remove_window(self, window_id: int, who: str) -> None:
         window = self._versions.current.windows[window_id]
         description = f"maintenance window {with_zone(window.at)} for {covered(window)} removed"
         await self._commit(remove_window(window_id), description, window.target or "fleet", who)
@@ -577,7 +587,7 @@ def _window_view(window: Window, window_id: int | None, wall: float) -> WindowVi
     times = parse(window.at)
     return WindowView(
         scope=window.scope,
-        target=window.target,
+        target=by_name(window).target,
         at=window.at,
         reason=window.reason,
         open=Windows.is_clock_set(wall) and times.contains(int(wall // 60)),

@@ -12,12 +12,14 @@ from typing import Any, Final, TypeVar
 
 import msgspec
 from msgspec import Struct
+from msgspec.structs import replace
 
 from vagus_controller.config import Channel, HealthRule, HeartbeatConfig, Threshold, Window
 from vagus_controller.models.hours import parse
 from vagus_controller.models.row_facts import SettingsFacts
 from vagus_controller.settings.additions import Additions, SettingsHistory, SettingsVersion
-from vagus_controller.storage.stamps import Stamps
+from vagus_controller.settings.entries import as_entries
+from vagus_controller.storage.stamps import Stamp, Stamps
 from vagus_protocol.messages import Mute
 from vagus_protocol.schemas import prepared
 
@@ -36,6 +38,10 @@ class SettingsDocument(Struct, frozen=True, kw_only=True):
     kept: tuple[Any, ...] = ()
     mutes: Any = ()
     facts: Any = None
+    # The windows of checks by version, and their stamps. Release 0.10 ignores these two fields. If it met such a window
+    # in `kept`, it would stop sharing its settings, and it would take a stamp without a window for a removal.
+    check_windows: Any = None
+    check_stamps: Any = None
 
 
 class DecodedSettings(Struct, frozen=True, kw_only=True):
@@ -50,22 +56,42 @@ class DecodedSettings(Struct, frozen=True, kw_only=True):
 
     def encode(self, history: SettingsHistory) -> bytes:
         """Encode a changed history. Its older versions stay whole, so that a newer release can restore them."""
-        kept = tuple(self.originals.get(version.number, version) for version in history.kept)
-        return msgspec.json.encode(
-            SettingsDocument(v=history.v, stamps=history.stamps, kept=kept, mutes=history.mutes, facts=history.facts)
+        of_checks = {version.number: own for version in history.kept if (own := _windows_of(version, checks=True))}
+        others = (_with_windows(version, _windows_of(version, checks=False)) for version in history.kept)
+        stamps, apart = history.stamps, as_entries(Additions(windows=of_checks.get(history.number, {})))
+        keys = stamps.keys if stamps else {}
+        document = SettingsDocument(
+            v=history.v,
+            stamps=stamps and replace(stamps, keys={key: each for key, each in keys.items() if key not in apart}),
+            kept=tuple(self.originals.get(version.number, version) for version in others),
+            mutes=history.mutes,
+            facts=history.facts,
+            check_windows=of_checks,
+            check_stamps={key: each for key, each in keys.items() if key in apart},
         )
+        return msgspec.json.encode(document)
+
+
+def _windows_of(version: SettingsVersion, *, checks: bool) -> dict[int, Window]:
+    return {number: each for number, each in version.additions.windows.items() if (each.scope == "check") is checks}
+
+
+def _with_windows(version: SettingsVersion, windows: dict[int, Window]) -> SettingsVersion:
+    return replace(version, additions=replace(version.additions, windows=windows))
 
 
 def decode(document: SettingsDocument) -> DecodedSettings:
     versions: list[SettingsVersion] = []
     originals: dict[int, Any] = {}
     omissions: list[str] = []
+    check_windows = document.check_windows if isinstance(document.check_windows, dict) else {}
     for original in document.kept:
         reader = _EntryReader()
         version = reader.version(original)
         omissions = reader.omissions
         if version is not None:
-            versions.append(version)
+            of_checks = reader.windows(check_windows.get(str(version.number), {}))
+            versions.append(_with_windows(version, version.additions.windows | of_checks))
             if omissions:
                 originals[version.number] = original
     reader = _EntryReader()
@@ -73,9 +99,11 @@ def decode(document: SettingsDocument) -> DecodedSettings:
     # A version without facts is described from its text.
     with suppress(msgspec.ValidationError):
         facts = msgspec.convert(document.facts, prepared(dict[int, SettingsFacts]), str_keys=True)
-        history = msgspec.structs.replace(history, facts=facts)
+        history = replace(history, facts=facts)
     with suppress(msgspec.ValidationError):
-        history = msgspec.structs.replace(history, stamps=msgspec.convert(document.stamps, prepared(Stamps)))
+        stamps = msgspec.convert(document.stamps, prepared(Stamps))
+        apart = msgspec.convert(document.check_stamps or {}, prepared(dict[str, Stamp]))
+        history = replace(history, stamps=replace(stamps, keys=stamps.keys | apart))
     return DecodedSettings(history=history, omissions=(*omissions, *reader.omissions), originals=originals)
 
 
@@ -97,14 +125,14 @@ class _EntryReader:
         raw = self._known_fields("the settings", raw, Additions)
         heartbeat = raw.get("heartbeat")
         return Additions(
-            windows=self._windows(raw.get("windows", {})),
+            windows=self.windows(raw.get("windows", {})),
             channels=self.entries("notification channel", raw.get("channels", ()), Channel),
             thresholds=self.entries("threshold", raw.get("thresholds", ()), Threshold),
             heartbeat=None if heartbeat is None else self._entry("the heartbeat", heartbeat, HeartbeatConfig),
             health=self.entries("health rule", raw.get("health", ()), HealthRule),
         )
 
-    def _windows(self, raw: Any) -> dict[int, Window]:
+    def windows(self, raw: Any) -> dict[int, Window]:
         windows = {}
         for key, each in raw.items() if isinstance(raw, dict) else [("", raw)]:
             label = f"maintenance window {key[:_MAX_NAME_LENGTH]!r}"

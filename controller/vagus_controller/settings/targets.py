@@ -5,11 +5,21 @@ An unknown name is not an error, because a matching node may join the fleet late
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Collection, Iterator, Mapping
 
 from vagus_controller.config import Config
-from vagus_controller.models.names import name_key
-from vagus_controller.settings.additions import scope_key
+from vagus_controller.models.names import fold, name_key
+from vagus_controller.settings.additions import by_name, scope_key
+
+
+def unmatched_checks(config: Config, known: Collection[str]) -> list[str]:
+    """Return a warning for each window of an unknown check. `known` has the checks' names, IDs and subjects."""
+    keys = set(map(fold, known))
+    return [
+        f'maintenance window {each.at}: there is no check "{by_name(each).target}"; correct or remove the window'
+        for each in config.failover.windows
+        if each.scope == "check" and fold(each.target) not in keys
+    ]
 
 
 def unmatched_warnings(config: Config, sites: Mapping[str, str]) -> list[str]:
@@ -28,7 +38,7 @@ def unmatched_warnings(config: Config, sites: Mapping[str, str]) -> list[str]:
     return overridden + [
         f'{setting}: {scope} "{name}" matches no node; check the spelling'
         for setting, scope, name in dict.fromkeys(_targets(config))
-        if scope != "fleet" and name_key(name) not in known[scope]
+        if scope in known and name_key(name) not in known[scope]
     ]
 
 

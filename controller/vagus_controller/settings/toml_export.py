@@ -7,7 +7,7 @@ from collections.abc import Iterable
 import msgspec
 
 from vagus_controller.config import CheckConfig
-from vagus_controller.settings.additions import Additions
+from vagus_controller.settings.additions import Additions, by_name
 from vagus_install import toml_text
 from vagus_runtime.config import Section
 
@@ -15,7 +15,7 @@ from vagus_runtime.config import Section
 def as_toml(additions: Additions, checks: Iterable[CheckConfig] = ()) -> str:
     """Return `additions` and `checks` as TOML, omitting values that equal their defaults."""
     tables = {
-        "failover.windows": [_changed(section) for section in additions.windows.values()],
+        "failover.windows": [_changed(by_name(section)) for section in additions.windows.values()],
         "notify.channel": [_changed(section) for section in additions.channels],
         "thresholds": [_changed(section) for section in additions.thresholds],
         "health": [_changed(section) for section in additions.health],

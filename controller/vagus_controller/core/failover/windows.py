@@ -1,5 +1,7 @@
 """A maintenance window is a scheduled time without automatic moves, for a node, a site or the whole fleet.
 
+A check's window only holds back notifications, so `open` and `covering` leave it out.
+
 Maintenance windows are the only failover rule that depends on the wall clock. If the clock was never set, no window
 applies.
 """
@@ -18,7 +20,8 @@ class Windows:
 
     def reconfigure(self, windows: tuple[config.Window, ...]) -> None:
         """Replace the configured maintenance windows."""
-        self._windows = [(window, parse(window.at)) for window in windows]
+        self._windows = [(window, parse(window.at)) for window in windows if window.scope != "check"]
+        self._of_checks = [(window, parse(window.at)) for window in windows if window.scope == "check"]
         # Each tick asks about every node, so the open windows are computed only once a minute.
         self._minute: int | None = None
         self._open: list[config.Window] = []
@@ -37,6 +40,11 @@ class Windows:
                     (window.scope, "" if window.scope == "fleet" else name_key(window.target)), index
                 )
         return self._open
+
+    def open_for_checks(self, wall: float | None) -> list[config.Window]:
+        if wall is None or not self.is_clock_set(wall):
+            return []
+        return [window for window, times in self._of_checks if times.contains(int(wall // 60))]
 
     def covering(self, node: str, site: str, wall: float | None) -> config.Window | None:
         """Return the maintenance window that covers `node` or its `site` at Unix time `wall`, or None."""

@@ -55,7 +55,7 @@ from vagus_controller.models.phrases import (
     sentence,
 )
 from vagus_controller.models.records import Severity, rank
-from vagus_faults.check_names import CHECK_PREFIX, check_name
+from vagus_faults.check_names import CHECK_PREFIX, check_name, named
 from vagus_faults.check_results import EXPIRING_CERTIFICATE, FAILING_CHECK
 from vagus_faults.specs.memory import OUT_OF_MEMORY
 from vagus_protocol.path_names import OVERLAY
@@ -333,6 +333,9 @@ def ending(cause: IncidentCause, causes: list[Trouble]) -> str:
     if any(trouble.ending is Ending.IGNORED for trouble in causes):
         ignored = (machine_fault(trouble) for trouble in causes if trouble.ending is Ending.IGNORED)
         return f"now ignored: {join_limited(ignored)}"
+    if any(trouble.ending is Ending.PLANNED for trouble in causes):
+        names = (named(as_fault(each.key[1]).name).removeprefix(CHECK_PREFIX) for each in causes)
+        return f"a maintenance window now covers the stops of {join_limited(names)}"
     if eased := [trouble for trouble in causes if trouble.ending is Ending.EASED]:
         return fault_text.eased(machine_fault(eased[0]))
     if forgotten := [trouble for trouble in causes if trouble.ending is Ending.FORGOTTEN]:

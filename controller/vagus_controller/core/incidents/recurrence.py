@@ -31,6 +31,7 @@ from vagus_controller.core.incidents.occurrences import (
     LINE_ONLY,
     MIN_QUIET_S,
     NO_SERIES,
+    RECURRING,
     SAME_OCCURRENCE_S,
     Occurrence,
     Occurrences,
@@ -39,6 +40,7 @@ from vagus_controller.core.incidents.occurrences import (
 from vagus_controller.core.incidents.report import Ending
 from vagus_controller.core.incidents.scopes import IncidentCause, Trouble, own_cause, without_witnesses
 from vagus_controller.models.records import Severity, worst
+from vagus_faults.check_names import CHECK_PREFIX
 
 # A drop-out of fewer seconds than this may be no more than a router that reconnects.
 _BRIEF_S: Final = 300.0
@@ -48,10 +50,19 @@ _MANY_PROBLEMS: Final = 50
 
 
 class Recurrences:
-    """Connects the incidents to the `memory`. `in_maintenance(node)` tells whether a node's faults are expected now."""
+    """Connects the incidents to the `memory`.
+
+    `in_maintenance(name)` tells whether the faults of a node, or of a check with that subject, are expected now.
+    `was_in_window(subject, at)` tells whether one of a check's windows covers a monotonic time.
+    """
 
     def __init__(
-        self, fleet: Fleet, thresholds: Thresholds, machines: MachineDetector, in_maintenance: Callable[[str], bool]
+        self,
+        fleet: Fleet,
+        thresholds: Thresholds,
+        machines: MachineDetector,
+        in_maintenance: Callable[[str], bool],
+        was_in_window: Callable[[str, float], bool],
     ) -> None:
         self.memory = Occurrences()
         # The time of this controller's first tick.
@@ -60,6 +71,7 @@ class Recurrences:
         self._thresholds = thresholds
         self._machines = machines
         self._in_maintenance = in_maintenance
+        self._was_in_window = was_in_window
 
     def update(self, incident: Incident, now: float) -> None:
         """Follow a change of the incident, and count an occurrence that has just ended."""
@@ -105,6 +117,9 @@ class Recurrences:
 
     def _is_planned(self, cause: IncidentCause, troubles: list[Trouble]) -> bool:
         """Return whether each problem involves a node in maintenance. A peer's maintenance excuses no whole node."""
+        names = [as_fault(each.key[1]).name for each in troubles]
+        if names and all(name.startswith(CHECK_PREFIX) and self._in_maintenance(name) for name in names):
+            return True
         if cause.scope == "node":
             return self._in_maintenance(cause.target)
         return all(any(map(self._in_maintenance, nodes_of(each.key) or ("",))) for each in troubles)
@@ -224,6 +239,10 @@ class Recurrences:
         faults = (each for each in causes if each.key[0] == "machine")
         if any(self._machines.ignores(each.subject, as_fault(each.key[1]).name, each.variant) for each in faults):
             return Ending.IGNORED
+        # Otherwise the nightly stops, which a new window covers, would make an outage at noon pass as a known repeat.
+        names, latest = [as_fault(each.key[1]).name for each in causes], incident.series.latest[-RECURRING:]
+        if names and latest and all(self._was_in_window(name, each.began) for name in names for each in latest):
+            return Ending.PLANNED
         if not knows_all_nodes:
             return None
         if causes and not any(self._fleet.nodes.keys() >= set(nodes_of(each.key)) for each in causes):

@@ -248,3 +248,4 @@ class Ending(Enum):
     HIDDEN = auto()
     FORGOTTEN = auto()
     QUIET = auto()
+    PLANNED = auto()

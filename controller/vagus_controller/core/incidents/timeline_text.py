@@ -29,6 +29,7 @@ _ENDINGS: Final = {
     Ending.HIDDEN: "no longer visible, because the access rules hide the nodes from each other",
     Ending.REPLACED: "now reported in a separate incident",
     Ending.FORGOTTEN: "no longer marked as failed after a reboot",
+    Ending.PLANNED: "now falls into a maintenance window",
     Ending.QUIET: "has not happened again",
 }
 _HEADINGS: Final = {

@@ -84,8 +84,8 @@ class Handover:
         self._on_new_key = on_new_key
         # The previous leader's unfinished plan and drill. The value becomes None when this controller takes them over.
         self._inherited: InheritedWork | None = None
-        # The mutes are published for release 0.10, and are set from outside this class.
-        self.mutes: tuple[Mute, ...] = ()
+        # Returns the mutes. Until a standby of release 0.10 has our settings, it replaces its mutes with these.
+        self.read_mutes: Callable[[], tuple[Mute, ...]] = tuple
         # Pauses, plans and other state that another controller published while this one was leading. The state is newer
         # than ours, and is applied at the next change of leadership.
         self._newer: Orders | None = None
@@ -141,7 +141,7 @@ class Handover:
         pauses, restarts = tuple(self._pauses.active), self._restarts.attempts
         members, peering = self._rosters.members, self._rosters.peers.state
         salts = tuple(self._keys.salts.items())
-        return OrdersContent(pauses, self.plan, drill, members, self.mutes, restarts, peering, salts)
+        return OrdersContent(pauses, self.plan, drill, members, self.read_mutes(), restarts, peering, salts)
 
     # --- receiving the state from another leader ---------------------------------------------------------------------
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
+from vagus_controller.core.detect.machine.schedule_text import suggest_window
 from vagus_controller.core.incidents.occurrences import PRESENT
 from vagus_controller.core.incidents.report import IncidentChanges, IncidentReport
 from vagus_protocol.durations import seconds
@@ -34,7 +35,7 @@ def between(view: IncidentReport, changes: IncidentChanges) -> list[str]:
     is_gone = last_s and not view.ending
     state = "The fault is gone for now, but keeps coming back." if is_gone else "This keeps happening."
     pace = [_pace(view)] if changes.is_more_frequent else []
-    return [*pace, state + last, *advice, f"Note: {ONLY_IF_WORSE}"]
+    return [*pace, state + last, *advice, f"Note: {ONLY_IF_WORSE}", *filter(None, [suggest_window((), view)])]
 
 
 def note(view: IncidentReport, changes: IncidentChanges) -> str:

@@ -30,7 +30,7 @@ class Summaries:
                 continue
             incidents = self._incidents.open()
             has_no_contact = any(view.cause.kind == "controller" and not view.is_dormant for view in incidents)
-            if self._silences.cover_fleet(wall) or has_no_contact:
+            if self._silences.cover("", wall) or has_no_contact:
                 break
             del self.due_at[channel.name]
             if channel.recovery and (incidents or not self.skip_empty):

@@ -1,14 +1,17 @@
-"""Suggests a maintenance window for a required service or container that is stopped at the same time each day."""
+"""Suggests a maintenance window for a checked or required service that stops at the same time each day."""
 
 from __future__ import annotations
 
 import math
+import shlex
 from collections.abc import Sequence
 from itertools import pairwise
 from typing import Final
 
 from vagus_controller.core.detect.machine.fault import MachineFault
 from vagus_controller.models.records import IncidentView
+from vagus_faults.check_names import CHECK_PREFIX, check_name
+from vagus_faults.check_results import FAILING_CHECK
 from vagus_faults.specs.services import StoppedUnit
 from vagus_faults.specs.workloads import StoppedWorkload
 
@@ -26,12 +29,13 @@ _MAX_WINDOW_S: Final = 4 * 3600
 def suggest_window(faults: Sequence[MachineFault], view: IncidentView) -> str:
     """Return the suggestion, or "" unless an incident's `faults` are stops that come daily."""
     latest = sorted(view.occurrences, key=lambda each: each.at)[-_DAYS:]
-    if len(latest) < _DAYS or not faults or not all(isinstance(each.facts, _STOPS) for each in faults):
+    if len(latest) < _DAYS or not (target := _target(faults, view)):
         return ""
     if any(abs(later.at - earlier.at - _DAY_S) > _SAME_TIME_S for earlier, later in pairwise(latest)):
         return ""
     # A stop that outlasts the earlier ones may be a failure.
-    if view.troubles[0].since_s > (usual_s := max(each.lasted_s for each in latest[:-1])):
+    usual_s = max(each.lasted_s for each in (latest[:-1] if faults else latest))
+    if faults and view.troubles[0].since_s > usual_s:
         return ""
     starts = [each.at - day * _DAY_S for day, each in enumerate(latest)]
     start = math.floor(min(starts) / _MARGIN_S - 1) * _MARGIN_S
@@ -39,8 +43,17 @@ def suggest_window(faults: Sequence[MachineFault], view: IncidentView) -> str:
     if end - start > _MAX_WINDOW_S:
         return ""
     times = f"* {_clock(start)}-{_clock(end)}"
-    command = f"sudo vagusctl windows add '{times}' --node {faults[0].node} --reason 'daily stop'"
+    command = f"sudo vagusctl windows add '{times}' {target} --reason 'daily stop'"
     return f"This happens at the same time each day. If it is planned, add a maintenance window (in UTC): `{command}`."
+
+
+def _target(faults: Sequence[MachineFault], view: IncidentView) -> str:
+    """Return the options that name what stops, or "". Between two stops, an incident has no `faults`."""
+    troubles = [each for each in view.troubles if not (faults and each.over)]
+    if all(each.state == FAILING_CHECK for each in troubles):
+        names = sorted({check_name(each.name.removeprefix(CHECK_PREFIX)) for each in troubles})
+        return " ".join(f"--check {shlex.quote(name)}" for name in names)
+    return f"--node {faults[0].node}" if faults and all(isinstance(each.facts, _STOPS) for each in faults) else ""
 
 
 def _clock(at: int) -> str:
