@@ -29,7 +29,8 @@ _MAX_WINDOW_S: Final = 4 * 3600
 def suggest_window(faults: Sequence[MachineFault], view: IncidentView) -> str:
     """Return the suggestion, or "" unless an incident's `faults` are stops that come daily."""
     latest = sorted(view.occurrences, key=lambda each: each.at)[-_DAYS:]
-    if len(latest) < _DAYS or not (target := _target(faults, view)):
+    checks = _checks(view)
+    if len(latest) < _DAYS or not (checks or (faults and all(isinstance(each.facts, _STOPS) for each in faults))):
         return ""
     if any(abs(later.at - earlier.at - _DAY_S) > _SAME_TIME_S for earlier, later in pairwise(latest)):
         return ""
@@ -43,17 +44,19 @@ def suggest_window(faults: Sequence[MachineFault], view: IncidentView) -> str:
     if end - start > _MAX_WINDOW_S:
         return ""
     times = f"* {_clock(start)}-{_clock(end)}"
-    command = f"sudo vagusctl windows add '{times}' {target} --reason 'daily stop'"
+    command = (
+        f"sudo vagusctl windows add '{times}' --check {checks} --reason 'daily stop'"
+        if checks
+        else f"sudo vagusctl windows add '{times}' --node {faults[0].node} --reason 'daily stop'"
+    )
     return f"This happens at the same time each day. If it is planned, add a maintenance window (in UTC): `{command}`."
 
 
-def _target(faults: Sequence[MachineFault], view: IncidentView) -> str:
-    """Return the options that name what stops, or "". Between two stops, an incident has no `faults`."""
-    troubles = [each for each in view.troubles if not (faults and each.over)]
-    if all(each.state == FAILING_CHECK for each in troubles):
-        names = sorted({check_name(each.name.removeprefix(CHECK_PREFIX)) for each in troubles})
-        return " ".join(f"--check {shlex.quote(name)}" for name in names)
-    return f"--node {faults[0].node}" if faults and all(isinstance(each.facts, _STOPS) for each in faults) else ""
+def _checks(view: IncidentView) -> str:
+    """Return the checks that fail, or last did, as the values of `--check`. Return "" if anything else is wrong."""
+    troubles = [each for each in view.troubles if not each.over] or view.troubles
+    names = sorted({check_name(each.name.removeprefix(CHECK_PREFIX)) for each in troubles})
+    return " --check ".join(map(shlex.quote, names)) if all(each.state == FAILING_CHECK for each in troubles) else ""
 
 
 def _clock(at: int) -> str:
