@@ -71,7 +71,9 @@ def summarise(views: Sequence[IncidentReport], url: str, *, is_over: bool) -> tu
         _labelled("Also", ", ".join(rest)),
         "You can ignore a harmless fault on the node's page." if any(_how_to_ignore(*each) for each in causes) else "",
         _labelled("Note", ONLY_IF_WORSE * (views[0].recurring and not is_over)),
-        *dict.fromkeys(suggest_window(_faults(view), view) for view in views[:_MAX_DETAILED]),
+        suggest_window(_faults(views[0]), views[0]),
+        # A node's window covers all of its services, but each check needs its own.
+        *(suggest_window(_faults(view), view) for view in views[1:] if view.cause.state == FAILING_CHECK),
         f"The first began {seconds(max(each.since_s for _, each in causes))} ago." if causes else "",
         url and f"{url}/" + (f"nodes/{views[0].cause.target}" if views[0].cause.state != FAILING_CHECK else ""),
     ]
