@@ -39,6 +39,8 @@ class OidcConfig(Section, frozen=True, kw_only=True):
     operators: tuple[str, ...] = ()
     # Claim values that grant the viewer role. "*" matches everyone whom the provider authenticates.
     viewers: tuple[str, ...] = ()
+    # Whether users can also sign in with a password, which bypasses the provider's second factor.
+    passwords: bool = True
 
 
 class StatusGroup(Section, frozen=True, kw_only=True):
@@ -104,6 +106,10 @@ class HttpConfig(Section, frozen=True, kw_only=True):
     oidc: OidcConfig | None = None
     # None disables the public status page.
     public_status: PublicStatusConfig | None = None
+
+    @property
+    def allows_passwords(self) -> bool:
+        return self.oidc is None or self.oidc.passwords
 
     @property
     def accounts(self) -> Path:

@@ -105,6 +105,8 @@ def instructions(system: LocalSystem, config: Config) -> str:
 
 
 def _sign_in_text(http: HttpConfig) -> str:
+    if not http.allows_passwords:
+        return "Sign in with your OpenID provider, or with a link from:\n  sudo vagus-controller users sign-in-link"
     if http.password_file:
         return f"Sign in as {FIRST_USER} with the password in {http.password_file}."
     accounts = AccountsFile(http.accounts)
