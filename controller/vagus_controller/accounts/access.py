@@ -21,7 +21,7 @@ import msgspec
 from msgspec import Struct
 from msgspec.structs import replace
 
-from vagus_controller.accounts import entries, model, oidc_tokens
+from vagus_controller.accounts import entries, model, oidc_tokens, root_link
 from vagus_controller.accounts.files import (
     VERSION,
     AccountsFile,
@@ -35,7 +35,7 @@ from vagus_controller.accounts.oidc_tokens import OidcUser
 from vagus_controller.accounts.passwords import PasswordPool, hash_password, needs_rehash, verify_password
 from vagus_controller.accounts.sessions import BrowserSession, SessionStore
 from vagus_controller.accounts.throttle import FailedSignIns, SignInThrottle
-from vagus_controller.config import HttpConfig
+from vagus_controller.config import HttpConfig, OidcConfig
 from vagus_controller.models.records import Refused
 from vagus_controller.storage import stamps
 from vagus_controller.storage.formats import compatible_file
@@ -53,6 +53,7 @@ _RETRY_S: Final = 5.0
 # Seconds for which a sign-out waits for the disk.
 _SIGN_OUT_WAIT_S: Final = 10.0
 _CONSOLE_ACTOR: Final = "vagus-controller users"
+_METHODS: Final = {"password": "a password", "oidc": "OpenID Connect", "file": "a link from the controller's shell"}
 _ROLLBACK_HINT: Final = (
     "After the rollback, only this release's users can sign in: try operator, or ask your administrator."
 )
@@ -128,7 +129,11 @@ class AccessManager:
     ) -> None:
         self._directory = http.accounts
         self._password_file = http.password_file
+        self._file_token = token
         self._file_token_digest = digest(token)
+        self.allows_passwords = http.allows_passwords
+        # Only a link from after this time is accepted. So each link works once, even across a restart.
+        self._links_since = clock()
         self._audit = audit
         self._clock = clock
         self._file = AccountsFile(self._directory, clock)
@@ -143,7 +148,9 @@ class AccessManager:
         self._passwords = PasswordPool()
         self._throttle = SignInThrottle()
         self._failures = FailedSignIns()
-        self._oidc_policy = hashlib.sha256(msgspec.json.encode(http.oidc)).hexdigest()[:16] if http.oidc else ""
+        self._oidc_policy = _policy(http.oidc) if http.oidc else ""
+        # What the sessions without a password depend on. They end when it changes.
+        self._grants = {"oidc": self._oidc_policy, "file": digest(self._file_token_digest)[:16]}
         self._checked_at = monotonic()
         self._change_lock = asyncio.Lock()
         self._save_lock = asyncio.Lock()
@@ -181,6 +188,9 @@ class AccessManager:
             self._sessions.state = read_sessions(self._sessions_file)
         except ConfigError as error:
             log.warning("%s; all users were signed out", error)
+        for key, session in [*self._sessions.state.sessions.items()]:
+            if session.origin == "password" and not self.allows_passwords:
+                self._sessions.revoke(key)
         try:
             self._set_accounts(self._file.read())
         except ConfigError as error:
@@ -227,6 +237,8 @@ class AccessManager:
             log.error("%s", self._accounts_error)
             return
         self._ensure_operator(password)
+        if not self.allows_passwords:
+            return
         # Log at a level high enough that the hint appears whatever the configured log level is.
         level = max(logging.WARNING, log.getEffectiveLevel())
         log.log(level, "first start: sign in on the page as %s; the password is in %s", model.FIRST_USER, file)
@@ -256,6 +268,8 @@ class AccessManager:
         """Save sessions to disk in the background while the app runs. Sessions stay valid if saving fails."""
         # Recreate the asyncio locks and event, so that they belong to the event loop that serves requests.
         self._change_lock, self._save_lock, self._save_requested = asyncio.Lock(), asyncio.Lock(), asyncio.Event()
+        if self._sessions.has_unsaved_revocation:
+            self._save_requested.set()
         save_task = asyncio.ensure_future(self._save_periodically())
         try:
             yield
@@ -372,6 +386,7 @@ class AccessManager:
         clock became wrong. A user or token is shifted only if it was created at or after `since`.
         """
         self._sessions.shift_times(offset_s)
+        self._links_since += offset_s
         self._save_requested.set()
         if model.shift_times(self._accounts, offset_s, since) != self._accounts:
             self._shift_task = asyncio.ensure_future(self._shift_account_times(offset_s, since))
@@ -472,7 +487,7 @@ class AccessManager:
     def _session_role(self, session: BrowserSession) -> Role | None:
         """Return the session's current role, or None if its user or credentials have changed."""
         if session.origin != "password":
-            return session.role if session.under == self._oidc_policy != "" else None
+            return session.role if session.under == self._grants[session.origin] != "" else None
         user = self._accounts.find_user(session.user)
         return user.role if user is not None and user.serial == session.under else None
 
@@ -481,7 +496,11 @@ class AccessManager:
     async def sign_in(
         self, name: str, password: str, address: str, device: str, *, browser: str = "", stays: bool = False
     ) -> SignInSecrets:
-        """Check a user's password and start a session. Raises `WrongCredentials`, `TooManyAttempts` or `HasherBusy`."""
+        """Check a user's password and start a session. Raises `WrongCredentials`, `TooManyAttempts` or `HasherBusy`.
+
+        Raises `Refused` without looking at the password if passwords are turned off.
+        """
+        self._require_passwords()
         self._reload_if_changed()
         user = self._accounts.find_user(name)
         device_key = digest(f"{name}\0{device}") if device else ""
@@ -520,6 +539,15 @@ class AccessManager:
                 name, "oidc", self._oidc_policy, role, address, browser=browser, subject=subject
             )
         )
+
+    def sign_in_root(self, code: str, address: str, browser: str) -> SignInSecrets | None:
+        """Start an operator's session with a link from `root_link`. Return None if it is invalid, used or too old."""
+        at = root_link.created_at(self._file_token, code)
+        if at is None or at <= self._links_since or abs(self._clock() - at) > root_link.LIFETIME_S:
+            return None
+        self._links_since = at
+        secret = self._start_session("root", "file", self._grants["file"], "operator", address, browser=browser)
+        return SignInSecrets(session=secret)
 
     def on_oidc_answer(self, user: OidcUser) -> None:
         """Apply the role that the provider has just reported to the user's earlier sessions and tokens."""
@@ -563,8 +591,7 @@ class AccessManager:
         )
         self._sessions.add(digest(secret), session)
         self._save_requested.set()
-        method = "with OpenID Connect" if origin == "oidc" else "with a password"
-        self._audit(name, "sign-in", f"user {name}", f"{method}, from {address}")
+        self._audit(name, "sign-in", f"user {name}", f"with {_METHODS[origin]}, from {address}")
         return secret
 
     def discard_session(self, secret: str) -> None:
@@ -686,7 +713,12 @@ class AccessManager:
             self._sessions.dirty = True
             self._save_requested.set()
 
+    def _require_passwords(self) -> None:
+        if not self.allows_passwords:
+            raise Refused(model.PASSWORDS_OFF)
+
     def _check_password(self, name: str, password: str) -> None:
+        self._require_passwords()
         if self._password_file and name == model.FIRST_USER:
             raise Refused(f"the password of {name} is set by http.password_file: change it there, and restart")
         if problem := model.password_error(password, name):
@@ -757,6 +789,12 @@ class AccessManager:
             raise KeyError(token_id)
         await self._update_accounts(lambda accounts: model.revoke_token(accounts, token_id))
         self._audit(caller.actor, "accounts", f"token {token.name}", "revoked")
+
+
+def _policy(oidc: OidcConfig) -> str:
+    """Return a hash of the settings that decide who the provider's users are, and which role they have."""
+    settings = {key: value for key, value in msgspec.to_builtins(oidc).items() if key != "passwords"}
+    return hashlib.sha256(msgspec.json.encode(settings)).hexdigest()[:16]
 
 
 def _is_own(caller: Identity, origin: Origin, name: str, subject: str) -> bool:

@@ -12,16 +12,18 @@ import secrets
 import sys
 import time
 from collections.abc import Callable
+from pathlib import Path
 
 import msgspec
 
-from vagus_controller.accounts import model
+from vagus_controller.accounts import model, root_link
 from vagus_controller.accounts.files import AccountsFile
 from vagus_controller.accounts.model import Accounts, User
 from vagus_controller.accounts.passwords import hash_password
 from vagus_controller.config import HttpConfig
 from vagus_controller.models.records import Refused
 from vagus_runtime import text
+from vagus_runtime.settings import read_line
 
 
 def add_commands(users: argparse.ArgumentParser, shared: argparse.ArgumentParser) -> None:
@@ -40,10 +42,19 @@ def add_commands(users: argparse.ArgumentParser, shared: argparse.ArgumentParser
             command.add_argument("--role", choices=["viewer", "operator"], required=True, help="a viewer can only read")
     revoke = commands.add_parser("revoke-token", parents=[shared], help="revoke an API token; `list` shows their ids")
     revoke.add_argument("name", metavar="ID", help="the token's ID")
+    commands.add_parser("sign-in-link", parents=[shared], help="print a link that signs you in once, as an operator")
 
 
 def run(http: HttpConfig, options: argparse.Namespace, echo: Callable[[str], None]) -> None:
     """Run a `users` subcommand. Raises `Refused`, `ConfigError` or `OSError`."""
+    if options.what == "sign-in-link":
+        code = root_link.make_code(read_line(Path(http.token_file), secret=True), time.time())
+        echo(f"Open one of these links within {root_link.LIFETIME_S // 60} minutes. Only the first visit signs in.")
+        for url in dict.fromkeys(filter(None, (http.url, http.lan_url, http.ssh_tunnel(None).url))):
+            echo(f"  {url}{root_link.PATH}?code={code}")
+        return
+    if options.what in ("add", "set-password") and not http.allows_passwords:
+        raise Refused(f"{model.PASSWORDS_OFF}. To get in without it, run `sudo vagus-controller users sign-in-link`")
     file = AccountsFile(http.accounts)
     if options.what == "list":
         accounts = file.read()

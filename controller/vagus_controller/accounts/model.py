@@ -29,6 +29,7 @@ MAX_PASSWORD_LENGTH: Final = 200
 MAX_USERS: Final = 200
 MAX_TOKENS: Final = 500
 TOKEN_PREFIX: Final = "vagus_"
+PASSWORDS_OFF: Final = "passwords are turned off (http.oidc.passwords): users sign in with OpenID Connect"
 # Seconds after its last use for which a token counts as in use. This covers a weekly job.
 _IN_USE_S: Final = 8 * 86_400
 # Seconds before a token's end at which the owner is warned. This covers a weekend.
@@ -165,16 +166,19 @@ def _require_other_operator(accounts: Accounts, user: User) -> None:
 
 
 def add_token(accounts: Accounts, token: Token, now: float) -> Accounts:
-    """Return `accounts` with `token` added and all expired tokens removed."""
+    """Return `accounts` with `token` added. An expired token is removed only if its name or its place is needed."""
     if not _TOKEN_NAME_PATTERN.fullmatch(token.name):
         raise Refused(
             "a token name must be 1 to 64 letters, digits, spaces or . _ @ -, starting with a letter or digit"
         )
-    tokens = [existing for existing in accounts.tokens if not is_expired(existing, now)]
-    if any((existing.name, existing.owner) == (token.name, token.owner) for existing in tokens):
+    namesakes = [each for each in accounts.tokens if (each.name, each.owner) == (token.name, token.owner)]
+    if not all(is_expired(each, now) for each in namesakes):
         raise Refused(f"you already have a token named {token.name}: revoke it, or choose another name")
+    tokens = [each for each in accounts.tokens if each not in namesakes]
     if len(tokens) >= MAX_TOKENS:
-        raise Refused(f"limit of {MAX_TOKENS} tokens reached: revoke some")
+        if not (expired := [each for each in tokens if is_expired(each, now)]):
+            raise Refused(f"limit of {MAX_TOKENS} tokens reached: revoke some")
+        tokens.remove(expired[0])
     return replace(accounts, tokens=(*tokens, token))
 
 

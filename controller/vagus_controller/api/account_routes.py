@@ -40,6 +40,8 @@ class MeView(View, frozen=True, kw_only=True):
     # Whether the caller may create API tokens and, with the operator role, also create users. This is true for a
     # signed-in user and for the token in http.token_file, but not for an API token.
     manages: bool
+    # False if `http.oidc.passwords` has turned passwords off for all users.
+    allows_passwords: bool = True
 
 
 class UserView(View, frozen=True, kw_only=True):
@@ -128,6 +130,7 @@ def account_routes(access: AccessManager) -> tuple[HTTPRouteHandler, ...]:
             via=caller.via,
             has_password=caller.via == "session" and caller.origin == "password",
             manages=caller.via != "token",
+            allows_passwords=access.allows_passwords,
         )
 
     @post(

@@ -264,11 +264,9 @@ def oidc_routes(
     def provider_error_response(error: Exception) -> Response[str]:
         """Log a provider error and show a generic message, because the user cannot fix the cause."""
         log.error("%s: %s", provider.oidc.issuer, error or type(error).__name__)
-        message = (
-            f"{provider.name} did not respond as expected; see the controller’s log. You can still sign in with a "
-            "password."
-        )
-        return render_login_form(message, 502, oidc=provider.name)
+        remedy = " You can still sign in with a password." if access.allows_passwords else ""
+        message = f"{provider.name} did not respond as expected; see the controller’s log.{remedy}"
+        return render_login_form(access, message, 502, oidc=provider.name)
 
     @get("/login/oidc", include_in_schema=False, opt={"public": True})
     async def leave(request: ApiRequest) -> Response[str]:
@@ -288,7 +286,7 @@ def oidc_routes(
             if user.role is None:
                 raise SignInDenied(f"You signed in with {provider.name}, but you have no viewer or operator role here.")
         except SignInDenied as error:
-            response = render_login_form(str(error), 403, oidc=provider.name)
+            response = render_login_form(access, str(error), 403, oidc=provider.name)
         except _PROVIDER_ERRORS as error:
             response = provider_error_response(error)
         else:

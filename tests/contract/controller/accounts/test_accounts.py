@@ -262,6 +262,7 @@ def test_me_endpoint_returns_the_callers_identity_and_role(new_browser: ClientFa
         "via": "session",
         "has_password": True,
         "manages": True,
+        "allows_passwords": True,
     }
     viewer = signed_in(new_browser(), VIEWER, VIEWER_PASSWORD)
     assert viewer.get("/api/v1/me").json()["role"] == "viewer"

@@ -268,6 +268,13 @@ def test_duplicate_user_and_token_names_are_rejected() -> None:
         model.revoke_token(accounts, "another")
 
 
+def test_expired_token_stays_listed_until_its_place_is_needed() -> None:
+    old = (token("ci", "bob", expires_at=100), token("backup", expires_at=100))
+    assert model.add_token(Accounts(tokens=old), token("ci", "ines"), 200).tokens[:2] == old
+    others = tuple(token(f"t{number}") for number in range(model.MAX_TOKENS - 2))
+    assert model.add_token(Accounts(tokens=others + old), token("new"), 200).tokens == (*others, old[1], token("new"))
+
+
 def test_token_never_has_a_higher_role_than_its_owner() -> None:
     assert model.lower_role("operator", "viewer") == model.lower_role("viewer", "operator") == "viewer"
     assert model.lower_role("operator", "operator") == "operator"
