@@ -20,7 +20,7 @@ from vagus_controller.history.uptime import DAY_S, HALF_HOUR_S, Uptime, UptimeSu
 from vagus_controller.models.check_subjects import subject_of
 from vagus_controller.models.names import fold
 from vagus_controller.models.records import Severity
-from vagus_controller.models.service_checks import CheckDetailView, ServiceCheckView, UptimeRange
+from vagus_controller.models.service_checks import CheckDetailView, ServiceCheckView, UptimeRange, UptimeSlot
 from vagus_controller.models.views import EventEntry
 from vagus_controller.settings.check_definition import stays_on_node
 from vagus_faults.check_names import CHECK_PREFIX, file_check_id
@@ -43,6 +43,7 @@ class PublicCheck(NamedTuple):
     name: str
     state: str
     uptime: UptimeSummary | None
+    days: tuple[UptimeSlot, ...] = ()
 
 
 def safe_address(target: str) -> str:
@@ -158,7 +159,12 @@ class CheckListing:
     def public(self, days: int) -> list[PublicCheck]:
         at = self._clock()
         return [
-            PublicCheck(view.name, view.state, self._uptime.summary([view.id], DAY_S, days, at))
+            PublicCheck(
+                view.name,
+                view.state,
+                self._uptime.summary([view.id], DAY_S, days, at),
+                self._uptime.seen_slots([view.id], DAY_S, days, at),
+            )
             for view in self.current()
             if view.public
         ]

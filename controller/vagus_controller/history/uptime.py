@@ -171,6 +171,12 @@ class Uptime:
         sums = self.sums(key, step_s)
         return tuple(_slot(start, *sums.get(start, _NONE)) for start in _starts(step_s, count, at))
 
+    def seen_slots(self, keys: Iterable[str], step_s: int, count: int, at: float) -> tuple[UptimeSlot, ...]:
+        """Return those of the last `count` slots in which any of `keys` was seen, with the keys' seconds added up."""
+        all_sums = [self.sums(key, step_s) for key in keys]
+        seen = ((start, [sums[start] for sums in all_sums if start in sums]) for start in _starts(step_s, count, at))
+        return tuple(_slot(start, *map(sum, zip(*parts, strict=True))) for start, parts in seen if parts)
+
     def summary(self, keys: Iterable[str], step_s: int, count: int, at: float) -> UptimeSummary | None:
         """Return the joint uptime of `keys` in the last `count` slots, or None if none of them was seen."""
         all_up_s = all_seen_s = longest_s = unseen_s = 0.0
