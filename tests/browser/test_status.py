@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Literal
@@ -14,6 +15,7 @@ from browser.axe import serious_violations
 from browser.samples import OSAKA, VPS
 from browser.site_harness import FakeOperator, SiteHarness
 from vagus_controller.config import PublicStatusConfig, StatusGroup
+from vagus_controller.history.uptime import DAY_S
 
 PUBLIC_STATUS = PublicStatusConfig(
     title="Harbour lights",
@@ -26,6 +28,9 @@ PUBLIC_STATUS = PublicStatusConfig(
 def public_site(operator: FakeOperator, tmp_path: Path) -> Iterator[SiteHarness]:
     site = SiteHarness(operator, tmp_path)
     site.http = {"public_status": PUBLIC_STATUS}
+    for days_ago, is_up in ((5, True), (4, False), (2, True)):
+        start = (time.time() // DAY_S - days_ago) * DAY_S
+        site.availability.nodes.record(OSAKA, start, start + 3600, is_up=is_up)
     site.start()
     yield site
     site.stop()
@@ -42,6 +47,9 @@ def test_status_page_works_without_sign_in_or_javascript(browser: Browser, publi
     page.goto(public_site.url + "/status")
     expect(page.get_by_role("heading", level=1)).to_have_text("All systems operational")
     expect(page.get_by_role("listitem").filter(has_text="Home")).to_contain_text("Working")
+    expect(page.get_by_role("listitem").get_by_role("img", name="0.00 % up").locator("rect")).to_have_class(
+        ["ok", "critical", "ok"]
+    )
     # Enabling the status page must not make any other route public.
     for path in ("/", "/api/v1/fleet", "/metrics"):
         assert context.request.get(public_site.url + path, max_redirects=0).status in (303, 401)

@@ -12,7 +12,7 @@ import contextlib
 import html
 import ipaddress
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from datetime import UTC, datetime
 from enum import IntEnum
 from typing import Final
@@ -29,6 +29,7 @@ from vagus_controller.config import PublicStatusConfig, StatusGroup
 from vagus_controller.history.uptime import DAY_S, Uptime, UptimeSummary
 from vagus_controller.models.names import name_key
 from vagus_controller.models.phrases import uptime_percent
+from vagus_controller.models.service_checks import UptimeSlot
 from vagus_controller.models.views import FleetView, NodeView, Operator, PairView
 from vagus_protocol.durations import seconds
 
@@ -68,6 +69,8 @@ _HEADLINES: Final = {
     GroupStatus.PARTIAL_OUTAGE: "Some systems are down",
     GroupStatus.DOWN: "Something is down",
 }
+# The height of a day's bar by severity, as in checks.js, so that a bar does not depend on colour alone.
+_BAR_HEIGHTS: Final = {"ok": 10, "warning": 14, "critical": 18}
 # SVG icons by severity, the same as in dom.js, so that status does not depend on colour alone.
 _ICONS: Final = {
     "ok": '<circle class="fill" cx="8" cy="8" r="7"/><path class="cut" d="M4.9 8.3l2.2 2.2 4.1-4.6"/>',
@@ -110,16 +113,18 @@ def render(
     uptimes: dict[str, UptimeSummary | None],
     at: float,
     checks: Sequence[PublicCheck] = (),
+    days: Mapping[str, tuple[UptimeSlot, ...]] | None = None,
 ) -> str:
-    """Render the status page. `uptimes` maps each group's name to its uptime."""
-    entries = [
-        (group.name, group_status(fleet, group_members(fleet, group)), uptimes.get(group.name))
-        for group in status.group
-    ]
-    entries += [(check.name, _CHECK_STATUSES[check.state], check.uptime) for check in checks]
-    worst = max((state for _, state, _ in entries), default=group_status(fleet, fleet.nodes))
+    """Render the status page. `uptimes` and `days` map each group's name to its uptime, and to the days seen."""
+    states = {group.name: group_status(fleet, group_members(fleet, group)) for group in status.group}
+    entries = [(name, state, uptimes.get(name), (days or {}).get(name, ())) for name, state in states.items()]
+    entries += [(check.name, _CHECK_STATUSES[check.state], check.uptime, check.days) for check in checks]
+    worst = max((entry[1] for entry in entries), default=group_status(fleet, fleet.nodes))
     severity = _LABELS[worst][0]
-    rows = "".join(_render_row(status, *entry) for entry in entries)
+    rows = "".join(
+        f"<li>{_render_row(status, name, state, uptime)}{_render_bars(seen, status.uptime_days, at)}</li>"
+        for name, state, uptime, seen in entries
+    )
     title = html.escape(status.title)
     return render_template(
         "status",
@@ -144,7 +149,30 @@ def _render_row(status: PublicStatusConfig, name: str, state: GroupStatus, uptim
     severity, label = _LABELS[state]
     uptime_html = f'<span class="muted">{_describe_uptime(uptime)}</span>' if status.uptime_days else ""
     head = f'<span class="name">{html.escape(name)}</span>'
-    return f'<li>{head}{uptime_html}<span class="word {severity}">{_render_icon(severity, 18)}{label}</span></li>'
+    return f'{head}{uptime_html}<span class="word {severity}">{_render_icon(severity, 18)}{label}</span>'
+
+
+def _render_bars(days: Sequence[UptimeSlot], count: int, at: float) -> str:
+    """Draw the seen days among the last `count`. Give only shares, because seconds would reveal a group's size."""
+    bars, outages = [], []
+    first = (at // DAY_S - count + 1) * DAY_S
+    for day in (each for each in days if each.up_s or each.down_s):
+        words = f"{_day_name(day.at)}: {uptime_percent(day.up_s / (day.up_s + day.down_s))} up"
+        outages += [words] if day.down_s else []
+        x, height = int(day.at - first) // DAY_S * 10 + 1, _BAR_HEIGHTS[day.severity]
+        box = f'x="{x}" y="{18 - height}" width="8" height="{height}"'
+        bars.append(f'<rect class="{day.severity}" {box}><title>{words}</title></rect>')
+    if not bars:
+        return ""
+    return (
+        f'<svg class="bars" viewBox="0 0 {count * 10} 18" preserveAspectRatio="none" role="img" '
+        f'aria-label="{"; ".join(outages) or "No outage seen"}">{"".join(bars)}</svg>'
+        f'<p class="axis muted"><span>{_day_name(first)}</span><span>Today</span></p>'
+    )
+
+
+def _day_name(at: float) -> str:
+    return f"{datetime.fromtimestamp(at, UTC):%-d %b}"
 
 
 def _render_incidents(fleet: FleetView) -> str:
@@ -212,12 +240,12 @@ class StatusPage:
             if now - self._rendered_at < PAGE_TTL_S:
                 return self._text
             fleet, days = await read_fleet(self._operator.snapshot), self._status.uptime_days
-            uptimes = {
-                group.name: self._nodes.summary((node.name for node in group_members(fleet, group)), DAY_S, days, at)
-                for group in self._status.group
-            }
+            groups = {group.name: [node.name for node in group_members(fleet, group)] for group in self._status.group}
+            uptimes = {name: self._nodes.summary(nodes, DAY_S, days, at) for name, nodes in groups.items()}
+            seen = {name: self._nodes.seen_slots(nodes, DAY_S, days, at) for name, nodes in groups.items()}
             checks = self._checks.public(days) if self._checks else ()
-            self._text = render(self._status, fleet, uptimes, at, checks)
+            # Hundreds of rows with 90 bars each would hold up the controller's decisions.
+            self._text = await asyncio.to_thread(render, self._status, fleet, uptimes, at, checks, seen)
             self._rendered_at = now
         return self._text
 

@@ -212,3 +212,33 @@ def test_uptime_names_the_time_that_was_seen(spans: list[tuple[float, float, boo
     text = asyncio.run(StatusPage(SETTINGS, CountingOperator(), nodes).text(0.0, midnight + 3 * DAY_S))
     assert expected in text
     assert text.count("No uptime data yet") == 1
+
+
+def bars(text: str) -> list[tuple[str, ...]]:
+    return re.findall(r'<rect class="(\w+)" x="(\d+)"[^>]*><title>(.*?)</title>', text)
+
+
+def test_only_the_days_that_were_seen_have_bars() -> None:
+    nodes, midnight = Uptime(), 21_000 * DAY_S
+    for node, start_h, end_h, is_up in (
+        (BERLIN, 0, 24, True),
+        (OSAKA, 0, 12, True),
+        (OSAKA, 12, 24, False),
+        (OSAKA, 48, 72, False),
+        (BERLIN, 72, 73, True),
+        # This node is in no group.
+        (LISBON, 0, 73, False),
+    ):
+        nodes.record(node, midnight + 3600 * start_h, midnight + 3600 * end_h, is_up=is_up)
+
+    def page(days: int) -> str:
+        status = replace(SETTINGS, uptime_days=days)
+        return asyncio.run(StatusPage(status, CountingOperator(), nodes).text(0.0, midnight + 73 * 3600))
+
+    assert bars(page(5)) == [
+        ("warning", "11", "1 Jul: 75.00 % up"),
+        ("critical", "31", "3 Jul: 0.00 % up"),
+        ("ok", "41", "4 Jul: 100 % up"),
+    ]
+    assert bars(page(1)) == [("ok", "1", "4 Jul: 100 % up")]
+    assert bars(page(0)) == []
