@@ -2,7 +2,7 @@
 
 import { call } from './api.js';
 import { openCheckForm } from './checkform.js';
-import { withAdvice } from './commands.js';
+import { phone, withAdvice } from './commands.js';
 import { h, icon, redraw } from './dom.js';
 import { ABSENT, clock, closed, duration, known } from './format.js';
 import { labelOf } from './labels.js';
@@ -13,6 +13,8 @@ const EVERY_MS = 5000;
 const IDLE_TURNS = 12;
 // The list shows this many checks, or all that are not up, until the user asks for the rest.
 const FIRST = 12;
+// While the card stands above the nodes, a phone shows only this many.
+const FIRST_ABOVE_NODES = 3;
 const STATES = { up: ['ok', 'Up'], down: ['down', 'Down'], unseen: ['unknown', 'Unseen'] };
 const ORDER = ['down', 'unseen', 'up'];
 // The heights distinguish the states without relying on colour.
@@ -102,13 +104,13 @@ export class CheckList {
     this.#card.hidden = !checks.length;
     this.#trouble.hidden = !this.#trouble.textContent;
     // While a check is down, the card stands right below the headline.
-    const before = document.querySelector(
-      checks.some((check) => check.state === 'down') ? '.overview' : '.first-screen',
-    );
+    const isAnyDown = checks.some((check) => check.state === 'down');
+    const before = document.querySelector(isAnyDown ? '.overview' : '.first-screen');
     if (before?.nextElementSibling !== this.#card) before?.after(this.#card);
-    redraw(this.#list, [checks, this.#showsAll], () => {
+    redraw(this.#list, [checks, this.#showsAll, phone.matches], () => {
       const count = (/** @type {string} */ state) => checks.filter((check) => check.state === state).length;
-      const shown = this.#showsAll ? checks : checks.slice(0, Math.max(FIRST, checks.length - count('up')));
+      const first = phone.matches && isAnyDown ? FIRST_ABOVE_NODES : Math.max(FIRST, checks.length - count('up'));
+      const shown = this.#showsAll ? checks : checks.slice(0, first);
       this.#summary.textContent = ORDER.filter(count)
         .map((state) => `${count(state)} ${state}`)
         .join(', ');
@@ -119,12 +121,13 @@ export class CheckList {
   }
 }
 
-/** Hosts with several checks get a heading each. The groups keep the order of their first checks. @param {Api.ServiceCheckView[]} checks */
+/** Hosts with several checks get a heading each, except on a phone. The groups keep the order of their first checks. @param {Api.ServiceCheckView[]} checks */
 function byHost(checks) {
   /** @type {Map<string, Api.ServiceCheckView[]>} */
   const groups = new Map();
   for (const check of checks) {
-    const host = (checks.some((other) => other !== check && other.host === check.host) && check.host) || '';
+    const isShared = !phone.matches && checks.some((other) => other !== check && other.host === check.host);
+    const host = (isShared && check.host) || '';
     groups.set(host, [...(groups.get(host) ?? []), check]);
   }
   return [...groups].map(([host, own]) =>

@@ -31,8 +31,8 @@ const ENTRIES = 200;
 const MOST_ENTRIES = 1000;
 // From so many nodes on there is something to filter.
 const TOOLS_FROM = 8;
-// With fewer nodes, the map only repeats the table of links, so it appears only while traffic is cut off.
-const MAP_FROM = 4;
+// With fewer nodes, the map only repeats the other cards, so it appears only while traffic is cut off.
+const [MAP_FROM, MAP_FROM_ON_PHONE] = [4, 7];
 
 // Each click on "Show more" adds this many rows of pairs.
 const MORE_PAIRS = 40;
@@ -104,7 +104,8 @@ listen('ledger', (entry) => {
 
 function hideEmptyCards(fleet) {
   const count = fleet.nodes.length + unreportedNodes(fleet).length;
-  place('map-card').hidden = count < MAP_FROM && !fleet.pairs.some((pair) => pair.cut_off);
+  const mapFrom = phone.matches ? MAP_FROM_ON_PHONE : MAP_FROM;
+  place('map-card').hidden = count < mapFrom && !fleet.pairs.some((pair) => pair.cut_off);
   place('strip-card').hidden = !fleet.nodes.length;
   place('add-first-check').hidden = !fleet.nodes.length;
   place('links-card').hidden = !fleet.pairs.length;

@@ -26,16 +26,17 @@ import { pathLabel, primaryLabel } from './pathlabels.js';
 import { isShownBySite, OTHER_NODES, siteNames } from './sites.js';
 import { transport, transportLines } from './transports.js';
 
-// Above this many pairs only those that need attention are listed, below a matrix. A phone's rows are much taller.
+// Above this many pairs only those that need attention are listed, below a matrix.
 const MANY_PAIRS = 40;
-const MANY_PAIRS_ON_PHONE = 10;
+// A phone's rows are tall, so it lists this many pairs that need attention, and the others on request.
+const PHONE_ROWS = 2;
 const MOST_ROWS = 30;
 // The rows of pairs that a fleet that is shown by site gets at first.
 const FEW_ROWS = 10;
 const MOST_SITES = 100;
 const MOST_CELLS = 10_000;
 
-export const hasManyPairs = (fleet) => fleet.pairs.length > (phone.matches ? MANY_PAIRS_ON_PHONE : MANY_PAIRS);
+export const hasManyPairs = (fleet) => phone.matches || fleet.pairs.length > MANY_PAIRS;
 
 const MOOD_WORDS = {
   __proto__: null,
@@ -52,6 +53,7 @@ export function drawLinks(place, fleet, ui) {
   const many = hasManyPairs(fleet);
   const bySite = isShownBySite(fleet);
   const isSelection = Boolean(ui.filter || ui.sites) || ui.site !== null;
+  const isBrief = phone.matches && !ui.all && !isSelection;
   learnSites(fleet.nodes);
   // A fault of many pairs is one row, until somebody asks for its pairs.
   const folded =
@@ -60,7 +62,7 @@ export function drawLinks(place, fleet, ui) {
       : [];
   const explained = (pair) => folded.some(({ id }) => pair.fault_ids.includes(id));
   // A pair of witnesses has no backup by design, which is no reason to list it.
-  const isNotable = bySite ? (pair) => rank(pair.severity) > rank('info') || moved(pair) : needsAttention;
+  const isNotable = bySite || isBrief ? (pair) => rank(pair.severity) > rank('info') || moved(pair) : needsAttention;
   replaceChildren(place('links-faults'), ...folded.map(faultRow));
   const wanted = fleet.pairs.filter(
     (pair) =>
@@ -71,31 +73,34 @@ export function drawLinks(place, fleet, ui) {
   );
   const words = counted(fleet.pairs, isSelection ? wanted.length : 0);
   redraw(place('links-count'), [words], () => [h('span', {}, words)]);
-  replaceChildren(place('links-transports'), transportLines(fleet));
-  const cells = many && !bySite ? siteCells(fleet.pairs) : null;
+  replaceChildren(place('links-transports'), isBrief ? [] : transportLines(fleet));
+  const cells = fleet.pairs.length > MANY_PAIRS && !bySite ? siteCells(fleet.pairs) : null;
   redraw(place('links-sites'), [cells && signature(cells), String(ui.sites)], () => [cells && siteMatrix(cells, ui)]);
   const two = ui.sites ?? (ui.filter ? null : onlySite(cells));
-  const inner = !many || !two ? [] : ui.sites ? wanted : fleet.pairs;
+  const inner = fleet.pairs.length <= MANY_PAIRS || !two ? [] : ui.sites ? wanted : fleet.pairs;
   redraw(place('links-nodes'), [String(ui.sites), ...inner.map(seen)], () => [
     inner.length > 0 && nodeMatrix(inner, two),
     ui.sites && chosen(ui.sites),
   ]);
   if (many) wanted.sort((a, b) => rank(b.severity) - rank(a.severity));
-  const shown = many ? wanted.slice(0, (bySite ? FEW_ROWS : MOST_ROWS) + ui.morePairs) : wanted;
+  const rows = isBrief ? PHONE_ROWS : bySite ? FEW_ROWS : MOST_ROWS;
+  const shown = many ? wanted.slice(0, rows + ui.morePairs) : wanted;
+  const offersMore = bySite || phone.matches;
   const left = wanted.length - shown.length;
-  redraw(place('links-pairs'), [many, bySite, isSelection, left, folded.length, ...shown], () => [
+  redraw(place('links-pairs'), [many, offersMore, isBrief, isSelection, left, folded.length, ...shown], () => [
     shown.length > 0 && pairTable(shown),
     left > 0 &&
-      bySite &&
+      offersMore &&
       h('button.older', { type: 'button', 'data-key': 'more', 'data-action': 'morePairs' }, `Show more (${left} left)`),
     left > 0 &&
-      !bySite &&
+      !offersMore &&
       h(
         'p.empty',
         { 'data-key': 'rest' },
         `${plural(left, 'more pair')} not shown. ${place('links-sites').firstChild ? 'Choose a cell above, or filter' : 'Filter'} by node or site.`,
       ),
     fleet.pairs.length > 0 &&
+      !isBrief &&
       !shown.length &&
       !folded.length &&
       h('p.empty', { 'data-key': 'none' }, isSelection ? 'No pair matches the filter.' : 'No pair needs attention.'),
