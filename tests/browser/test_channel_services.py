@@ -1,4 +1,4 @@
-"""Tests that Apprise understands what the user typed into each service's fields. No notification is sent."""
+"""Tests that Apprise understands what the user typed into each service's fields."""
 
 from __future__ import annotations
 
@@ -9,6 +9,7 @@ from playwright.sync_api import Page, expect
 
 from browser.axe import serious_violations
 from browser.site_harness import SiteHarness
+from contract.mail_server import mail_server
 from vagus_controller.notify.sender import channel_url, create_service
 
 PASSWORD = "p@ss: /?#&+%41é"
@@ -35,12 +36,17 @@ VALID: list[tuple[str, dict[str, str], dict[str, Any]]] = [
     (
         "Email",
         MAIL | {"SMTP server": "smtp.gmail.com:465", "Login": "me"},
-        {"smtp_host": "smtp.gmail.com", "port": 465, "secure_mode": "ssl", "user": "me"},
+        {"smtp_host": "smtp.gmail.com", "port": 465, "secure_mode": "ssl", "user": "me", "verify_certificate": True},
     ),
     (
         "Email",
         MAIL | {"Recipient": "o'brien@example.org", "Sender": "d'arcy+pi@example.org"},
         {"targets": [(False, "o'brien@example.org")], "from_addr": (False, "d'arcy+pi@example.org")},
+    ),
+    (
+        "Email",
+        MAIL | {"Encryption": "on, any certificate (verify=no)"},
+        {"secure_mode": "starttls", "verify_certificate": False, "password": PASSWORD},
     ),
     (
         "Webhook",
@@ -58,6 +64,7 @@ INVALID = [
     ("Email", MAIL | {"Recipient": "me"}),
     ("Email", MAIL | {"Recipient": "a/b@example.org"}),
     ("Email", MAIL | {"Recipient": "jörg@example.org"}),
+    ("Email", {"Password": "", "Login": "me", "Recipient": "me@example.org", "SMTP server": "mail.example"}),
     ("Webhook", {"Webhook URL": "http://["}),
 ]
 
@@ -75,7 +82,8 @@ def add_channel(page: Page, name: str, service: str, fields: dict[str, str]) -> 
     form.get_by_label("Name").fill(name)
     form.get_by_label("Service").select_option(service)
     for label, value in fields.items():
-        form.get_by_label(label).fill(value)
+        field = form.get_by_label(label)
+        (field.select_option if label == "Encryption" else field.fill)(value)
     form.get_by_role("button", name="Save and send a test").click()
 
 
@@ -93,3 +101,12 @@ def test_error_names_the_invalid_field(settings_page: Page, site: SiteHarness) -
         expect(settings_page.locator("#channel-form .trouble")).to_contain_text(f"{next(iter(fields))}: ")
     assert not site.settings.config.notify.channel
     assert serious_violations(settings_page) == []
+
+
+def test_mail_reaches_a_home_relay_without_login_or_tls(page: Page, site: SiteHarness) -> None:
+    site.open(page, "/settings")
+    with mail_server() as relay:
+        fields = {"Recipient": "me@example.org", "SMTP server": f"127.0.0.1:{relay.port}"}
+        add_channel(page, "relay", "Email", fields | {"Encryption": "off (mode=insecure)"})
+        expect(page.get_by_text("relay: test sent.")).to_be_visible()
+    assert (relay.recipients, relay.logins) == (["me@example.org"], [])

@@ -81,7 +81,7 @@ def test_long_label_fits_a_small_phone_and_finds_its_pairs(context: BrowserConte
         page.goto(f"{site.url}/incidents/1")
         expect(page.locator(".chart-head").first).to_contain_text(label)
         assert page.evaluate("document.documentElement.scrollWidth") <= 320
-        page.goto(f"{site.url}/settings")
+        page.goto(f"{site.url}/settings/changes")
         expect(page.locator("#versions")).to_contain_text(f"Thresholds for node {label} changed")
 
         page.goto(f"{site.url}/events")

@@ -22,7 +22,7 @@ def test_node_page_shows_only_the_sensors_the_node_has(page: Page, site: SiteHar
 
 
 def test_sensor_threshold_can_be_set_on_the_settings_page(page: Page, site: SiteHarness) -> None:
-    site.open(page, "/settings")
+    site.open(page, "/settings/thresholds")
     field = page.locator("#threshold-form").get_by_label("NVMe temperature")
     expect(field).to_have_attribute("placeholder", "70")
     field.fill("65 °C")

@@ -26,7 +26,7 @@ FILE_WINDOW = Window(at="sun 02:00-04:00", reason="firmware")
 
 def test_maintenance_window_can_be_added_removed_and_restored(page: Page, site: SiteHarness) -> None:
     site.settings.reload(replace(FILE_CONFIG, failover=FailoverConfig(windows=(FILE_WINDOW,))))
-    site.open(page, "/settings")
+    site.open(page, "/settings/silences")
     windows = page.locator("#windows tbody")
     expect(windows).to_have_count(1)
     expect(windows).to_contain_text("settings file")
@@ -54,6 +54,7 @@ def test_maintenance_window_can_be_added_removed_and_restored(page: Page, site: 
     added.get_by_role("button", name="Remove").click()
     page.get_by_role("dialog").get_by_role("button", name="Remove").click()
     expect(windows).to_have_count(1)
+    open_section(page, "Changes")
     page.get_by_role("button", name="Undo").click()
     page.get_by_role("dialog").get_by_role("button", name="Undo").click()
     expect(windows).to_have_count(2)
@@ -63,7 +64,7 @@ def test_maintenance_window_can_be_added_removed_and_restored(page: Page, site: 
 def test_weekly_window_form_rejects_equal_start_and_end(
     page: Page, site: SiteHarness, browser_errors: list[str]
 ) -> None:
-    site.open(page, "/settings")
+    site.open(page, "/settings/silences")
     form = page.locator("#window-form")
     form.get_by_label("Repeats").select_option("weekly")
     for day in ("Mon", "Tue", "Wed"):
@@ -87,8 +88,7 @@ def test_maintenance_window_uses_the_browsers_time_zone_unless_another_is_select
     with browser.new_context(timezone_id="Asia/Kolkata", reduced_motion="reduce") as context:
         site.authenticate(context)
         page = context.new_page()
-        site.open(page, "/settings")
-        expect(page.locator("main h2").first).to_have_text("Notification channels")
+        site.open(page, "/settings/silences")
         form = page.locator("#window-form")
         expect(form.get_by_label("Time zone")).to_have_value(re.compile("^Asia/(Kolkata|Calcutta)$"))
         form.get_by_label("Time zone").select_option("Asia/Tokyo")
@@ -150,6 +150,10 @@ def test_notification_channel_can_be_added_tested_edited_and_removed(
     expect(row).to_have_count(0)
 
 
+def open_section(page: Page, name: str) -> None:
+    page.get_by_role("navigation", name="Sections").get_by_role("link", name=name).click()
+
+
 def as_colleague(site: SiteHarness, method: str, path: str, **body: object) -> None:
     headers = {"Authorization": f"Bearer {TOKEN}"}
     httpx2.request(method, f"{site.url}/api/v1{path}", json=body, headers=headers, trust_env=False).raise_for_status()
@@ -193,7 +197,7 @@ def test_channel_form_shows_what_is_saved_and_saves_only_changes(
 def test_undo_and_thresholds_keep_what_a_colleague_has_changed_meanwhile(
     page: Page, site: SiteHarness, browser_errors: list[str]
 ) -> None:
-    site.open(page, "/settings")
+    site.open(page, "/settings/thresholds")
     form = page.locator("#threshold-form")
     form.get_by_label("Round trip").fill("250")
     as_colleague(site, "PUT", "/thresholds", disk_used=0.8)
@@ -201,6 +205,7 @@ def test_undo_and_thresholds_keep_what_a_colleague_has_changed_meanwhile(
     expect(form.get_by_label("Disk in use")).to_have_value("80")
     assert site.settings.config.thresholds == (Threshold(disk_used=0.8, link_rtt_s=0.25),)
 
+    open_section(page, "Changes")
     page.get_by_role("button", name="Undo").click()
     as_colleague(site, "POST", "/windows", at="sun 02:00-04:00", reason="firmware")
     page.get_by_role("dialog").get_by_role("button", name="Undo").click()
@@ -216,7 +221,7 @@ def test_form_keeps_its_chosen_site_while_the_fleet_changes(page: Page, site: Si
         site.publish("fleet", replace(fleet, nodes=nodes))
         expect(name.get_by_role("option", name=new)).to_have_count(1)
 
-    site.open(page, "/settings")
+    site.open(page, "/settings/thresholds")
     form = page.locator("#threshold-form")
     name = form.get_by_label("Name")
     form.get_by_label("Covers").select_option("site")
@@ -228,7 +233,7 @@ def test_form_keeps_its_chosen_site_while_the_fleet_changes(page: Page, site: Si
 
 def test_thresholds_of_a_site_without_nodes_can_only_be_removed(page: Page, site: SiteHarness) -> None:
     as_colleague(site, "PUT", "/thresholds", scope="site", target="osaka", disk_used=0.8)
-    site.open(page, "/settings")
+    site.open(page, "/settings/thresholds")
     row = page.locator("#thresholds tbody").filter(has_text="osaka")
     expect(row.get_by_role("button")).to_have_text(["Change", "Remove"])
     fleet = site.operator.view
@@ -238,7 +243,7 @@ def test_thresholds_of_a_site_without_nodes_can_only_be_removed(page: Page, site
 
 
 def test_window_that_has_already_ended_is_refused(page: Page, site: SiteHarness, browser_errors: list[str]) -> None:
-    site.open(page, "/settings")
+    site.open(page, "/settings/silences")
     form = page.locator("#window-form")
     form.get_by_label("Date").fill("2020-01-01")
     form.get_by_label("Reason").fill("new disk")
@@ -252,7 +257,7 @@ def test_page_says_that_a_colleague_has_removed_the_window_or_changed_the_role(
     page: Page, site: SiteHarness, browser_errors: list[str]
 ) -> None:
     as_colleague(site, "POST", "/windows", at="* 02:00-04:00", reason="firmware")
-    site.open(page, "/settings")
+    site.open(page, "/settings/silences")
     expect(page.locator("#versions")).to_contain_text("window daily 02:00-04:00 UTC")
     page.locator("#windows").get_by_role("button", name="Remove").click()
     as_colleague(site, "DELETE", "/windows/1")
@@ -266,13 +271,14 @@ def test_page_says_that_a_colleague_has_removed_the_window_or_changed_the_role(
     page.locator("#window-form").get_by_label("Reason").fill("new disk")
     page.get_by_role("button", name="Add window").click()
     expect(page.locator("#toasts")).to_contain_text("you are now a viewer")
+    open_section(page, "Notifications")
     expect(page.get_by_role("button", name="Add channel")).to_be_hidden()
     assert [error.rpartition("status of ")[2] for error in browser_errors] == ["404 (Not Found)", "403 (Forbidden)"]
     browser_errors.clear()
 
 
 def test_thresholds_can_be_set_changed_and_exported(page: Page, site: SiteHarness) -> None:
-    site.open(page, "/settings")
+    site.open(page, "/settings/thresholds")
     form = page.locator("#threshold-form")
     form.get_by_label("Covers").select_option("site")
     form.get_by_label("Name").select_option("osaka")
@@ -290,16 +296,32 @@ def test_thresholds_can_be_set_changed_and_exported(page: Page, site: SiteHarnes
     form.get_by_role("button", name="Save thresholds").click()
     expect(row).not_to_contain_text("90 %")
     assert site.settings.config.thresholds == (Threshold(scope="site", target="osaka", link_rtt_s=0.25),)
+    open_section(page, "Changes")
     with page.expect_download() as download:
         page.get_by_role("button", name="Export as TOML").click()
     expected = '[[thresholds]]\nscope = "site"\ntarget = "osaka"\nlink_rtt_s = 0.25\n'
     assert Path(download.value.path()).read_text() == expected
+    page.go_back()
     row.get_by_role("button", name="Remove").click()
     expect(row).to_have_count(0)
 
 
+def test_empty_threshold_hints_at_the_value_that_applies(page: Page, site: SiteHarness) -> None:
+    as_colleague(site, "PUT", "/thresholds", memory_used=0.8)
+    as_colleague(site, "PUT", "/thresholds", scope="site", target="osaka", memory_used=0.7)
+    site.open(page, "/settings/thresholds")
+    form = page.locator("#threshold-form")
+    field = form.get_by_label("Memory in use")
+    expect(field).to_have_value("80")
+    expect(field).to_have_attribute("placeholder", "95")
+    for scope, name, hint in (("node", "pi-berlin", "80"), ("node", "pi-osaka", "70"), ("site", "osaka", "80")):
+        form.get_by_label("Covers").select_option(scope)
+        form.get_by_label("Name").select_option(name)
+        expect(field).to_have_attribute("placeholder", hint)
+
+
 def test_threshold_form_accepts_decimal_commas_and_refuses_ambiguous_numbers(page: Page, site: SiteHarness) -> None:
-    site.open(page, "/settings")
+    site.open(page, "/settings/thresholds")
     form = page.locator("#threshold-form")
     form.get_by_label("Load").press_sequentially("1,5")
     form.get_by_label("Disk in use").fill("90 %")
@@ -321,12 +343,12 @@ def test_threshold_form_accepts_decimal_commas_and_refuses_ambiguous_numbers(pag
 def test_threshold_for_an_unknown_site_shows_a_warning(page: Page, site: SiteHarness) -> None:
     thresholds = tuple(Threshold(scope="site", target=name, disk_used=0.9) for name in ("OSAKA", "osaca"))
     site.settings.reload(replace(FILE_CONFIG, thresholds=thresholds))
-    site.open(page, "/settings")
+    site.open(page, "/settings/thresholds")
     expect(page.locator("#warnings p")).to_have_text(re.compile('"osaca" matches no node'))
 
 
 def test_heartbeat_url_can_be_set_tested_and_removed(page: Page, site: SiteHarness, webhook: WebhookReceiver) -> None:
-    site.open(page, "/settings")
+    site.open(page, "/settings/heartbeat")
     status = page.locator("#heartbeat")
     page.get_by_label("Heartbeat URL").fill(webhook.http_url)
     page.get_by_role("button", name="Save heartbeat").click()
@@ -356,7 +378,7 @@ def test_page_works_despite_large_and_malformed_cookies_of_other_programs(
 def test_viewer_can_see_settings_but_not_edit_them(anonymous_page: Page, site: SiteHarness) -> None:
     site.settings.reload(replace(FILE_CONFIG, failover=FailoverConfig(windows=(FILE_WINDOW,))))
     site.sign_in(anonymous_page, VIEWER, VIEWER_PASSWORD)
-    site.open(anonymous_page, "/settings")
+    site.open(anonymous_page, "/settings/silences")
     expect(anonymous_page.locator("#windows tbody")).to_contain_text("firmware")
     expect(anonymous_page.locator("#window-form")).to_be_hidden()
     anonymous_page.locator("[data-day] > svg").first.click(position={"x": 40, "y": 3})
@@ -375,3 +397,6 @@ def test_settings_page_has_no_serious_accessibility_violations(page: Page, site:
     page.get_by_role("button", name="Add channel").click()
     page.get_by_label("Quiet hours").check()
     assert serious_violations(page) == []
+    for section in ("Heartbeat", "Silences", "Thresholds", "Changes"):
+        open_section(page, section)
+        assert serious_violations(page) == []

@@ -32,14 +32,14 @@ def start_upgrade(page):
 
 
 def test_upgrade_section_is_hidden_when_there_is_no_release_to_install(page, site):
-    site.open(page, "/settings")
+    site.open(page, "/settings/upgrades")
     expect(page.locator("#heartbeat")).to_contain_text("Not set")
     expect(page.locator("#upgrades-card")).to_be_hidden()
 
 
 def test_page_shows_why_an_upgrade_was_refused(page, site, tmp_path):
     offer_release(site, tmp_path, "99.0", "pi-osaka")
-    site.open(page, "/settings")
+    site.open(page, "/settings/upgrades")
     card = page.locator("#upgrades-card")
     expect(card).to_contain_text("Not on release 99.0")
     expect(card.locator("p", has_text="--allow-remote")).not_to_contain_text("pi-osaka")
@@ -51,7 +51,7 @@ def test_page_shows_why_an_upgrade_was_refused(page, site, tmp_path):
 
 def test_operator_can_stop_a_running_upgrade(page, site, tmp_path):
     offer_release(site, tmp_path, "99.0", "pi-osaka", started=time.monotonic() + 600)
-    site.open(page, "/settings")
+    site.open(page, "/settings/upgrades")
     start_upgrade(page)
     expect(page.locator("#rollout")).to_contain_text("waiting")
     expect(page.get_by_role("button", name="Upgrade nodes")).to_be_hidden()
@@ -63,7 +63,7 @@ def test_operator_can_stop_a_running_upgrade(page, site, tmp_path):
 def test_page_shows_the_progress_and_cancels_waiting_upgrades(page, site, tmp_path):
     offer_release(site, tmp_path, "99.0", "pi-osaka")
     site.upgrades.wait_for(["pi-osaka"], "99.0", "owner")
-    site.open(page, "/settings")
+    site.open(page, "/settings/upgrades")
     expect(page.locator("#upgrades-card")).to_contain_text("Upgrading on return: pi-osaka")
     expect(page.get_by_role("progressbar", name="Upgraded nodes")).to_be_visible()
     page.get_by_role("button", name="Cancel waiting").click()

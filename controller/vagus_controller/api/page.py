@@ -44,6 +44,11 @@ class WebPage(NamedTuple):
     paths: tuple[str, ...]
 
 
+def _sections(names: str) -> list[str]:
+    """Return the paths of sections of Settings. `templates/settings_menu.html` links to them."""
+    return [f"/settings/{name}" for name in names.split()]
+
+
 PAGES: Final = {
     "fleet": WebPage("Fleet", ("/",)),
     "node": WebPage("Node", ("/nodes/{name:str}",)),
@@ -54,8 +59,8 @@ PAGES: Final = {
     "incidents": WebPage("Incidents", ("/incidents",)),
     "incident": WebPage("Incident", ("/incidents/{number:int}",)),
     "events": WebPage("Events", ("/events",)),
-    "settings": WebPage("Settings", ("/settings",)),
-    "account": WebPage("Account", ("/account",)),
+    "settings": WebPage("Settings", ("/settings", *_sections("heartbeat silences thresholds upgrades changes"))),
+    "account": WebPage("Settings", ("/account", *_sections("tokens users"))),
 }
 
 
@@ -137,7 +142,7 @@ def _page_route(name: str, page: WebPage, tunnel: SshTunnel) -> HTTPRouteHandler
         "base",
         page=name,
         title=page.title,
-        main=render_template(name),
+        main=render_template(name, menu=render_template("settings_menu")),
         metrics=_metrics_json(),
         tunnel_command=html.escape(tunnel.command),
         tunnel_url=html.escape(tunnel.url),

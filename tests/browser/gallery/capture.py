@@ -72,6 +72,7 @@ def pages(site: GallerySite, situation: Situation) -> dict[str, str]:
         "survival": "/survival",
         "events": "/events",
         "settings": "/settings",
+        **{name: f"/settings/{name}" for name in ("heartbeat", "silences", "thresholds", "changes", "tokens", "users")},
         "account": "/account",
     }
 

@@ -1,16 +1,18 @@
-// The account page: who I am, my password, signed-in devices, API tokens, and for operators the users.
+// The sections of Settings about access: who I am, my password and devices, API tokens, and the users.
 
 import { call } from './api.js';
 import { copyButton } from './commands.js';
 import { ask } from './dialog.js';
 import { h, replaceChildren } from './dom.js';
+import './sections.js';
 import { page } from './shell.js';
 import { listen } from './store.js';
 
 const LAPSES =
   ' It works only while you keep signing in. For a lasting token, run “sudo vagusctl tokens create NAME” on the controller.';
-// The rows that each list shows.
+// The entries that each list shows.
 const shown = new Map();
+const entry = (list, id) => shown.get(list).find((one) => one.id === id);
 const place = (id) => document.getElementById(id);
 const show = (id, visible) => {
   place(id).hidden = !visible;
@@ -67,9 +69,9 @@ function table(heads, rows) {
 
 // Leave an unchanged list alone, so that its buttons keep the focus.
 function drawList(id, heads, entries, row) {
-  const content = JSON.stringify(entries);
-  if (shown.get(id) !== content) replaceChildren(place(id), table(heads, entries.map(row)));
-  shown.set(id, content);
+  if (JSON.stringify(shown.get(id)) !== JSON.stringify(entries))
+    replaceChildren(place(id), table(heads, entries.map(row)));
+  shown.set(id, entries);
 }
 
 const button = (action, name, words, whom = name) =>
@@ -97,12 +99,14 @@ function expiry({ expires_at: at, expired, needs_sign_in: needsSignIn }) {
   return at === null ? 'never' : `${day(at)}${needsSignIn ? ', unless its creator signs in again' : ''}`;
 }
 
+const creator = ({ owner }) => (owner === '-' ? 'http.token_file' : owner);
+
 async function drawTokens() {
   const tokens = await attempt(() => call('GET', '/tokens'));
   const row = (one) => [
     one.name,
     one.role,
-    one.owner === '-' ? 'http.token_file' : one.owner,
+    creator(one),
     expiry(one),
     used(one.used_at),
     button('revoke', one.id, 'Revoke', one.name),
@@ -120,7 +124,7 @@ async function drawUsers() {
       day(one.made_at),
       [
         button(other, one.name, `Make ${other}`),
-        button('password', one.name, 'New password'),
+        me.allows_passwords && button('password', one.name, 'New password'),
         button('remove', one.name, 'Remove'),
       ],
     ];
@@ -135,14 +139,27 @@ const user = (name) => `/users/${encodeURIComponent(name)}`;
 const role = (name, to) => () =>
   call('PUT', user(name), { role: to }).then(name === me.name ? () => location.reload() : drawUsers);
 const actions = {
-  signOut: (id) =>
-    sure('Sign this device out', 'It loses access at once.', 'Sign out', () =>
-      call('DELETE', `/sessions/${encodeURIComponent(id)}`).then(drawDevices),
-    ),
-  revoke: (id) =>
-    sure('Revoke this token', 'Programs that use it lose access immediately.', 'Revoke', () =>
-      call('DELETE', `/tokens/${encodeURIComponent(id)}`).then(drawTokens),
-    ),
+  signOut(id) {
+    const device = entry('device-list', id);
+    const origin = device.address ? ` from ${device.address}` : '';
+    sure(
+      `Sign out ${device.browser || 'a browser'} of ${device.user}`,
+      `This device signed in${origin} on ${used(device.made_at)}. It loses access at once.`,
+      'Sign out',
+      () => call('DELETE', `/sessions/${encodeURIComponent(id)}`).then(drawDevices),
+    );
+  },
+  revoke(id) {
+    const token = entry('token-list', id);
+    const use = token.used_at === null ? 'never used' : `last used on ${used(token.used_at)}`;
+    const effect = token.expired ? 'It has already expired.' : 'Programs that use it lose access at once.';
+    sure(
+      `Revoke the token ${token.name}`,
+      `This ${token.role} token was created by ${creator(token)}, and ${use}. ${effect}`,
+      'Revoke',
+      () => call('DELETE', `/tokens/${encodeURIComponent(id)}`).then(drawTokens),
+    );
+  },
   viewer: (name) =>
     sure(
       `Make ${name} a viewer`,
@@ -233,7 +250,7 @@ onSubmit('user-form', async (fields) => {
   return [document.createTextNode(`${name} can sign in now.`)];
 });
 
-const how = { password: 'by password', oidc: 'by OpenID Connect', file: 'with the token in http.token_file' }[
+const how = { password: 'by password', oidc: 'by OpenID Connect', file: 'with a link from the controller’s shell' }[
   me.origin
 ];
 replaceChildren(place('who'), document.createTextNode(`Account of ${me.name} `), h('span.chip', {}, me.role));
@@ -242,6 +259,9 @@ show('password', me.has_password);
 show('tokens', true);
 place('token-form').elements.role.options[1].disabled = me.role !== 'operator';
 show('users', me.role === 'operator');
+show('only-operators', me.role !== 'operator');
+show('user-form', me.allows_passwords);
+show('passwords-off', !me.allows_passwords);
 const drawLists = () => Promise.all([drawDevices(), drawTokens(), me.role === 'operator' && drawUsers()]);
 await drawLists();
 

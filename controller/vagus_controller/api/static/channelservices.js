@@ -3,7 +3,7 @@
 import { h } from './dom.js';
 
 /**
- * @typedef {{name: string, label: string, example?: string, value?: string, optional?: boolean, password?: boolean}} Field
+ * @typedef {{name: string, label: string, example?: string, value?: string, optional?: boolean, password?: boolean, options?: string[][]}} Field
  * @typedef {Record<string, string>} Values
  * @typedef {{title: string, help: string, fields: Field[], url: (values: Values) => string}} Service
  */
@@ -66,16 +66,26 @@ export const SERVICES = [
   },
   {
     title: 'Email',
-    help: 'Port 465 uses TLS, and every other port uses STARTTLS. Many providers need an app password.',
+    help: 'Port 465 uses TLS, and other ports use STARTTLS. Many providers need an app password. A home relay may need no login.',
     fields: [
       { name: 'to', label: 'Recipient', example: 'you@example.org' },
       { name: 'server', label: 'SMTP server', example: 'smtp.example.org:587' },
-      { name: 'user', label: 'Login' },
-      { name: 'password', label: 'Password', password: true },
+      {
+        name: 'security',
+        label: 'Encryption',
+        // The reasons for a failed delivery name Apprise's options.
+        options: [
+          ['verified', 'on'],
+          ['unverified', 'on, any certificate (verify=no)'],
+          ['none', 'off (mode=insecure)'],
+        ],
+      },
+      { name: 'user', label: 'Login', optional: true },
+      { name: 'password', label: 'Password', password: true, optional: true },
       { name: 'sender', label: 'Sender', optional: true },
     ],
-    url({ to, server, user, password, sender }) {
-      const [, host, port = '587'] = match(
+    url({ to, server, security, user, password, sender }) {
+      const [, host, port = security === 'none' ? '25' : '587'] = match(
         server,
         /^([\w.-]+)(?::(\d{1,5}))?$/,
         'SMTP server: expected HOST or HOST:PORT, such as smtp.example.org:587.',
@@ -83,8 +93,12 @@ export const SERVICES = [
       const from = sender || (EMAIL.test(user) ? user : to);
       match(to, EMAIL, `Recipient: ${EXPECTED_EMAIL}`);
       match(from, EMAIL, `Sender: ${EXPECTED_EMAIL}`);
-      const options = { smtp: host, from, mode: port === '465' ? 'ssl' : 'starttls' };
-      return `mailtos://${encode(user)}:${encode(password)}@${host}:${port}/${encode(to)}${query(Object.entries(options))}`;
+      if (user) match(password, /./, 'Password: enter the password of this login, or leave both empty.');
+      if (password) match(user, /./, 'Login: enter the login for this password, or leave both empty.');
+      const mode = security === 'none' ? 'insecure' : port === '465' ? 'ssl' : 'starttls';
+      const options = { smtp: host, from, mode, ...(security === 'unverified' && { verify: 'no' }) };
+      const login = user && `${encode(user)}:${encode(password)}@`;
+      return `mailtos://${login}${host}:${port}/${encode(to)}${query(Object.entries(options))}`;
     },
   },
   {
@@ -114,7 +128,11 @@ export const SERVICES = [
  * @param {Service} service
  */
 export function serviceFields({ fields, help }) {
-  const controls = fields.map(({ name, label, example, value, optional, password }) => {
+  const controls = fields.map(({ name, label, example, value, optional, password, options }) => {
+    if (options) {
+      const choices = options.map(([key, words]) => new Option(words, key));
+      return h('label', {}, `${label} `, h('select', { 'data-name': name }, choices));
+    }
     const kind = password
       ? { type: 'password', autocomplete: 'new-password' }
       : { autocomplete: 'off', autocapitalize: 'none', spellcheck: 'false' };
@@ -134,7 +152,7 @@ export function serviceFields({ fields, help }) {
  * @param {HTMLElement} parent
  */
 export function serviceUrl(service, parent) {
-  const inputs = [...parent.querySelectorAll('input')];
+  const inputs = [...parent.querySelectorAll('input'), ...parent.querySelectorAll('select')];
   return service.url(
     Object.fromEntries(
       inputs.map(({ dataset, type, value }) => [dataset.name, type === 'password' ? value : value.trim()]),

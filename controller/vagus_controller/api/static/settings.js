@@ -11,6 +11,7 @@ import { asked, drawTargets, onSubmit, saved, where } from './forms.js';
 import { loadHeartbeat } from './heartbeat.js';
 import { when } from './history.js';
 import { at, dayBoxes, daysOf } from './hours.js';
+import './sections.js';
 import { page } from './shell.js';
 import { drawNow, drawSoon, listen, serverTime, store } from './store.js';
 import { Table } from './table.js';

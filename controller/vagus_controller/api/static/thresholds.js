@@ -4,19 +4,19 @@ import * as api from './api.js';
 import { h } from './dom.js';
 import { sentence } from './format.js';
 import { asked, complain, drawTargets, onSubmit, sameName, saved, where } from './forms.js';
-import { editedLimits, fieldText } from './limitfields.js';
+import { editedLimits, fieldText, limitOf } from './limitfields.js';
 import { LIMITS, withUnit } from './metrics.js';
 import { store } from './store.js';
 import { Table } from './table.js';
 import { toast } from './toast.js';
 
 const form = document.getElementById('threshold-form');
-const inputs = LIMITS.map(({ key, title, symbol, factor, default: usual }) =>
+const inputs = LIMITS.map(({ key, title, symbol }) =>
   h(
     'label',
     {},
     symbol ? `${title}, ${symbol} ` : `${title} `,
-    h('input', { name: key, placeholder: usual ? usual * factor : '', autocomplete: 'off', inputmode: 'decimal' }),
+    h('input', { name: key, autocomplete: 'off', inputmode: 'decimal' }),
   ),
 );
 form.querySelector('.trouble').before(...inputs);
@@ -78,13 +78,27 @@ export function drawThresholds(fleet) {
     scope === 'fleet' || fleet.nodes.some((node) => sameName(scope === 'site' ? node.site : node.name, target));
   table.show(thresholds.map((one) => (applies(one) ? one : { ...one, isUnused: true })));
   drawTargets(form, fleet);
+  drawHints(fleet);
+}
+
+const savedFor = (scope, target) => thresholds.find((one) => one.scope === scope && sameName(one.target, target));
+
+// An empty field shows the value that applies instead: the site's, the fleet's or the default.
+function drawHints(fleet) {
+  const { scope, target } = asked(form);
+  const site = scope === 'node' && fleet.nodes.find((node) => node.name === target)?.site;
+  const wider = [site && savedFor('site', site), scope !== 'fleet' && savedFor('fleet', '')].filter(Boolean);
+  for (const field of fields) {
+    const values = [...wider.map((one) => one[field.name]), limitOf(field.name).default];
+    field.placeholder = fieldText(field.name, values.find(Boolean) ?? null);
+  }
 }
 
 // Show the saved thresholds of the chosen scope.
 function fill(keepsEdits = false) {
-  if (store.fleet) drawTargets(form, store.fleet);
+  if (store.fleet) drawThresholds(store.fleet);
   const { scope, target } = asked(form);
-  const found = thresholds.find((one) => one.scope === scope && sameName(one.target, target));
+  const found = savedFor(scope, target);
   for (const field of fields) {
     if (keepsEdits && field.value !== field.defaultValue) continue;
     field.value = field.defaultValue = fieldText(field.name, found?.[field.name] ?? null);
