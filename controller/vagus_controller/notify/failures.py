@@ -60,7 +60,7 @@ def _reason(error: BaseException, timeout_s: float, *, is_mail: bool) -> str:
             return f"no response within {timeout_s:g} s"
         case ssl.SSLCertVerificationError():
             remedy = (
-                ": use the name in the certificate, or add verify=no to the URL to skip the check" if is_mail else ""
+                f": use the name in the certificate, or skip the check: {_mail_option('verify=no')}" if is_mail else ""
             )
             return (
                 f"the service's certificate is expired, issued for another name, or not trusted by this machine{remedy}"
@@ -94,5 +94,9 @@ def _mail_reason(error: smtplib.SMTPException) -> str:
             return "" if error.__context__ else "the mail server closed the connection"
     return (
         "the mail server does not offer STARTTLS or a password login on this port: try port 587, or port 465 with "
-        "mode=ssl. To send the password unencrypted, add mode=insecure to the URL"
+        f"mode=ssl. To send without encryption, {_mail_option('mode=insecure')}"
     )
+
+
+def _mail_option(option: str) -> str:
+    return f"add {option} to the URL, or choose it under Encryption on the page"

@@ -26,7 +26,7 @@ STEPS: Final = (
         title="Set a heartbeat",
         text="Set a heartbeat, so that an outside monitor alerts you if the controller itself stops.",
         command="sudo vagusctl heartbeat set",
-        page="/settings",
+        page="/settings/heartbeat",
     ),
     GuideStep(
         code="drill",

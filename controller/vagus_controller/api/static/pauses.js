@@ -50,7 +50,7 @@ export function heldList(fleet, node = null) {
             reason && `${closed(sentence(reason))} `,
             h('span.muted', {}, `${sentence(withZone(at))}. Nothing moves automatically until it ends.`),
           ),
-          h('a', { href: '/settings', 'data-command': true }, 'Change'),
+          h('a', { href: '/settings/silences', 'data-command': true }, 'Change'),
         ),
       ),
     ),
