@@ -20,7 +20,7 @@ from support.accounts_under_test import PASSWORD
 from support.partial_app import create_app
 from vagus_protocol.messages import CheckFailure, Service
 
-SILENCES = "/settings"
+SILENCES = "/settings/silences"
 NAME = "Mum's cloud"
 
 

@@ -54,7 +54,7 @@ export function heldList(fleet, node = null) {
               `${sentence(withZone(at))}. Until it ends, notifications are held back and nothing moves automatically.`,
             ),
           ),
-          h('a', { href: '/settings', 'data-command': true }, 'Change'),
+          h('a', { href: '/settings/silences', 'data-command': true }, 'Change'),
         ),
       ),
     ),

@@ -10,6 +10,7 @@ import { closed, sentence } from './format.js';
 import { saved, where } from './forms.js';
 import { loadHeartbeat } from './heartbeat.js';
 import { when } from './history.js';
+import './sections.js';
 import { page } from './shell.js';
 import { FLEET, openSilence } from './silence.js';
 import { drawSilenced } from './silenced.js';
