@@ -14,7 +14,7 @@ import { drawLinks, hasManyPairs } from './links.js';
 import { Nodes } from './nodes.js';
 import { drawVitals, incidentsBody, unlistedIncidents } from './overview.js';
 import { blockedList, onMoveClick } from './moves.js';
-import { muteList, onMuteClick } from './mutes.js';
+import { muteList, mutesOf, onMuteClick } from './mutes.js';
 import { heldList, onPauseClick } from './pauses.js';
 import { drawQuorum, hasEtcd } from './quorum.js';
 import { page } from './shell.js';
@@ -31,8 +31,8 @@ const ENTRIES = 200;
 const MOST_ENTRIES = 1000;
 // From so many nodes on there is something to filter.
 const TOOLS_FROM = 8;
-// With fewer nodes, the map only repeats the table of links, so it appears only while traffic is cut off.
-const MAP_FROM = 4;
+// With fewer nodes, the map only repeats the other cards, so it appears only while traffic is cut off.
+const [MAP_FROM, MAP_FROM_ON_PHONE] = [4, 7];
 
 // Each click on "Show more" adds this many rows of pairs.
 const MORE_PAIRS = 40;
@@ -104,7 +104,8 @@ listen('ledger', (entry) => {
 
 function hideEmptyCards(fleet) {
   const count = fleet.nodes.length + unreportedNodes(fleet).length;
-  place('map-card').hidden = count < MAP_FROM && !fleet.pairs.some((pair) => pair.cut_off);
+  const mapFrom = phone.matches ? MAP_FROM_ON_PHONE : MAP_FROM;
+  place('map-card').hidden = count < mapFrom && !fleet.pairs.some((pair) => pair.cut_off);
   place('strip-card').hidden = !fleet.nodes.length;
   place('add-first-check').hidden = !fleet.nodes.length;
   place('links-card').hidden = !fleet.pairs.length;
@@ -127,7 +128,7 @@ function draw(fleet) {
   replaceChildren(place('incidents'), ...incidentsBody(fleet, incidents));
   drawQuorum(place('quorum'), fleet);
   drawLinks(place, fleet, ui);
-  const held = [heldList(fleet), blockedList(fleet), muteList(fleet.mutes ?? [])].flat().filter(Boolean);
+  const held = [heldList(fleet), blockedList(fleet), muteList(mutesOf(fleet))].flat().filter(Boolean);
   place('pauses').hidden = !held.length;
   replaceChildren(place('pauses'), ...held);
   redraw(place('ledger'), [ledger, phone.matches], () => [
