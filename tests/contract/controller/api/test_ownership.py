@@ -31,6 +31,7 @@ FILE_TOKEN = {"Authorization": f"Bearer {TOKEN}"}
 PUBLIC_ROUTES = {
     *("GET /healthz", "GET /status", "GET /static/1/1"),
     *("GET /login", "POST /login", "POST /logout", "GET /login/oidc", "GET /login/oidc/callback"),
+    "GET /login/root",
 }
 
 
