@@ -100,7 +100,6 @@ export function drawLinks(place, fleet, ui) {
         `${plural(left, 'more pair')} not shown. ${place('links-sites').firstChild ? 'Choose a cell above, or filter' : 'Filter'} by node or site.`,
       ),
     fleet.pairs.length > 0 &&
-      !isBrief &&
       !shown.length &&
       !folded.length &&
       h('p.empty', { 'data-key': 'none' }, isSelection ? 'No pair matches the filter.' : 'No pair needs attention.'),
