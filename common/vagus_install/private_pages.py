@@ -19,6 +19,7 @@ _FILE_TEXT: Final = f"Checks may search private pages for a text. To turn that o
 _QUESTION: Final = """\
 A check can require a text in a web page. With many such checks, an operator of
 vagus could read any page on this machine or its LAN that needs no login.
+The same consent lets checks send a password or a header to those pages.
 Let checks search those pages for a text?"""
 
 

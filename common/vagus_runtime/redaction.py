@@ -25,6 +25,7 @@ HARMLESS_TEXT: Final = frozenset(
         *("host", "address", "endpoint", "tcp", "brokers", "former_brokers", "proxies", "username", "prefix"),
         *("state_dir", "accounts_dir", "flannel_dir", "socket", "release", "mounts", "processes"),
         *("at", "quiet", "schedule", "reason", "title", "claim", "scopes", "operators", "viewers", "lan_address"),
+        "timezone",
     }
 )
 # In URLs with these schemes, the part after the slashes is a host name, which is safe to print. Other schemes, such as

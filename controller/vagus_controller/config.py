@@ -228,7 +228,7 @@ class CheckConfig(Section, frozen=True, kw_only=True):
     """A check of a service, with the options of `vagusctl checks add`."""
 
     name: str
-    target: str
+    target: str = ""
     # The only node that runs the check. If empty, vagus chooses one, and another can take over.
     node: str = ""
     status: int | None = None
@@ -237,6 +237,14 @@ class CheckConfig(Section, frozen=True, kw_only=True):
     accept_self_signed: bool = False
     critical: bool = False
     public: bool = False
+    # Secret lines such as "X-Api-Key: 123". With `keep_login`, the check keeps those that the controller has stored.
+    headers: tuple[str, ...] = ()
+    keep_login: bool = False
+    # A push check has no target, but an interval, or a cron schedule with its time zone.
+    interval_s: float | None = None
+    schedule: str = ""
+    timezone: str = ""
+    grace_s: float | None = None
 
 
 class DampingConfig(Section, frozen=True, kw_only=True):

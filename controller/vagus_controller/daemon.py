@@ -35,6 +35,7 @@ from vagus_controller.api.stream import ChangeFeed
 from vagus_controller.checks.declared import DeclaredChecks
 from vagus_controller.checks.editor import CheckEditor
 from vagus_controller.checks.listing import CheckListing
+from vagus_controller.checks.push_sharing import MAILBOX, PushSharing
 from vagus_controller.clock.drill_schedule import DrillSchedule
 from vagus_controller.clock.jumps import handle_clock_jump
 from vagus_controller.clock.timekeeper import Timekeeper
@@ -221,6 +222,7 @@ class Controller:
         self._declared_checks = DeclaredChecks(
             self._engine, self._checks, self._settings, self._check_editor, self.state.check_uptime, monotonic
         )
+        self._push_sharing = PushSharing(self._engine.checks.pushes, self._replica.mailboxes[MAILBOX])
         self._checklist = Checklist(
             self._engine,
             lambda state: self._store.save_state("upgrade-steps", state),
@@ -542,6 +544,7 @@ class Controller:
     def _run_duties(self, now: float) -> None:
         if self._schedule is not None and self._schedule.due(self.clock()):
             Commands(self._engine).scheduled_drill(now)
+        self._push_sharing.tick(now)
         self._tables.tick()
         self._check_listing.tick()
         self._former_operators.tick()

@@ -27,6 +27,7 @@ from dataclasses import asdict, dataclass, field
 from pathlib import Path
 from typing import Any, NamedTuple, TypeVar
 
+from vagus_demo.settings import give_consent
 from vagus_demo.stall import StallReporter
 from vagus_lab.copies import (
     ETCD_PEER_PORT,
@@ -585,6 +586,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     print("This demo simulates a small fleet on this machine. It takes about a minute.", flush=True)
     try:
         with HomesLab(HOSTS, HOMES, agent={"copies": COPIES}, controller=CONTROLLER) as lab:
+            os.environ.update(give_consent(lab.dir))
             try:
                 run_demo(lab, demo_report, options.port)
             except (StepTimeout, PollTimeout, LabError) as error:

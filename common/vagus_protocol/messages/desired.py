@@ -84,6 +84,9 @@ class CheckOrder(Message, frozen=True, kw_only=True):
     status: int | None = None
     certificate: str = ""
     timeout_s: float | None = None
+    # The secret headers, encrypted for this node by `check_login.py`, and an ID that changes with them.
+    login_id: str = ""
+    login: str = ""
 
 
 class CheckTrial(Message, frozen=True, kw_only=True):

@@ -511,7 +511,7 @@ class Repair(Message, frozen=True, kw_only=True):
 
 
 # Raise this when checks gain a kind or an option, because an older agent would ignore or reject it.
-CHECK_LEVEL: Final = 1
+CHECK_LEVEL: Final = 2
 
 
 class CheckFailure(StrEnum):

@@ -30,6 +30,7 @@ from vagus_controller.api.openapi import OpenApiRenderer
 from vagus_controller.api.page import page_routes
 from vagus_controller.api.problems import EXCEPTION_HANDLERS, MAX_BODY_BYTES, report_unsaved, with_error_responses
 from vagus_controller.api.profile_routes import profile_routes
+from vagus_controller.api.push_routes import push_routes
 from vagus_controller.api.routes import ProblemSource, api_routes, monitoring_routes
 from vagus_controller.api.serving import listen, listen_on_lan, listen_on_tailnet, serve_until_cancelled
 from vagus_controller.api.settings_routes import settings_routes
@@ -131,6 +132,7 @@ def create_app(
             *monitoring_routes(operator, changes, problems, notes, checks.current if checks else tuple),
             *login_routes(access, site, http.session_s, urlsplit(http.oidc.issuer).hostname or "" if http.oidc else ""),
             *oidc,
+            *push_routes(checks.inbox if checks else None),
             *status_routes(http.public_status, operator, availability.nodes, clock, checks),
             *cast("Sequence[ControllerRouterHandler]", page_routes(http.ssh_tunnel(settings.config.join))),
         ],

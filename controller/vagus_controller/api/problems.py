@@ -19,6 +19,7 @@ from vagus_controller.api.page import render_template
 from vagus_controller.api.validation import describe_errors, wants_page
 from vagus_controller.checks.editor import InvalidCheckError
 from vagus_controller.models.records import Refused, View
+from vagus_controller.models.service_checks import PUSH_PATH
 from vagus_controller.storage.state_file import SaveError
 from vagus_controller.storage.tables import UNSAVED
 
@@ -138,7 +139,9 @@ def _max_body_size(request: Request[Any, Any, Any]) -> object:
 
 
 def _on_internal_error(request: Request[Any, Any, Any], error: Exception) -> Response[Problem]:
-    log.error("%s %s: internal error", request.method, request.url.path, exc_info=error)
+    # The path of a push has its token.
+    path = PUSH_PATH if request.url.path.startswith(PUSH_PATH) else request.url.path
+    log.error("%s %s: internal error", request.method, path, exc_info=error)
     return problem_response(500, "internal error; see the controller's log")
 
 

@@ -664,10 +664,12 @@ class Engine:
         restored = self.incidents.tracker.pop_restored()
         self.machines.adopt(restored)
         self._grace.on_restored(restored)
+        self.checks.pushes.adopt(restored)
         verdicts = (
             *self._restored_verdicts,
             *(self.observer, self.quorum_verdict, *self.liveness.updates, *self.links.updates),
             *(*self.load.pop_updates(), *self.machines.pop_updates(), self.certificates.verdict),
+            *self.checks.pushes.tick(now, wall, self.machines, is_connected=self.observer.state == "connected"),
             *self._conditions.evaluate(self.drills.unfit(), restored, now, self.assessment.unconfirmed),
         )
         self._restored_verdicts = ()

@@ -9,6 +9,9 @@ from pickle import PicklingError
 from time import monotonic
 from typing import Final
 
+import msgspec
+
+from vagus_controller.core.checks.pushes import SavedPushes
 from vagus_controller.core.engine import Engine
 from vagus_controller.core.moves.plans import OPEN
 from vagus_controller.history import evidence, incident_parts
@@ -18,12 +21,15 @@ from vagus_controller.history.saved_uptime import SavedUptime
 from vagus_controller.history.store import HistoryStore
 from vagus_controller.history.uptime import Uptime
 from vagus_controller.views.guide import Guide
+from vagus_protocol.tolerance import from_later_json
 
 log = logging.getLogger("vagus")
 
 _BASELINE_SAVE_INTERVAL_S: Final = 600.0
 # While many nodes join, the known machines are saved at most once in this many seconds.
 _JOIN_SAVE_INTERVAL_S: Final = 10.0
+# News about the jobs of push checks is saved at most once in this many seconds.
+_PUSH_SAVE_INTERVAL_S: Final = 5.0
 
 
 class StatePersistence:
@@ -39,6 +45,7 @@ class StatePersistence:
         self.guide = Guide(partial(store.save_state, "guide"))
         self._baselines_due = self._clock() + _BASELINE_SAVE_INTERVAL_S
         self._joined_saved, self._joined_due = 0, 0.0
+        self._pushes_saved, self._pushes_due = 0, 0.0
 
     def restore(self, ran_at: float | None = None) -> None:
         """Restore the state that the controller saved before it stopped. Log and skip any part that is corrupt.
@@ -59,6 +66,10 @@ class StatePersistence:
         if (saved := load("faults")) is not None and (error := self._faults.restore(saved, self._clock())):
             self._skip("the saved faults of machines and certificates are corrupt (%s): finding them again", error)
         self._uptime.restore(self._skip)
+        try:
+            engine.checks.pushes.restore(from_later_json(load("pushes") or b"{}", SavedPushes))
+        except msgspec.MsgspecError as damage:
+            self._skip("the saved runs of push checks are corrupt (%s): waiting for their next pushes", damage)
 
     def restore_evidence(self, boot: str) -> None:
         """Call this after `restore`, to let the detectors continue after a quick restart. `boot` is the boot ID."""
@@ -94,6 +105,8 @@ class StatePersistence:
         # start would announce a recovery.
         if self._faults.has_changed():
             self._store.save_state("faults", self._faults.dump_state(self._clock()))
+        if self._engine.checks.pushes.news != self._pushes_saved:
+            self._save_pushes(self._clock())
         if self._engine.load.has_unsaved_news:
             self._store.save_state("load", self._engine.load.dump_state(self._clock()))
         self._store.save_state("incidents", state, incident_parts.split)
@@ -112,11 +125,21 @@ class StatePersistence:
         self._store.save_state("health", self._engine.machines.dump_state(now))
         self._store.save_state("faults", self._faults.dump_state(now))
         self._uptime.save_all(now)
+        self._save_pushes(now)
+
+    def _save_pushes(self, now: float) -> None:
+        """A crash can lose the later pushes, but the time since this save then counts as unseen."""
+        pushes = self._engine.checks.pushes
+        self._pushes_saved, self._pushes_due = pushes.news, now + _PUSH_SAVE_INTERVAL_S
+        if (snapshot := pushes.snapshot()).jobs:
+            self._store.save_state("pushes", msgspec.json.encode(snapshot))
 
     def tick(self, now: float) -> None:
         if now >= self._baselines_due:
             self.save_baselines(now)
         self._uptime.tick(now)
+        if self._engine.checks.pushes.news != self._pushes_saved and now >= self._pushes_due:
+            self._save_pushes(now)
         machines = self._engine.machines
         if machines.joined != self._joined_saved and now >= self._joined_due:
             # After a crash, an unsaved node would count as joining again, and its faults would wait for each other.

@@ -21,8 +21,9 @@ FILE_NAME: Final = "broker-changed"
 # Seconds from a change to the request. A change is then on disk within a minute, and a failover, which mosquitto's
 # save would delay, is long over.
 DELAY_S: Final = 55.0
-# The broker retains all other topics that the controller reads. A roster changes only together with the orders.
-_NOT_RETAINED: Final = ("/report", "/compressed", "/event")
+# The broker retains all other topics that the controller reads. A roster changes only together with the orders. The
+# state of push checks changes every minute, and each controller saves it itself.
+_NOT_RETAINED: Final = ("/report", "/compressed", "/event", "/tables/pushes")
 
 
 class BrokerSaves:

@@ -14,7 +14,7 @@ from vagus_controller.accounts import files as accounts
 from vagus_controller.accounts import table as accounts_table
 from vagus_controller.accounts.access import AccessManager
 from vagus_controller.accounts.table import AccountsTable
-from vagus_controller.checks.store import CheckStore
+from vagus_controller.checks.store import CheckStore, SecretChecks
 from vagus_controller.config import Config
 from vagus_controller.core.checks.status import CheckOptions
 from vagus_controller.core.engine import Engine
@@ -112,7 +112,10 @@ CHECKS: Final = Table(
     CheckStore.keep_newer,
     field="checks",
 )
-TABLES: Final[tuple[Table[TableStore], ...]] = (SETTINGS, ACCOUNTS, NODES, LINES, PROFILES, CHECKS)
+SECRET_CHECKS: Final = Table(
+    SecretChecks.FILE.state_file, lambda _, stores: stores[CHECKS].secret, SecretChecks.keep_newer
+)
+TABLES: Final[tuple[Table[TableStore], ...]] = (SETTINGS, ACCOUNTS, NODES, LINES, PROFILES, CHECKS, SECRET_CHECKS)
 
 
 def all_files(config: Config) -> list[StateFile]:

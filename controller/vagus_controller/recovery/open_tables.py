@@ -6,6 +6,7 @@ import asyncio
 from collections.abc import Callable
 from typing import Any, Final, TypeVar, cast
 
+from vagus_controller.checks import push_sharing
 from vagus_controller.joining.replica import Replica
 from vagus_controller.recovery.catalog import TABLES, Table, TableContext
 from vagus_controller.storage.tables import TableStatus, TableStore
@@ -27,7 +28,7 @@ class OpenTables:
             self._stores[table] = table.open(context, self._stores)
         self._used = {table.name: store for table, store in self._stores.items() if table.is_used(config)}
         self._saving: dict[str, asyncio.Task[None]] = {}
-        fields = {table.name: table.field for table in TABLES if table.is_used(config)}
+        fields = {table.name: table.field for table in TABLES if table.is_used(config)} | {push_sharing.MAILBOX: ""}
         self.replica = Replica(
             config, context.fleet_key, fields, publish, lambda text: context.log.warn(config.name, text)
         )

@@ -48,9 +48,9 @@ from vagus_controller.models.hours import parse as parse_hours
 from vagus_controller.models.names import fold, name_key
 from vagus_controller.notify.heartbeat import heartbeat_url
 from vagus_controller.notify.sender import channel_url, create_service
-from vagus_controller.settings.check_definition import as_stored, clean_name, stays_on_node
+from vagus_controller.settings.check_definition import as_stored, clean_name, find_problem, stays_on_node
 from vagus_faults.specs import SPECS
-from vagus_protocol.checks import MAX_CHECKS, MAX_CHECKS_PER_NODE, validate
+from vagus_protocol.checks import MAX_CHECKS, MAX_CHECKS_PER_NODE
 from vagus_protocol.codec import Rejected
 from vagus_protocol.metrics import LIMITS
 from vagus_protocol.signing import parse_key
@@ -226,8 +226,8 @@ def _check_service_checks(config: Config, report_error: ErrorSink) -> None:
 
 def _check_service_check(entry: CheckConfig, report_error: ErrorSink) -> None:
     check = as_stored(entry)
-    if problem := validate(check.order(clean_name(entry.name))):
-        is_text = problem.field == "target" and not validate(as_stored(replace(entry, text="")).order("check"))
+    if problem := find_problem(clean_name(entry.name), check):
+        is_text = problem.field == "target" and not find_problem("check", as_stored(replace(entry, text="")))
         report_error("text" if is_text else problem.field, problem.message[0].lower() + problem.message[1:])
     if entry.node:
         check_name(entry.node, "node", report_error)

@@ -42,7 +42,9 @@ class Collectors:
             unwatched=unwatched.search,
         )
         agent.news.report_settings_changed.connect(self.system.reconfigure)
-        self.checks = ServiceChecks(config, agent.session, agent.health.on_service_change, agent.news.report_wanted)
+        self.checks = ServiceChecks(
+            config, agent.session, agent.health.on_service_change, agent.news.report_wanted, agent.keys.node
+        )
         self.units = UnitProbe(SystemdBus())
         self.dns = DnsProbe(config.state_dir)
         self.certificates = BrokerCertificates(config.mqtt)

@@ -107,6 +107,7 @@ class Leader:
             on_set=on_checks_set,
             is_trusted=lambda node: not self.rosters.restriction(node),
             is_in_cluster=self._is_in_cluster,
+            key_of=self.keys.key,
         )
         self.checks = FleetChecks(fleet, parts.removed, session, around)
         self.handover = Handover(

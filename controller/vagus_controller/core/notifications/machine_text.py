@@ -15,7 +15,7 @@ from vagus_controller.core.notifications.repeats_text import ONLY_IF_WORSE, last
 from vagus_controller.models.phrases import count, join_limited, printable
 from vagus_controller.models.records import TroubleView
 from vagus_faults.check_names import CHECK_PREFIX, check_name
-from vagus_faults.check_results import FAILING_CHECK, FailingCheck
+from vagus_faults.check_results import FAILING_CHECK, UNKNOWN_JOB, FailingCheck
 from vagus_faults.specs.memory import OUT_OF_MEMORY
 from vagus_protocol.durations import seconds
 from vagus_protocol.messages import CheckFailure
@@ -98,7 +98,7 @@ def _is_down_or_up(view: IncidentReport) -> bool:
         return False
     checks = (each.facts for each in _faults(view) if isinstance(each.facts, FailingCheck))
     has_other_title = any(
-        each.failure == CheckFailure.CHANGED_CERTIFICATE or each.note.passes_second for each in checks
+        each.failure in (CheckFailure.CHANGED_CERTIFICATE, UNKNOWN_JOB) or each.note.passes_second for each in checks
     )
     return not has_other_title and all(each.state == FAILING_CHECK for each in view.troubles)
 

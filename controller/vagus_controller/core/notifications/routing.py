@@ -54,4 +54,4 @@ def affected_nodes(incident: IncidentReport) -> list[str]:
         or any(kind in NODE_CONDITIONS for kind, _ in causes)
     ):
         return sorted({node for key in causes for node in nodes_of(key)})
-    return target.split("--") if scope == "pair" else [target] if scope == "node" else []
+    return target.split("--") if scope == "pair" else [target] if scope == "node" and target else []

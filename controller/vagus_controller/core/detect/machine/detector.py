@@ -270,7 +270,8 @@ class MachineDetector:
         """Watch the faults of restored incidents, so that they end even if the faults themselves were not saved."""
         for verdict in restored:
             is_removed = any((each.key, each.state) == (verdict.key, REMOVED) for each in self._updates)
-            if verdict.kind != "machine" or is_removed:
+            # The fault of a push check has no node.
+            if verdict.kind != "machine" or is_removed or not verdict.subject:
                 continue
             fault = as_fault(verdict.about)
             rows = (spec for spec in SPECS if spec.code == verdict.state)

@@ -72,7 +72,7 @@ class MachineFault(RepairableFacts, frozen=True, gc=False, kw_only=True):
     def is_elsewhere(self) -> bool:
         """Whether the fault concerns a service that is not known to run on the node, which only holds the fault."""
         if isinstance(self.facts, FailingCheck):
-            return self.facts.host != self.node
+            return self.facts.host != self.node or not self.node
         return isinstance(self.facts, ExpiringHttpsCertificate | UnwatchedChecks)
 
     @property
