@@ -53,7 +53,7 @@ async function send(method, path, body, signal) {
     throw new ApiError('Signed out: sign in again.');
   }
   if (answer.status === 403 && method !== 'GET') document.dispatchEvent(new Event('forbidden'));
-  if (!answer.ok) throw new ApiError(await describeFailure(method, answer));
+  if (!answer.ok) throw Object.assign(new ApiError(await describeFailure(method, answer)), { status: answer.status });
   return answer;
 }
 

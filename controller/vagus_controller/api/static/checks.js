@@ -148,8 +148,7 @@ export function row(check, { isAlone = false } = {}) {
   const node = h('a', { href: `/nodes/${encodeURIComponent(check.node)}` }, labelOf(check.node));
   const source = [
     check.address,
-    ' from ',
-    node,
+    check.node && [' from ', node],
     check.in_file && ', set in agent.toml',
     check.declared_by && ', set in controller.toml',
   ];
@@ -179,7 +178,12 @@ export function row(check, { isAlone = false } = {}) {
       percent(check.uptime),
       h('span.muted.below', {}, check.observed_s ? `up over ${duration(check.observed_s)}` : 'uptime'),
     ),
-    h('span.check-figure.check-response', {}, duration(check.response_s), h('span.muted.below', {}, 'response')),
+    h(
+      'span.check-figure.check-response',
+      {},
+      duration(check.response_s),
+      h('span.muted.below', {}, check.push ? 'last run' : 'response'),
+    ),
     !(check.in_file || check.declared_by || isAlone) &&
       h(
         'button.small.quiet',
