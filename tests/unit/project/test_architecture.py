@@ -432,6 +432,7 @@ _ALSO_PURE = {
     f"{CONTROLLER}.config": ("pathlib",),
     # The time zone database is a constant table, and `datetime` only converts a given moment.
     f"{CONTROLLER}.models.hours": ("datetime", "zoneinfo"),
+    f"{CONTROLLER}.models.push_schedule": ("cronsim", "datetime", "zoneinfo"),
 }
 
 
