@@ -44,6 +44,7 @@ from vagus_controller.settings.loader import read_fleet_key
 from vagus_lab.chromium import chromium
 from vagus_lab.mosquitto import Mosquitto
 from vagus_lab.polling import until
+from vagus_protocol.checks import MAX_CHECKS
 
 _BOUND_MS: Final = 50
 _READY_S: Final = 300.0
@@ -59,6 +60,9 @@ _YESTERDAY: Final = int(time.time()) - 86400
 _QUERIES: Final = {
     # Litestar adds this route only to answer 404.
     "/api/v1/openapi.json/{path}": (),
+    # `--pushes` measures these.
+    "/push/{token}": (),
+    "/push/{token}/{action}": (),
     "/api/v1/nodes/{name}/history": ("?range=24h", "?range=24h&links=true", "?range=30d&links=true"),
     "/api/v1/nodes/{name}/history.csv": ("?range=24h&links=true",),
     "/api/v1/links/{pair}/history": ("?range=24h",),
@@ -128,6 +132,16 @@ def start_fleet(size: int, *, outage: bool) -> Iterator[WatchedFleet]:
                 agent.has_overlay = False
             until(lambda: all_use("backup"), "every pair has failed over", _READY_S, every_s=5)
         yield WatchedFleet(folder, controller.process.pid, client, incidents[0]["id"])
+
+
+def add_jobs(fleet: WatchedFleet) -> Callable[[], int]:
+    """Fill the fleet's checks up with push checks, and return a read in which each gets a push."""
+    paths = []
+    for number in range(MAX_CHECKS - 1):
+        fields = {"name": f"job {number}", "schedule": "* * * * *", "timezone": "Europe/Berlin"}
+        added = fleet.client.post("/api/v1/checks", json=fields).raise_for_status()
+        paths.append(httpx2.URL(added.json()["push"]["url"]).path)
+    return lambda: sum(get(fleet, f"{path}/0") for path in paths)
 
 
 def wait_idle() -> int:
@@ -216,6 +230,7 @@ def main() -> None:
     parser.add_argument("--only", default="", metavar="TEXT", nargs="+", help="only the reads whose names contain one")
     parser.add_argument("--rounds", type=int, default=3, help="repetitions of each read (default: 3)")
     parser.add_argument("--outage", action="store_true", help="read while Tailscale is down everywhere")
+    parser.add_argument("--pushes", action="store_true", help=f"read with {MAX_CHECKS} checks, and send their pushes")
     parser.add_argument("--json", type=Path, metavar="FILE")
     options = parser.parse_args()
     if min(options.sizes) < 3 or options.rounds < 1:
@@ -223,8 +238,9 @@ def main() -> None:
     figures, failures = {}, []
     for size in options.sizes:
         with start_fleet(size, outage=options.outage) as fleet, chromium() as browser:
+            pushes = {"a push to each check": add_jobs(fleet)} if options.pushes else {}
             rows = figures[str(size)] = {"no read": measure(fleet, wait_idle, options.rounds)}
-            for name, read in list_reads(fleet, browser).items():
+            for name, read in (pushes | list_reads(fleet, browser)).items():
                 if not options.only or any(text in name for text in options.only):
                     print(f"  {name}", file=sys.stderr, flush=True)
                     try:

@@ -17,6 +17,8 @@ from vagus_protocol.messages import CheckFailure, LinkState, Report, Service
 
 FAILING_CHECK: Final = "failing-check"
 EXPIRING_CERTIFICATE: Final = "expiring-https-certificate"
+# The `failure` of a push check whose job has been unseen for too long.
+UNKNOWN_JOB: Final = "unknown-job"
 # After these failures, the target's device may be off or cut off.
 NO_ANSWER: Final = (CheckFailure.TIMEOUT, CheckFailure.NO_ROUTE)
 # Checks that begin to fail within this many seconds of each other may have one cause.
@@ -91,6 +93,7 @@ class FailingCheck(NamedTuple):
     """`name` is the check's ID. `source` is the node that runs the check, and `host` is the target's node, if known.
 
     `order` and `target` are as in `Service`. `is_local` is true if the target is known to be on the fault's own node.
+    A push check has no `source`.
     """
 
     name: str

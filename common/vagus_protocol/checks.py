@@ -9,6 +9,8 @@ from ipaddress import IPv4Address, IPv6Address, ip_address, ip_network
 from typing import Final, Literal, NamedTuple
 from urllib.parse import quote, unquote, urlsplit
 
+from msgspec.structs import replace
+
 from vagus_protocol.codec import encode
 from vagus_protocol.messages import CheckOrder
 
@@ -98,7 +100,7 @@ class CheckTarget(NamedTuple):
 
 
 def validate(order: CheckOrder) -> InvalidCheck | None:
-    if problem := _check_name(order.name):
+    if problem := check_name(order.name):
         return problem
     url, text = split_text(order.target)
     if len(url) > MAX_TARGET_LENGTH:
@@ -123,7 +125,7 @@ def is_fingerprint(text: str) -> bool:
     return bool(_FINGERPRINT.fullmatch(text))
 
 
-def _check_name(name: str) -> InvalidCheck | None:
+def check_name(name: str) -> InvalidCheck | None:
     """A name may be in any script. The refused characters have a meaning in paths, patterns or messages."""
     visible = name.replace("\u200c", "").replace("\u200d", "")
     is_usable = visible.isprintable() and name == name.strip() and set(name).isdisjoint("/*<>`") and name != "(all)"
@@ -160,10 +162,10 @@ def parse_target(target: str) -> CheckTarget | InvalidCheck:
         url = urlsplit(target if is_url else f"tcp://{target}")
         host, port = url.hostname or "", url.port
     except ValueError:
-        return InvalidCheck("target", f"The target has an invalid host or port. Use a form {_EXAMPLES}")
+        remedy = "In a password, write / ? # as %2F %3F %23" if "@" in target else f"Use a form {_EXAMPLES}"
+        return InvalidCheck("target", f"The target has an invalid host or port. {remedy}")
     if "@" in url.netloc:
-        remedy = "Check a page that needs no login, such as a health page, or only host:port"
-        return InvalidCheck("target", f"The target must not contain a username or password. {remedy}")
+        return InvalidCheck("target", "Only an http(s) URL can have a username or password. Remove them")
     has_form = url.scheme in _PORTS if is_url else port is not None and url.netloc == target
     if url.scheme == "udp":
         return InvalidCheck("target", "A UDP port cannot be checked. Use ping://HOST, or a TCP port of the service")
@@ -254,4 +256,4 @@ def without_secrets(target: str) -> str:
 
 def revision(order: CheckOrder) -> str:
     """Return the ID of a check's exact definition. A result carries it, so it cannot count for a changed check."""
-    return hashlib.sha256(encode(order)).hexdigest()[:12]
+    return hashlib.sha256(encode(replace(order, login="") if order.login else order)).hexdigest()[:12]

@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import ctypes
 import json
+import os
 import re
 import secrets
 import signal
@@ -151,6 +152,7 @@ class DemoFleet:
                 stdout=log,
                 stderr=subprocess.STDOUT,
                 pass_fds=descriptors,
+                env=os.environ | settings.give_consent(self.directory),
                 start_new_session=True,
                 preexec_fn=lambda: _libc.prctl(_PDEATHSIG, signal.SIGTERM),  # noqa: PLW1509 - we are one thread
             )

@@ -99,6 +99,12 @@ def _toml_string(value: object) -> str:
     return json.dumps(str(value), ensure_ascii=False)
 
 
+def give_consent(directory: Path) -> dict[str, str]:
+    """Return the environment in which the demo's agents may search private pages and log in, without a file in /etc."""
+    (file := directory / "read-private-pages").touch()
+    return {"VAGUS_PRIVATE_PAGES_FILE": str(file)}
+
+
 def write(files: Mapping[Path, str]) -> None:
     """Write the files so that only their owner can read them."""
     for path, text in files.items():

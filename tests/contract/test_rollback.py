@@ -193,6 +193,8 @@ def test_rollback_and_second_upgrade_keep_everything(
         switch_release(controller, api, previous_release.VERSION, previous_release.environment(old_tree))
         # The previous release need not show the fields that it does not know.
         known = {"toml": re.sub(rf"{NEW_LIMIT} = .*\n", "", settings["/settings/toml"]["toml"])}
+        # It does not see the checks that push or log in.
+        known["toml"] = re.sub(r'\n\[\[checks]]\nname = "Secret .*\n(.+\n)*', "", known["toml"])
         assert list(differences(read_settings(api), settings | {"/settings/toml": known})) == []
         assert list(differences(api.get("/join-lines"), join_lines)) == []
         assert_fleet_is_kept(controller, api, history, secrets)
@@ -209,9 +211,11 @@ def test_rollback_and_second_upgrade_keep_everything(
         assert channel(api, "changed")["state"] == "works"
         assert read_settings(api) == settings
         assert api.send("PATCH", "/nodes/invited", site=SITES["c"])["label"] == "Küche"
-        checks = [(each["name"], each["node"], each["public"], each["status"]) for each in api.get("/checks")]
+        *plain, job, wiki = api.get("/checks")
+        assert (job["state"], wiki["logs_in"]) == ("down", True)
+        checks = [(each["name"], each["node"], each["public"], each["status"]) for each in plain]
         assert checks == [("Küche", "b", False, 401), ("NAS", "a", True, 401)]
-        assert {(each["text"], each["timeout_s"]) for each in api.get("/checks")} == {("Sign in", 20)}
+        assert {(each["text"], each["timeout_s"]) for each in plain} == {("Sign in", 20)}
         assert not list(controller.folder.glob("*.damaged"))
         assert api.get("/join-lines") == join_lines
         assert_fleet_is_kept(controller, api, history, secrets)

@@ -17,6 +17,7 @@ class CheckParts:
     def __init__(self, folder: Path, engine: Engine, now: Callable[[], float], clock: Callable[[], float]) -> None:
         self.store = CheckStore(folder, engine.checks.set, clock)
         self.store.read()
+        self.store.secret.read()
         self.store.send_orders()
         self.uptime = Uptime()
         self.listing = CheckListing(engine, self.store, self.uptime, now, clock)

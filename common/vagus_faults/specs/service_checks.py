@@ -8,7 +8,14 @@ from collections.abc import Iterator
 from typing import Any, Final, NamedTuple
 
 from vagus_faults.check_names import CHECK_PREFIX, check_name
-from vagus_faults.check_results import EXPIRING_CERTIFICATE, FAILING_CHECK, NO_ANSWER, CheckNote, FailingCheck
+from vagus_faults.check_results import (
+    EXPIRING_CERTIFICATE,
+    FAILING_CHECK,
+    NO_ANSWER,
+    UNKNOWN_JOB,
+    CheckNote,
+    FailingCheck,
+)
 from vagus_faults.observation import Observation
 from vagus_faults.spec import AT_ONCE, FaultSpec, Timing
 from vagus_faults.specs.kubernetes_services import hold_for_service
@@ -26,6 +33,7 @@ _MAX_LISTED: Final = 20
 _LIFETIME_LEFT: Final = 0.25
 
 _REMEDIES: Final[dict[str, str]] = {
+    UNKNOWN_JOB: "run the check's line on the job's machine, and make sure that the controller is up when the job runs",
     CheckFailure.NO_ADDRESS: "check the name in the check's target, and the DNS server",
     CheckFailure.STATUS: "read the service's log, and that of any proxy in front of it",
     CheckFailure.CLOSED: "read the service's log. A proxy, such as Docker's, does this while its service is down",
@@ -86,12 +94,16 @@ def _title(check: FailingCheck) -> str:
     name, note = check_name(check.name), check.note
     if check.failure == CheckFailure.CHANGED_CERTIFICATE:
         return f"the certificate of {join_names(note.together or (name,))} has changed"
+    if check.failure == UNKNOWN_JOB:
+        return f"vagus cannot see whether {name} is running"
     if note.passes_second:
         return f"{join_names(note.together or (name,))} cannot be reached from {node_label(check.source)}"
     return f"{join_names(note.together)} are down" if note.together else ""
 
 
 def _detail(check: FailingCheck) -> str:
+    if not check.source:
+        return check.reason
     note = check.note
     sentences = [f"{node_label(check.source)} reports: {check.reason.rstrip('.') or 'no answer'}"]
     if note.second:
@@ -118,6 +130,8 @@ def _remedy(check: FailingCheck) -> str:
         return "check that the device is on and connected"
     if check.failure in _REMEDIES:
         return _REMEDIES[check.failure]
+    if not check.source:
+        return "read the job's log, and run it again. Its next successful push ends this alert"
     if not check.host and check.failure == CheckFailure.REFUSED:
         return "start the service, and read its log. Its device answers, but nothing listens on this port"
     if not check.host:

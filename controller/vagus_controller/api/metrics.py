@@ -51,12 +51,15 @@ class _CheckCollector(Collector):
     def collect(self) -> Iterator[Metric]:
         states = _gauge("vagus_check_state", "1 for the check's state: up, down or unseen", "check", "node", "state")
         times = _gauge("vagus_check_response_seconds", "Response time of a check that is up", "check", "node")
+        pushes = _gauge("vagus_check_last_push_timestamp_seconds", "Unix time of a push check's latest push", "check")
         # Prometheus rejects a repeated series, and agent.toml may use the name of a stored check.
         for check in {(check.name, check.node): check for check in self._checks}.values():
             states.add_metric([check.name, check.node, check.state], 1)
             if check.response_s is not None:
                 times.add_metric([check.name, check.node], check.response_s)
-        yield from (states, times)
+            if check.push and check.push.pushed_at:
+                pushes.add_metric([check.name], check.push.pushed_at)
+        yield from (states, times, pushes)
 
 
 class _FleetCollector(Collector):

@@ -26,7 +26,7 @@ from vagus_controller.history.uptime import Uptime
 from vagus_controller.models.names import fold
 from vagus_controller.models.records import Refused
 from vagus_controller.models.service_checks import DECLARED_FIELDS, StoredCheck
-from vagus_controller.settings.check_definition import as_stored, clean_name, host_of, with_changes
+from vagus_controller.settings.check_definition import as_stored, clean_name, has_right_login, host_of, with_changes
 from vagus_controller.settings.store import SettingsStore
 from vagus_protocol.checks import split_text
 
@@ -69,20 +69,26 @@ class DeclaredChecks:
         """Apply the file once after each reload or takeover, and again while a check waits for a node."""
         config = self._settings.file_config
         self._has_seen_checks |= bool(config.checks)
-        if not (self._engine.leadership.leads and self._store.is_loaded):
+        if not (self._engine.leadership.leads and self._store.is_complete):
             self._applied = None
         elif config.checks is not self._applied:
             wanted = {clean_name(each.name): as_stored(each, config.name) for each in config.checks}
+            keeping = {clean_name(each.name) for each in config.checks if each.keep_login}
             ids = self._store.ids
-            is_complete, moved = self._update(wanted, config.name)
+            is_complete, moved = self._update(wanted, keeping, config.name)
             self._applied = config.checks if is_complete else None
             for old, new in moved.items():
                 if not new:
                     self._uptime.forget(ids[old])
                 await self._move_rules(old, new)
 
-    def _update(self, wanted: dict[str, StoredCheck], controller: str) -> tuple[bool, dict[str, str]]:
-        """Return whether every check has a node, and the new name of each check that was renamed or removed ("")."""
+    def _update(
+        self, wanted: dict[str, StoredCheck], keeping: set[str], controller: str
+    ) -> tuple[bool, dict[str, str]]:
+        """Return whether every check has a node, and the new name of each check that was renamed or removed ("").
+
+        The checks that `keeping` names keep their stored login.
+        """
         stored, ids = self._store.checks, self._store.ids
         names = {fold(name): name for name in stored}
         kept = {names.get(fold(name)) for name in wanted}
@@ -92,11 +98,15 @@ class DeclaredChecks:
         moved: dict[str, str] = {}
         is_complete = True
         for name, entry in wanted.items():
-            old = names.get(fold(name)) or next((each for each in gone if stored[each].target == entry.target), "")
-            check = self._merged(stored[old], entry) if old else replace(entry, id=self._store.new_id(name))
+            same = (each for each in gone if (stored[each].target, stored[each].push) == (entry.target, entry.push))
+            if old := names.get(fold(name)) or next(same, ""):
+                check = self._merged(stored[old], entry, keeps_login=name in keeping)
+            else:
+                check = replace(entry, id=self._store.new_id(name, entry))
             if old in gone:
                 gone.remove(old)
-            if not (node := check.node or self._choose_node(name, check, counts)):
+            node = "" if check.push else check.node or self._choose_node(name, check, counts)
+            if not (node or check.push):
                 is_complete = False
                 continue
             counts[node] += node != self._store.get(old).node
@@ -117,10 +127,15 @@ class DeclaredChecks:
         self._store.update(changes)
         return is_complete, moved
 
-    def _merged(self, before: StoredCheck, entry: StoredCheck) -> StoredCheck:
+    def _merged(self, before: StoredCheck, entry: StoredCheck, *, keeps_login: bool) -> StoredCheck:
         """The result has no node if vagus has to choose one."""
         url, text = split_text(entry.target)
         fields = {field: getattr(entry, field) for field in DECLARED_FIELDS} | {"target": url, "text": text}
+        fields |= {"login": None, "token": entry.token and (before.token or entry.token)}
+        if entry.login:
+            fields["headers"] = entry.login.headers
+        elif keeps_login and has_right_login(replace(before, target=entry.target)):
+            fields["login"] = before.login
         # The checks of a replaced node stay with its successor until the file names that one.
         is_replaced = entry.node in self._engine.removed and before.pinned
         if is_replaced or (not entry.node and host_of(before.target) == host_of(entry.target)):
@@ -131,7 +146,7 @@ class DeclaredChecks:
         """Return "" if it is too early to choose."""
         now, nodes, order = self._now(), sorted(self._editor.labels()), check.order(name)
         # A URL may contain a token, and the owner does not see the choice before it is made.
-        nodes = [node for node in nodes if not self._engine.rosters.restriction(node)] or nodes
+        nodes = [node for node in nodes if not self._engine.rosters.restriction(node)] or ([] if check.login else nodes)
         reporting = [node for node in nodes if self._engine.checks.obstacle(node, now) is not CheckState.UNSEEN]
         self._first_report_at = min(self._first_report_at, now) if reporting else math.inf
         if not reporting or (reporting != nodes and now - self._first_report_at < _GATHER_S):

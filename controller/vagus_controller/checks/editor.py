@@ -15,6 +15,7 @@ from vagus_controller.checks.store import REMOVED, CheckStore
 from vagus_controller.checks.suggestion import CheckRunner, is_loopback, suggest_node
 from vagus_controller.config import CheckConfig
 from vagus_controller.core.checks.advice_text import advise
+from vagus_controller.core.checks.push_text import describe_schedule
 from vagus_controller.core.checks.status import CheckState
 from vagus_controller.core.checks.text import describe_state
 from vagus_controller.core.engine import Engine
@@ -23,15 +24,22 @@ from vagus_controller.models.labels import node_label
 from vagus_controller.models.names import fold
 from vagus_controller.models.records import Refused
 from vagus_controller.models.service_checks import DECLARED_FIELDS, CheckTrialView, StoredCheck
-from vagus_controller.settings.check_definition import as_config, ascii_target, clean_name, host_of, with_changes
+from vagus_controller.settings.check_definition import (
+    as_config,
+    ascii_target,
+    clean_name,
+    find_problem,
+    host_of,
+    with_changes,
+)
 from vagus_controller.settings.store import SettingsStore
 from vagus_protocol.checks import (
     MAX_CHECKS,
     MAX_CHECKS_PER_NODE,
     TIMEOUT_S,
     split_text,
-    validate,
 )
+from vagus_protocol.durations import seconds
 from vagus_protocol.messages import CheckOrder
 
 # Seconds between two looks for the result of a trial.
@@ -60,9 +68,12 @@ class CheckEditor:
 
     @property
     def checks(self) -> dict[str, StoredCheck]:
-        if not self._store.is_loaded:
-            raise Refused(self._store.problem)
+        if not self._store.is_complete:
+            raise Refused(self._store.secret.problem if self._store.is_loaded else self._store.problem)
         return self._store.checks
+
+    def name_of(self, check_id: str) -> str | None:
+        return next((name for name, key in self._store.ids.items() if key == check_id), None)
 
     def exported(self) -> list[CheckConfig]:
         """Return the checks that are not in the settings file yet."""
@@ -77,7 +88,7 @@ class CheckEditor:
     async def try_once(self, name: str, check: StoredCheck, *, who: str) -> CheckTrialView:
         name, check = self._validated(name, check)
         self._require_reporting(check.node)
-        trial = self._engine.checks.start_trial(check.node, check.order(name), self._now())
+        trial = self._engine.checks.start_trial(check.node, check.order(name), self._now(), check.login)
         text = f"check of {safe_address(check.target)} tried from {node_label(check.node)}"
         self._engine.outbox.decision(who, "trial", check.node, text)
         while (result := self._engine.checks.trial_result(trial, self._now())) is None:  # noqa: ASYNC110
@@ -103,11 +114,16 @@ class CheckEditor:
             if len(self.checks) >= MAX_CHECKS:
                 raise Refused(f"the fleet has {MAX_CHECKS} checks, which is the limit: remove one first")
             self._require_free_name(name, check.node)
-            self._require_usable(check.node)
-            await self._store.commit(lambda: {name: replace(check, id=self._store.new_id(name))})
+            if not check.push:
+                self._require_usable(check.node)
+            await self._store.commit(lambda: {name: replace(check, id=self._store.new_id(name, check))})
         public = ", on the public status page" if check.public else ""
-        text = f'check "{name}" added: {safe_address(check.target)} from {node_label(check.node)}{public}'
-        self._audit(who, check.node, text)
+        what = (
+            describe_schedule(check.push)
+            if check.push
+            else f"{safe_address(check.target)} from {node_label(check.node)}"
+        )
+        self._audit(who, check.node, f'check "{name}" added: {what}{public}')
         return name
 
     async def change(self, old_name: str, name: str, fields: dict[str, object], *, who: str) -> str:
@@ -116,6 +132,8 @@ class CheckEditor:
             if (before := self.checks.get(old_name)) is None:
                 raise Refused(f'the check "{old_name}" has just been removed or renamed')
             check = with_changes(before, fields)
+            if check.token and not check.push:
+                raise InvalidCheckError("only a push check has a token")
             is_same = name == old_name and all(getattr(check, key) == getattr(before, key) for key in DECLARED_FIELDS)
             if before.declared_by and not is_same:
                 raise _declared_refusal(old_name, before, "change")
@@ -160,10 +178,11 @@ class CheckEditor:
     def _validated(self, name: str, check: StoredCheck) -> tuple[str, StoredCheck]:
         name = clean_name(name)
         check = replace(check, target=ascii_target(check.target))
-        if problem := validate(check.order(name)):
+        if problem := find_problem(name, check):
             raise InvalidCheckError(problem.message[0].lower() + problem.message[1:])
-        node = check.node or self.suggest(check.order(name), self.labels(), self._counts())
-        return name, replace(check, node=node)
+        if check.push or check.node:
+            return name, check
+        return name, replace(check, node=self.suggest(check.order(name), self.labels(), self._counts()))
 
     def _require_free_name(self, name: str, node: str, old_name: str = "") -> None:
         for other in self.checks:
@@ -196,6 +215,12 @@ class CheckEditor:
     def suggest(self, order: CheckOrder, nodes: Collection[str], counts: Counter[str]) -> str:
         """Return the best of `nodes` for a new check. `counts` has the number of checks on each."""
         engine, target = self._engine, order.target
+        if order.login_id:
+            # The owner has not chosen the node, so keep the secret from those that anyone could have added.
+            trusted = [node for node in nodes if not engine.rosters.restriction(node)]
+            if nodes and not trusted:
+                raise Refused("choose the node that may have the check's login")
+            nodes = [node for node in trusted if engine.checks.can_log_in(node)] or trusted
         obstacles = {node: self._find_obstacle(node, counts) for node in sorted(nodes)}
         if not obstacles:
             raise Refused("a check runs on a node, and the fleet has none: add a node first")
@@ -234,6 +259,11 @@ def _describe_changes(before: StoredCheck, after: StoredCheck, new_name: str) ->
         "certificate": "accepts another certificate" if after.accept_self_signed and before.accept_self_signed else "",
         "timeout_s": f"waits up to {after.timeout_s or TIMEOUT_S:g} s",
         "status": f"expects status {after.status}" if after.status else "expects any status below 400",
+        "push": f"expects {describe_schedule(after.push)}, with a grace time of {seconds(after.push.effective_grace_s)}"
+        if after.push
+        else "",
+        "token": "new URL",
+        "login": "new login" if after.login else "no login",
         "critical": "is critical" if after.critical else "is not critical",
         "muted_until": "muted" if after.muted_until else "unmuted",
         "public": f"{'put on' if after.public else 'taken off'} the public status page",

@@ -10,8 +10,10 @@ from urllib.parse import urlsplit
 from msgspec.structs import asdict, replace
 
 from vagus_controller.checks.outages import CheckEvents, outages, uptime_key
+from vagus_controller.checks.push_inbox import PushInbox
 from vagus_controller.checks.store import REMOVED, CheckStore
 from vagus_controller.core.checks.hosts import find_host
+from vagus_controller.core.checks.push_text import describe_schedule
 from vagus_controller.core.checks.status import CheckState, CheckStatus
 from vagus_controller.core.checks.text import describe_failure, describe_state
 from vagus_controller.core.detect.subject import as_fault
@@ -20,7 +22,14 @@ from vagus_controller.history.uptime import DAY_S, HALF_HOUR_S, Uptime, UptimeSu
 from vagus_controller.models.check_subjects import subject_of
 from vagus_controller.models.names import fold
 from vagus_controller.models.records import Severity
-from vagus_controller.models.service_checks import CheckDetailView, ServiceCheckView, UptimeRange
+from vagus_controller.models.service_checks import (
+    PUSH_PATH,
+    CheckDetailView,
+    PushSchedule,
+    PushView,
+    ServiceCheckView,
+    UptimeRange,
+)
 from vagus_controller.models.views import EventEntry
 from vagus_controller.settings.check_definition import stays_on_node
 from vagus_faults.check_names import CHECK_PREFIX, file_check_id
@@ -82,6 +91,7 @@ class CheckListing:
         self._clock = clock
         self._started, self._sampled_at = now(), -math.inf
         self._has_checks = False
+        self.inbox = PushInbox(engine.checks.pushes, store, now, clock)
 
     def tick(self) -> None:
         now = self._now()
@@ -98,7 +108,8 @@ class CheckListing:
         self._sampled_at, self._has_checks = now, bool(statuses)
         views = [self._view(status, ids) for status in statuses]
         self._events.record(views, self._uptime.down, self._engine.outbox)
-        self._chart({view.id: view.response_s for view in views if view.response_s is not None}, now + offset_s)
+        answers = {view.id: view.response_s for view in views if view.response_s is not None and not view.push}
+        self._chart(answers, now + offset_s)
         for status, view in zip(statuses, views, strict=True):
             key, start, is_up = uptime_key(view), previous + offset_s, view.state == "up"
             if view.state != "unseen":
@@ -124,14 +135,38 @@ class CheckListing:
         (step_s, count), at, views = _RANGES[period], self._clock(), []
         for view in (each for each in self.current() if only in ("", each.id)):
             slots = self._uptime.slots(uptime_key(view), step_s, count, at)
-            target = self._store.get(view.name).target if shows_targets and not view.in_file else ""
-            target, text = split_text(target)
+            stored = self._store.get(view.name) if shows_targets and not view.in_file else REMOVED
+            target, text = split_text("" if stored.push else stored.target)
+            push = view.push and self._with_url(view.push, stored.token)
             total = self._uptime.summary([uptime_key(view)], step_s, count, at)
             share, seen_s = (total.share, round(total.seen_s, 1)) if total else (None, 0.0)
             views.append(
-                replace(view, target=target, text=text, step_s=step_s, slots=slots, uptime=share, observed_s=seen_s)
+                replace(
+                    view,
+                    target=target,
+                    text=text,
+                    push=push,
+                    step_s=step_s,
+                    slots=slots,
+                    uptime=share,
+                    observed_s=seen_s,
+                )
             )
         return views
+
+    def _with_url(self, push: PushView, token: str) -> PushView:
+        http = self._engine.config.http
+        url = f"{http.url.rstrip('/') or http.lan_url or http.local_url}{PUSH_PATH}{token}"
+        # The retries outlast a restart of the controller.
+        command = f"curl -fsS -m 10 --retry 5 --retry-connrefused -o /dev/null {url}/$?"
+        return replace(push, url=url, command=command) if token else push
+
+    def _push_view(self, check_id: str, push: PushSchedule) -> PushView:
+        view = PushView(**asdict(replace(push, grace_s=push.effective_grace_s)))
+        if (runs := self._engine.checks.pushes.runs(check_id)) is None or not runs.pushed_at:
+            return view
+        started_at = runs.started_at or None
+        return replace(view, pushed_at=runs.pushed_at, due_at=runs.due_at, started_at=started_at, message=runs.message)
 
     def find(self, typed: str) -> ServiceCheckView | None:
         """Return the check that has this name, or else this ID."""
@@ -153,7 +188,7 @@ class CheckListing:
 
     @property
     def has_public(self) -> bool:
-        return any(check.public for check in self._store.entries.values())
+        return any(check.public for check in self._store.checks.values())
 
     def public(self, days: int) -> list[PublicCheck]:
         at = self._clock()
@@ -166,19 +201,21 @@ class CheckListing:
     def _view(self, status: CheckStatus, ids: Mapping[str, str]) -> ServiceCheckView:
         stored = REMOVED if status.order is None else self._store.get(status.name)
         check_id = f"{status.name}@{status.node}" if status.order is None else ids[status.name]
-        target = parse_target(status.target)
+        target = None if stored.push else parse_target(status.target)
         host = target.host if isinstance(target, CheckTarget) else ""
         view = ServiceCheckView(
             id=check_id,
             subject=subject_of(check_id),
-            host=status.host or find_host(self._engine.fleet, host, status.node) or host,
+            host=status.host or (host and find_host(self._engine.fleet, host, status.node)) or host,
             critical=stored.critical,
             muted_until=stored.muted_until if stored.muted_until > self._clock() else None,
             name=status.name,
             node=status.node,
-            pinned=status.order is None or stays_on_node(stored),
+            pinned=status.order is None or bool(stored.push) or stays_on_node(stored),
             declared_by=stored.declared_by,
-            address=safe_address(status.target),
+            address=describe_schedule(stored.push) if stored.push else safe_address(status.target),
+            push=self._push_view(check_id, stored.push) if stored.push else None,
+            logs_in=stored.login is not None,
             in_file=status.order is None,
             accept_self_signed=stored.accept_self_signed,
             certificate=stored.certificate,

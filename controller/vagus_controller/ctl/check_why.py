@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Final
+from typing import Final, Literal
 from urllib.parse import quote
 
 from rich.console import Console
@@ -12,7 +12,7 @@ from vagus_controller.ctl.client import ApiClient, CtlError, decode
 from vagus_controller.ctl.grid import TableColumn
 from vagus_controller.ctl.prose import explain, heading, hint, with_stop
 from vagus_controller.models.phrases import uptime_percent
-from vagus_controller.models.service_checks import CheckDetailView, CheckOutage, ServiceCheckView
+from vagus_controller.models.service_checks import CheckDetailView, CheckOutage, PushView, ServiceCheckView
 from vagus_faults.check_names import CHECK_PREFIX
 
 _OUTAGES: Final = 5
@@ -45,11 +45,34 @@ def describe_mute(check: ServiceCheckView) -> str:
     return "" if check.muted_until is None else f"muted until {tables.format_time(check.muted_until)} UTC"
 
 
+def print_push_command(console: Console, push: PushView) -> None:
+    if push.command:
+        console.print("Run this right after the job, as in `your-job; curl …`:", markup=False, highlight=False)
+        console.print(push.command, markup=False, highlight=False, soft_wrap=True)
+
+
+def _describe_source(check: CheckDetailView) -> tuple[str | Literal[False], ...]:
+    time = check.response_s is not None and tables.duration(check.response_s)
+    if (push := check.push) is None:
+        can_move = not (check.pinned or check.logs_in)
+        return (
+            f"{check.node} checks {check.address}" + (", and another node can take over" if can_move else ""),
+            check.logs_in and "It logs in",
+            time and f"It answers in {time}",
+        )
+    is_up = check.state == "up"
+    return (
+        f"It expects {check.address}, with a grace time of {tables.duration(push.grace_s)}",
+        is_up and push.pushed_at is not None and f"The last push arrived at {tables.format_time(push.pushed_at)} UTC",
+        is_up and push.message and f'It said: "{push.message}"',
+        time and f"The last run took {time}",
+    )
+
+
 def print_check(console: Console, check: CheckDetailView) -> None:
     details = (
         check.reason,
-        f"{check.node} checks {check.address}" + ("" if check.pinned else ", and another node can take over"),
-        check.response_s is not None and f"It answers in {tables.duration(check.response_s)}",
+        *_describe_source(check),
         check.uptime is not None
         and f"Its uptime is {uptime_percent(check.uptime)} over {tables.duration(check.observed_s)}",
         check.declared_by and f"It is set in controller.toml on {check.declared_by}",
@@ -57,6 +80,8 @@ def print_check(console: Console, check: CheckDetailView) -> None:
         check.muted_until is not None and f"It is {describe_mute(check)}",
     )
     explain(console, f"{check.name} is {check.state}.", check.severity, *(with_stop(each) for each in details if each))
+    if check.push:
+        print_push_command(console, check.push)
     if check.outages:
         heading(console, "Latest outages")
         columns = (TableColumn("began (UTC)"), TableColumn("lasted"), TableColumn("what happened", wraps=True))

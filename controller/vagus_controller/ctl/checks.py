@@ -9,7 +9,7 @@ import typer
 from rich.console import Console
 
 from vagus_controller.ctl import tables
-from vagus_controller.ctl.check_why import describe_mute
+from vagus_controller.ctl.check_why import describe_mute, print_push_command
 from vagus_controller.ctl.client import ApiClient, CtlError, decode
 from vagus_controller.ctl.grid import TableColumn
 from vagus_controller.ctl.output import Json, api_client, new_console, parse_duration, show
@@ -17,15 +17,15 @@ from vagus_controller.ctl.prose import print_wrapped
 from vagus_controller.ctl.styles import text
 from vagus_controller.models.names import fold
 from vagus_controller.models.phrases import uptime_percent
-from vagus_controller.models.service_checks import CheckTrialView, ServiceCheckView
+from vagus_controller.models.service_checks import CheckTrialView, PushView, ServiceCheckView
 from vagus_protocol.checks import MAX_TIMEOUT_S, is_same_server
 from vagus_protocol.messages import CheckFailure
 
 # The controller waits up to 50 s for the node's answer.
 _TRIAL_TIMEOUT_S: Final = 60.0
 # The fields that decide a check's result.
-_TRIED: Final = ("target", "node", "accept_self_signed", "certificate", "status", "text", "timeout_s")
-_TARGET_HELP: Final = "A URL, HOST:PORT, ping://HOST or dns://SERVER/NAME."
+_TRIED: Final = ("target", "node", "accept_self_signed", "certificate", "status", "text", "timeout_s", "headers")
+_TARGET_HELP: Final = "A URL, which may have user:password@, or HOST:PORT, ping://HOST or dns://SERVER/NAME."
 # How to set each option that a trial can suggest.
 _OFFERS: Final = {
     "self-signed": "Accept the certificate with --self-signed",
@@ -57,6 +57,27 @@ Public = Annotated[
     bool | None, typer.Option("--public/--no-public", help="Show its name and state on the public status page.")
 ]
 Critical = Annotated[bool | None, typer.Option("--critical/--no-critical", help="Make its alert critical.")]
+Headers = Annotated[
+    list[str] | None,
+    typer.Option(
+        "--header", metavar="'NAME: VALUE'", help="A secret header to send. Repeat it for more. '' removes the login."
+    ),
+]
+Every = Annotated[
+    str | None, typer.Option("--every", metavar="DURATION", help="Expect a push at least this often, such as 1h or 1d.")
+]
+Cron = Annotated[
+    str | None, typer.Option("--cron", metavar="SCHEDULE", help="Expect a push on this schedule, such as '30 3 * * *'.")
+]
+Zone = Annotated[
+    str | None, typer.Option("--timezone", metavar="ZONE", help="The time zone of --cron, such as Europe/Berlin.")
+]
+Grace = Annotated[
+    str | None,
+    typer.Option(
+        "--grace", metavar="DURATION", help="How late a push may be. The default is 1h, or a shorter --every."
+    ),
+]
 Force = Annotated[bool, typer.Option("--force", help="Save the check without trying it.")]
 
 checks = typer.Typer()
@@ -76,7 +97,7 @@ def checks_show(context: typer.Context, json: Json = False) -> None:
 def checks_add(
     context: typer.Context,
     name: Name,
-    target: Annotated[str, typer.Argument(metavar="TARGET", help=_TARGET_HELP)],
+    target: Annotated[str | None, typer.Argument(metavar="[TARGET]", help=_TARGET_HELP)] = None,
     node: Node = None,
     status: Status = None,
     expected_text: Text = None,
@@ -84,12 +105,20 @@ def checks_add(
     self_signed: SelfSigned = None,
     public: Public = None,
     critical: Critical = None,
+    headers: Headers = None,
+    every: Every = None,
+    cron: Cron = None,
+    timezone: Zone = None,
+    grace: Grace = None,
     force: Force = False,
 ) -> None:
     """Try a check, and add it if it passes.
 
-    Without --node, vagus chooses the node that runs the check.
+    Without --node, vagus chooses the node that runs the check. For a job that reports its runs, give --every or --cron
+    instead of a TARGET.
     """
+    if not (schedule := _schedule(every, cron, timezone, grace)) and target is None:
+        raise typer.BadParameter("give a TARGET, or --every or --cron for a job that pushes")
     client = api_client(context)
     body = _body(
         name=name,
@@ -101,11 +130,16 @@ def checks_add(
         accept_self_signed=self_signed,
         public=public,
         critical=critical,
+        headers=headers and list(filter(None, headers)),
+        **schedule,
     )
-    if not force:
+    if not (force or schedule):
         body |= _try(client, body)
     check = decode(client.request("POST", "/checks", body), ServiceCheckView)
-    print_wrapped(new_console(), f"{check.name} added; it runs on {check.node}")
+    if check.push:
+        _print_command(f"{check.name} added; it expects {check.address}", check.push)
+    else:
+        print_wrapped(new_console(), f"{check.name} added; it runs on {check.node}")
 
 
 @checks.command("change")
@@ -121,6 +155,12 @@ def checks_change(
     self_signed: SelfSigned = None,
     public: Public = None,
     critical: Critical = None,
+    headers: Headers = None,
+    every: Every = None,
+    cron: Cron = None,
+    timezone: Zone = None,
+    grace: Grace = None,
+    new_token: Annotated[bool, typer.Option("--new-token", help="Replace the URL of a push check.")] = False,
     force: Force = False,
 ) -> None:
     """Change a check. Options that you omit keep their values.
@@ -138,6 +178,9 @@ def checks_change(
         accept_self_signed=self_signed,
         public=public,
         critical=critical,
+        headers=headers and list(filter(None, headers)),
+        new_token=new_token or None,
+        **_schedule(every, cron, timezone, grace),
     )
     if self_signed:
         body["certificate"] = ""
@@ -145,16 +188,20 @@ def checks_change(
         raise typer.BadParameter("give at least one option, such as --target or --node")
     if not force and not body.keys().isdisjoint(_TRIED):
         for check in decode(client.request("GET", "/checks"), tuple[ServiceCheckView, ...]):
-            if fold(check.name) == fold(name) and not check.in_file:
+            if fold(check.name) == fold(name) and not (check.in_file or check.push):
                 if check.declared_by and body.keys() != {"accept_self_signed", "certificate"}:
                     # The controller will refuse the change, and say where to make it.
                     break
-                present = {field: value for field in _TRIED if (value := getattr(check, field))}
+                present = {field: value for field in _TRIED if (value := getattr(check, field, None))}
+                present |= {"login_of": check.id} if check.logs_in else {}
                 if not is_same_server(check.target, body.get("target", check.target)):
                     present.pop("certificate", None)
                 body |= _try(client, present | body)
     check = decode(client.request("PATCH", _path(name), body), ServiceCheckView)
-    print_wrapped(new_console(), f"{check.name} changed")
+    if new_token and check.push:
+        _print_command(f"{check.name} has a new URL, and the old one has stopped working", check.push)
+    else:
+        print_wrapped(new_console(), f"{check.name} changed")
 
 
 @checks.command("mute")
@@ -185,6 +232,21 @@ def checks_remove(context: typer.Context, name: Name) -> None:
     print_wrapped(new_console(), f"{name} removed")
 
 
+def _schedule(every: str | None, cron: str | None, timezone: str | None, grace: str | None) -> dict[str, Any]:
+    fields = {
+        "interval_s": None if every is None else parse_duration(every, "--every"),
+        "schedule": cron,
+        "timezone": timezone,
+        "grace_s": None if grace is None else parse_duration(grace, "--grace"),
+    }
+    return {field: value for field, value in fields.items() if value is not None}
+
+
+def _print_command(outcome: str, push: PushView) -> None:
+    print_wrapped(new_console(), f"{outcome}.")
+    print_push_command(new_console(), push)
+
+
 def _path(name: str) -> str:
     if not name.strip(". ") or "/" in name:
         raise typer.BadParameter("no check can have this name", param_hint="'NAME'")
@@ -200,7 +262,7 @@ def _body(*, status: int | None, timeout_s: float | None, **values: object) -> d
 
 def _try(client: ApiClient, body: dict[str, Any]) -> dict[str, str]:
     """Run the check once, and return the certificate to pin, if any. Raise `CtlError` if the check fails."""
-    ask = {field: value for field, value in body.items() if field in ("name", *_TRIED)}
+    ask = {field: value for field, value in body.items() if field in ("name", "login_of", *_TRIED)}
     client.set_timeout(_TRIAL_TIMEOUT_S)
     trial = decode(client.request("POST", "/check-trials", ask), CheckTrialView)
     advice = [f"{each}." for each in (trial.advice, _OFFERS.get(trial.offer, "").format(status=trial.status)) if each]
@@ -227,6 +289,7 @@ def _notes(view: ServiceCheckView) -> tuple[str, ...]:
     flags = {
         "in agent.toml": view.in_file,
         "in controller.toml": view.declared_by,
+        "logs in": view.logs_in,
         "public": view.public,
         "critical": view.critical,
     }
@@ -249,7 +312,7 @@ def _print_checks(console: Console, views: tuple[ServiceCheckView, ...]) -> None
             text(view.state, view.severity),
             tables.duration(view.response_s),
             _uptime(view),
-            view.node,
+            view.node or tables.ABSENT,
             view.address or tables.ABSENT,
             "; ".join(filter(None, _notes(view))),
         )

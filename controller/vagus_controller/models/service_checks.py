@@ -13,7 +13,38 @@ UptimeRange = Literal["24h", "30d"]
 # The option of a check that a trial suggests, if any.
 CheckOption = Literal["", "self-signed", "certificate", "status", "timeout", "text", "node"]
 # The fields of a `StoredCheck` that `[[checks]]` in the settings file decides.
-DECLARED_FIELDS: Final = ("target", "node", "pinned", "accept_self_signed", "status", "timeout_s", "public", "critical")
+DECLARED_FIELDS: Final = (
+    *("target", "node", "pinned", "accept_self_signed", "status", "timeout_s", "public", "critical"),
+    *("push", "login"),
+)
+# The `target` of every push check, and the path under which the controller receives their pushes.
+PUSH_TARGET: Final = "push:"
+PUSH_PATH: Final = "/push/"
+_DEFAULT_GRACE_S: Final = 3600.0
+
+
+class PushSchedule(Struct, frozen=True, kw_only=True, omit_defaults=True):
+    """When a job pushes: at least every `interval_s` seconds, or on a cron `schedule` in `timezone`."""
+
+    interval_s: float | None = None
+    schedule: str = ""
+    timezone: str = ""
+    grace_s: float | None = None
+
+    @property
+    def effective_grace_s(self) -> float:
+        return self.grace_s or min(self.interval_s or _DEFAULT_GRACE_S, _DEFAULT_GRACE_S)
+
+
+class CheckLogin(Struct, frozen=True, kw_only=True):
+    """The secret `headers` of a check, and the only `server` that may get them. `id` is new after every change."""
+
+    id: str
+    server: str
+    headers: tuple[str, ...]
+
+    def __repr__(self) -> str:
+        return f"CheckLogin({self.id})"
 
 
 class StoredCheck(Struct, frozen=True, kw_only=True, omit_defaults=True):
@@ -39,6 +70,10 @@ class StoredCheck(Struct, frozen=True, kw_only=True, omit_defaults=True):
     declared_by: str = ""
     # When the check last changed, in Unix milliseconds. This is all that release 0.10 knows of the stamps.
     changed_ms: int = 0
+    # The schedule of a push check, and the secret part of its URL.
+    push: PushSchedule | None = None
+    token: str = ""
+    login: CheckLogin | None = None
 
     def order(self, name: str) -> CheckOrder:
         return CheckOrder(
@@ -48,6 +83,7 @@ class StoredCheck(Struct, frozen=True, kw_only=True, omit_defaults=True):
             status=self.status,
             certificate=self.certificate,
             timeout_s=self.timeout_s,
+            login_id=self.login.id if self.login else "",
         )
 
 
@@ -74,13 +110,30 @@ class CheckOutage(View, frozen=True, kw_only=True):
     unseen_s: float = 0.0
 
 
+class PushView(View, frozen=True, kw_only=True):
+    """The schedule of a push check, and its job's latest run. Times are Unix times."""
+
+    interval_s: float | None = None
+    schedule: str = ""
+    timezone: str = ""
+    grace_s: float
+    # The URL with its token, and the command to run right after the job. Both are "" for viewers.
+    url: str = ""
+    command: str = ""
+    pushed_at: float | None = None
+    due_at: float | None = None
+    # The start of the run that is under way.
+    started_at: float | None = None
+    message: str = ""
+
+
 class ServiceCheckView(View, frozen=True, kw_only=True):
     """A check and its latest result. `uptime` is the share of `observed_s` in which it was up."""
 
     # The ID outlasts a rename. For a check from agent.toml, it is "NAME@NODE".
     id: str = ""
     name: str
-    # The node that runs the check now, and whether it is the only one that may.
+    # The node that runs the check now, and whether it is the only one that may. A push check has none.
     node: str
     pinned: bool = False
     # The target without its path and query, which may contain a token.
@@ -112,7 +165,11 @@ class ServiceCheckView(View, frozen=True, kw_only=True):
     severity: Severity
     # Why the check is down or unseen.
     reason: str = ""
+    # For a push check, the length of the job's latest run.
     response_s: float | None = None
+    push: PushView | None = None
+    # Whether the check sends a password or headers, which nobody can read back.
+    logs_in: bool = False
     uptime: float | None = None
     # For how many seconds of the requested period the check had a result.
     observed_s: float = 0.0

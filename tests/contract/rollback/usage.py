@@ -7,6 +7,8 @@ from __future__ import annotations
 
 from typing import Any, Final
 
+import httpx2
+
 from contract.rollback.api_recorder import ApiRecorder
 from contract.rollback.scripted_nodes import SITES, ScriptedNodes
 from contract.stored.record import sign_in
@@ -123,7 +125,15 @@ def add_checks(api: ApiRecorder) -> None:
     api.send(
         "PATCH", "/checks/changed", name="Küche", public=False, critical=False, mute_s=_DAY_S, **fields | {"node": "b"}
     )
-    api.send("DELETE", "/checks/removed")
+    api.send("DELETE", "/checks/removed?id=removed")
+    login = {"target": "https://ann:s3cret@wiki.example/", "node": "a", "headers": ["X-Key: s3cret"]}
+    wiki = api.send("POST", "/checks", name="Secret wiki", **login)
+    assert api.send("POST", "/check-trials", login_of=wiki["id"], **login)["ok"]
+    api.send("PATCH", f"/checks/any?id={wiki['id']}", headers=["X-Key: other"])
+    job = {"interval_s": None, "schedule": "0 3 * * *", "timezone": "Europe/Berlin", "grace_s": 60}
+    api.send("POST", "/checks", name="Secret job", **job)
+    url = api.send("PATCH", "/checks/Secret job", new_token=True, **job)["push"]["url"]
+    httpx2.get(f"{api.url}{httpx2.URL(url).path}/3").raise_for_status()
 
 
 def move_traffic(api: ApiRecorder, nodes: ScriptedNodes) -> None:

@@ -143,7 +143,7 @@ def test_reverse_lookup_takes_an_address(query: str, name: str) -> None:
 @pytest.mark.parametrize(
     ("target", "remedy"),
     [
-        ("http://ann:secret@nas/", "needs no login"),
+        ("ann:secret@nas:22", "Only an http(s) URL"),
         ("udp://nas:51820", "ping://"),
         (with_text("nas:22", "SSH"), "Remove the text"),
     ],

@@ -129,7 +129,7 @@ def test_bug_report_hides_only_the_settings_that_may_hold_secrets(program: str) 
 
     Add the new key to HARMLESS_TEXT, or to `secret` below if its value may be a secret.
     """
-    schema, secret = PROGRAMS[program][0], {"url", "http", "issuer", "client_id", "key", "text"}
+    schema, secret = PROGRAMS[program][0], {"url", "http", "issuer", "client_id", "key", "text", "headers"}
     text_keys = {key for key, kind in redaction.leaves(schema) if kind is str and not redaction.is_file_key(key)}
     assert text_keys - redaction.HARMLESS_TEXT <= secret
     hidden: list[tuple[str, str]] = []

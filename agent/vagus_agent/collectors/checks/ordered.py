@@ -15,7 +15,7 @@ from vagus_agent.collectors.checks.datagrams import check_dns, check_ping
 from vagus_agent.collectors.checks.port import check_port
 from vagus_agent.collectors.checks.run import MAX_ADDRESSES, CheckFailed, CheckRun
 from vagus_agent.config import Address
-from vagus_protocol import checks
+from vagus_protocol import check_login, checks
 from vagus_protocol.checks import InvalidCheck
 from vagus_protocol.messages import CheckFailure, CheckOrder, Service
 from vagus_runtime import threads
@@ -25,14 +25,14 @@ _MAX_LOOKUPS: Final = 16
 _lookups: dict[str, asyncio.Task[list[Address]]] = {}
 
 
-async def run_order(order: CheckOrder, order_id: str, *, is_trial: bool = False) -> Service:
+async def run_order(order: CheckOrder, order_id: str, *, is_trial: bool = False, node_key: bytes = b"") -> Service:
     """This never raises. A trial also looks for signs that the answer does not come from the service itself."""
     result = Service(name=order.name[: checks.MAX_NAME_LENGTH], ok=False, order=order_id)
     run = CheckRun(result, order.timeout_s or checks.TIMEOUT_S, _allowed_addresses, checks.LOOKUPS_S)
-    return await run.finish(_check(order, run, is_trial))
+    return await run.finish(_check(order, run, is_trial, node_key))
 
 
-async def _check(order: CheckOrder, run: CheckRun, is_trial: bool) -> None:
+async def _check(order: CheckOrder, run: CheckRun, is_trial: bool, node_key: bytes) -> None:
     target = checks.validate(order) or checks.parse_target(order.target)
     if isinstance(target, InvalidCheck):
         raise CheckFailed(CheckFailure.LINK_LOCAL if target.is_link_local else CheckFailure.INVALID, target.message)
@@ -41,9 +41,17 @@ async def _check(order: CheckOrder, run: CheckRun, is_trial: bool) -> None:
         # A node that checks no URL saves the memory of the HTTP client.
         from vagus_agent.collectors.checks.page import check_page
 
-        await check_page(target, order, run, is_trial=is_trial)
+        await check_page(target, order, run, _login_of(order, node_key), is_trial=is_trial)
     else:
         await {"tcp": check_port, "dns": check_dns, "ping": check_ping}[target.scheme](target, run)
+
+
+def _login_of(order: CheckOrder, node_key: bytes) -> dict[str, str]:
+    try:
+        return check_login.decrypt(order.login, node_key, order.login_id) if order.login_id else {}
+    except ValueError:
+        # The order was saved before the node got a new key. That says nothing about the service.
+        raise CheckFailed(CheckFailure.NOT_ALLOWED, "it waits for the controller to send the login again") from None
 
 
 async def _allowed_addresses(host: str) -> list[Address]:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import re
+from collections.abc import Mapping
 from contextlib import aclosing, suppress
 from functools import partial
 from ipaddress import ip_address
@@ -19,8 +20,9 @@ from vagus_protocol.checks import CheckTarget, InvalidCheck
 from vagus_protocol.messages import CheckFailure, CheckHint, CheckOrder
 from vagus_runtime import threads
 
-# The file exists if the node's owner allows checks to search private pages for a text. Only root can create it.
-CONSENT_FILE = "/etc/vagus/read-private-pages"
+# The file exists if the node's owner allows checks to search private pages for a text, and to log in to them. Only
+# root can create it. The demos leave /etc alone, and give their agents another path.
+CONSENT_FILE = os.environ.get("VAGUS_PRIVATE_PAGES_FILE", "/etc/vagus/read-private-pages")
 
 _REDIRECTS: Final = (301, 302, 303, 307, 308)
 _MAX_LOCATION_LENGTH: Final = 4096
@@ -32,11 +34,16 @@ _DEFAULT_PAGE: Final = re.compile(
 _DEFAULT_PAGE_BYTES: Final = 4096
 
 
-async def check_page(origin: CheckTarget, order: CheckOrder, run: CheckRun, *, is_trial: bool) -> None:
+async def check_page(
+    origin: CheckTarget, order: CheckOrder, run: CheckRun, login: Mapping[str, str], *, is_trial: bool
+) -> None:
     target, redirects = origin, list[tuple[CheckTarget, http.Response]]()
     rule = CertificateRule(accepts_untrusted=order.accept_self_signed, pin=order.certificate)
     for _ in range(checks.MAX_REDIRECTS + 1):
-        async with web.get(target, run, rule, _cookie_header(redirects, target)) as (response, ends):
+        cookies = "; ".join(filter(None, (login.get("Cookie"), _cookie_header(redirects, target).get("Cookie"))))
+        headers = {**login, "Cookie": cookies} if cookies else login
+        admit = partial(_require_consent, "a login to a private service") if login else None
+        async with web.get(target, run, rule, headers, admit) as (response, ends):
             location = response.header("location")
             if response.status == order.status or response.status not in _REDIRECTS or not location:
                 _require_status(response.status, order.status, run.where)
@@ -48,7 +55,8 @@ async def check_page(origin: CheckTarget, order: CheckOrder, run: CheckRun, *, i
                     run.note(hint=CheckHint.DEFAULT_PAGE.value)
                 return
             redirects.append((target, response))
-        target = _redirect(target, location, origin)
+        source, target = target, _redirect(target, location, origin)
+        login = login if _keeps_login(source, target) else {}
         if _exposes_url(origin, target):
             raise CheckFailed(CheckFailure.BAD_REDIRECT, f"{origin} redirects its URL to another server without HTTPS")
         run.where, run.is_redirected = f"the redirect target of {origin}", True
@@ -62,12 +70,22 @@ def _require_status(status: int, expected: int | None, where: str) -> None:
         raise CheckFailed(CheckFailure.STATUS, f"{where} returned {status}, expected {expected}")
 
 
-async def _require_text(response: http.Response, ends: tuple[str, str], text: str, where: str) -> None:
-    """Each answer to "does the page contain this?" reveals a bit of the page, so a private page needs consent."""
+def _keeps_login(source: CheckTarget, target: CheckTarget) -> bool:
+    """A login stays with its server, and follows only the usual redirect from http to https."""
+    steps = (source.scheme, source.port), (target.scheme, target.port)
+    return source.host == target.host and (steps[0] == steps[1] or steps == (("http", 80), ("https", 443)))
+
+
+async def _require_consent(what: str, ends: tuple[str, str]) -> None:
     server, local = (ip_address(end.partition("%")[0]) for end in ends)
     if checks.is_private(server, local) and not await threads.run("checks", partial(os.path.exists, CONSENT_FILE)):
-        reason = f"a text in a private page needs the node's consent. To give it, run `{checks.CONSENT_COMMAND}` there"
+        reason = f"{what} needs the node's consent. To give it, run `{checks.CONSENT_COMMAND}` there"
         raise CheckFailed(CheckFailure.NOT_ALLOWED, reason)
+
+
+async def _require_text(response: http.Response, ends: tuple[str, str], text: str, where: str) -> None:
+    """Each answer to "does the page contain this?" reveals a bit of the page, so a private page needs consent."""
+    await _require_consent("a text in a private page", ends)
     async with aclosing(web.bodies(response)) as bodies:
         async for body in bodies:
             if await threads.run("checks", partial(_contains, body, text, response.header("content-type"))):

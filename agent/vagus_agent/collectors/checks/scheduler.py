@@ -53,11 +53,13 @@ class CheckScheduler:
         saved: tuple[CheckOrder, ...] | None,
         on_change: Callable[[str, Service], None],
         on_news: Callable[[], None],
+        node_key: bytes,
     ) -> None:
         self._file = file
         self._saved = saved
         self._on_change = on_change
         self._on_news = on_news
+        self._node_key = node_key
         self._orders: tuple[CheckOrder, ...] = ()
         self._tasks: dict[_Job, asyncio.Task[None]] = {}
         self._results: dict[_Job, Service] = {}
@@ -100,7 +102,7 @@ class CheckScheduler:
         while True:
             if isinstance(check, CheckOrder):
                 started = await self._wait_for_turn()
-                self._record(check, await run_order(check, checks.revision(check)))
+                self._record(check, await run_order(check, checks.revision(check), node_key=self._node_key))
             else:
                 started = clock()
                 self._record(check, await run_configured(check, self._config))
@@ -108,7 +110,7 @@ class CheckScheduler:
 
     async def _try(self, trial: CheckTrial) -> None:
         await self._wait_for_turn()
-        self._results[trial] = await run_order(trial.check, trial.id, is_trial=True)
+        self._results[trial] = await run_order(trial.check, trial.id, is_trial=True, node_key=self._node_key)
         self._on_news()
 
     def _record(self, check: CheckConfig | CheckOrder, result: Service) -> None:

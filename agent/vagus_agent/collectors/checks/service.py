@@ -24,15 +24,24 @@ _LOAD_TIMEOUT_S: Final = 2.0
 
 
 class ServiceChecks(Component):
-    """`session` identifies this run of the agent. `CheckScheduler` describes the callbacks and the other methods."""
+    """`session` identifies this run of the agent. `CheckScheduler` describes the callbacks and the other methods.
+
+    `node_key` decrypts the logins in the orders, which stay encrypted on disk.
+    """
 
     def __init__(
-        self, config: Config, session: str, on_change: Callable[[str, Service], None], on_news: Callable[[], None]
+        self,
+        config: Config,
+        session: str,
+        on_change: Callable[[str, Service], None],
+        on_news: Callable[[], None],
+        node_key: bytes = b"",
     ) -> None:
         self._file = Path(config.state_dir, "checks.json")
         self._config = config
         self._session = session
         self._callbacks = on_change, on_news
+        self._node_key = node_key
         self._saved: tuple[CheckOrder, ...] | None = None
         self._orders: tuple[CheckOrder, ...] = ()
         self._trials: Sequence[CheckTrial] = ()
@@ -69,7 +78,7 @@ class ServiceChecks(Component):
                 return
             from vagus_agent.collectors.checks.scheduler import CheckScheduler
 
-            self._scheduler = CheckScheduler(self._file, self._saved, *self._callbacks)
+            self._scheduler = CheckScheduler(self._file, self._saved, *self._callbacks, self._node_key)
         self._scheduler.set(self._config, orders, self._trials)
 
     def verify(self, peer: str, on_done: Callable[[tuple[str, ...]], None], closed_ports: Collection[int] = ()) -> None:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import zlib
-from collections.abc import AsyncGenerator, AsyncIterator, Mapping
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Mapping
 from contextlib import asynccontextmanager, suppress
 from typing import Final
 
@@ -28,13 +28,22 @@ _WINDOW_BITS: Final = {"gzip": (32 + zlib.MAX_WBITS,), "deflate": (32 + zlib.MAX
 
 @asynccontextmanager
 async def get(
-    target: CheckTarget, run: CheckRun, rule: CertificateRule, headers: Mapping[str, str] = {}
+    target: CheckTarget,
+    run: CheckRun,
+    rule: CertificateRule,
+    headers: Mapping[str, str] = {},
+    admit: Callable[[tuple[str, str]], Awaitable[None]] | None = None,
 ) -> AsyncIterator[tuple[http.Response, tuple[str, str]]]:
-    """Yield the response, and the IP addresses of the server and of this node. Raises `CheckFailed` or OSError."""
+    """Yield the response, and the IP addresses of the server and of this node. Raises `CheckFailed` or OSError.
+
+    `admit` gets those addresses before anything is sent, and may raise.
+    """
     async with rule.connection(target, run) if target.scheme == "https" else run.connection(target) as (reader, writer):
         if (peer := writer.get_extra_info("peername")) is None:
             raise ConnectionResetError
         ends = peer[0], writer.get_extra_info("sockname")[0]
+        if admit is not None:
+            await admit(ends)
         try:
             response = await http.get(reader, writer, target.host_header, target.path, {**_HEADERS, **headers})
         except http.HttpError as error:

@@ -3,10 +3,13 @@
 import { call, query } from './api.js';
 import { Chart } from './chart.js';
 import { openCheckForm } from './checkform.js';
+import { pathOf } from './checkparts.js';
 import { row } from './checks.js';
-import { h, replaceChildren } from './dom.js';
+import { ask } from './dialog.js';
+import { h, redraw, replaceChildren } from './dom.js';
 import { clock, closed, duration } from './format.js';
 import { OverTime, ofNode } from './overtime.js';
+import { pushLine } from './pushform.js';
 import { page, subject } from './shell.js';
 import { drawSoon } from './store.js';
 import { toast } from './toast.js';
@@ -19,6 +22,7 @@ const place = (/** @type {string} */ id) => /** @type {HTMLElement} */ (document
 let check = null;
 let trouble = '';
 let requests = 0;
+let isRemoved = false;
 
 const path = () => `/checks/${encodeURIComponent(check && !check.in_file ? check.name : subject())}`;
 const time = new OverTime(place('range'), {
@@ -36,19 +40,25 @@ const chart = new Chart({
 place('charts').append(chart.element);
 
 async function load() {
+  if (isRemoved) return;
   const request = (requests += 1);
   try {
     // The name may have changed since the last request, but the ID has not.
-    const all = /** @type {Api.ServiceCheckView[]} */ (check ? await call('GET', '/checks') : []);
-    const name = all.find((each) => each.id === check?.id && !each.in_file)?.name ?? subject();
-    const loaded = await call('GET', `/checks/${encodeURIComponent(name)}?range=30d`);
+    const stored = check && !check.in_file ? check : null;
+    const loaded = await call('GET', stored ? pathOf(stored, { range: '30d' }) : `${path()}?range=30d`);
     if (request !== requests) return;
     const isFirst = !check;
     [check, trouble] = [loaded, ''];
-    if (name !== subject()) history.replaceState(null, '', path() + location.search);
+    if (stored && loaded.name !== subject()) history.replaceState(null, '', path() + location.search);
     if (isFirst) time.refresh();
   } catch (error) {
+    if (request !== requests) return;
     trouble = /** @type {Error} */ (error).message;
+    if (check && /** @type {{status?: number}} */ (error).status === 404) {
+      // A check from agent.toml is missing until its node has reported.
+      [isRemoved, trouble] = [!check.in_file, check.in_file ? trouble : 'This check has been removed.'];
+      check = null;
+    }
   }
   drawSoon();
 }
@@ -56,7 +66,7 @@ async function load() {
 /** @param {object} fields @param {string} done */
 async function change(fields, done) {
   try {
-    await call('PATCH', path(), fields);
+    if (check) await call('PATCH', pathOf(check), fields);
     toast(done);
   } catch (error) {
     toast(/** @type {Error} */ (error).message, 'warning');
@@ -70,6 +80,16 @@ const ACTIONS = {
     change({ mute_s: until ? 0 : MUTE_S }, until ? 'The mute has ended.' : 'Muted for an hour.'),
   critical: ({ critical }) =>
     change({ critical: !critical }, `Its alert is now ${critical ? 'a warning' : 'critical'}.`),
+  token: (shown) =>
+    ask({
+      title: `Replace the URL of ${shown.name}`,
+      consequence: ['The present URL stops working at once. Give the job the new line before its next run.'],
+      confirm: 'Replace',
+      async act() {
+        await call('PATCH', pathOf(shown), { new_token: true });
+        await load();
+      },
+    }),
   change: (shown) => openCheckForm({ check: shown, onSaved: load }),
 };
 
@@ -81,20 +101,40 @@ function outageLine({ at, lasted_s: lasted, ongoing, reason, down_s: down = 0, u
   return h('li', {}, h('strong', {}, `${clock(at)}, ${length}`), h('span.muted.below', {}, closed(reason)));
 }
 
+/** @param {Api.PushView} push */
+function pushDetails(push) {
+  const facts = [
+    `Grace time: ${duration(push.grace_s)}.`,
+    push.pushed_at && `Last push: ${clock(push.pushed_at)}.`,
+    push.started_at ? 'The job is running.' : push.due_at && `Due: ${clock(push.due_at)}.`,
+  ];
+  return [
+    h('p', {}, facts.filter(Boolean).join(' ')),
+    push.message ? h('p', {}, 'Last message: ', h('q', {}, push.message)) : null,
+    push.command ? pushLine(push) : null,
+  ];
+}
+
 function draw() {
   place('name').textContent = check?.name ?? subject();
   place('trouble').textContent = trouble || time.trouble;
   place('trouble').hidden = !place('trouble').textContent;
   place('known').hidden = !check;
+  place('actions').hidden = !check;
   if (!check) return;
+  const { push } = check;
+  place('push-card').hidden = !push;
+  redraw(place('push'), [push], () => (push ? pushDetails(push) : []));
+  place('over-time').hidden = Boolean(push);
   const labels = {
     mute: check.muted_until ? 'Unmute' : 'Mute for an hour',
     critical: check.critical ? 'Make it a warning' : 'Make it critical',
+    ...(push && { token: 'Replace URL' }),
     change: 'Change',
   };
   const offered = check.in_file
     ? []
-    : Object.entries(labels).filter(([action]) => !check?.declared_by || action === 'mute');
+    : Object.entries(labels).filter(([action]) => !check?.declared_by || action === 'mute' || action === 'token');
   replaceChildren(
     place('actions'),
     offered.map(([action, label]) => h('button', { type: 'button', 'data-command': true, 'data-key': action }, label)),
@@ -108,7 +148,7 @@ function draw() {
   place('incident').hidden = !check.incident;
   place('incident').setAttribute('href', `/incidents/${check.incident}`);
   const data = /** @type {ReturnType<typeof ofNode> | null} */ (time.data);
-  if (!data) return;
+  if (!data || push) return;
   const [from, until] = time.span;
   const spans = outages.map(({ at, lasted_s: lasted, ongoing, down_s: down = 0, unseen_s: unseen = 0 }) => ({
     from: at,

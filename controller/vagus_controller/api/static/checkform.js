@@ -1,16 +1,17 @@
 // The dialog that adds, changes and removes a check. It tries the check before it saves, and shows the result.
 
 import { call } from './api.js';
-import { withAdvice, withCommands } from './commands.js';
-import { ask } from './dialog.js';
-import { h, icon } from './dom.js';
+import { button, input, kindChoice, note, pathOf, removeButton } from './checkparts.js';
+import { withAdvice } from './commands.js';
+import { h } from './dom.js';
 import { closed, duration } from './format.js';
 import { changedFields } from './forms.js';
 import { labelOf } from './labels.js';
+import { openPushForm } from './pushform.js';
 import { store } from './store.js';
 import { toast } from './toast.js';
 
-/** @typedef {{check?: Api.ServiceCheckView, onSaved: () => unknown}} Options */
+/** @typedef {import('./checkparts.js').Options} Options */
 
 const MAX_TIMEOUT_S = 30;
 // How to set each option that a trial can suggest, unless its label says so.
@@ -23,16 +24,16 @@ const OFFERS = {
 };
 
 const allNodes = () => /** @type {Api.FleetView | null} */ (store.fleet)?.nodes ?? [];
-const input = (/** @type {object} */ attributes) =>
-  /** @type {HTMLInputElement} */ (h('input', { autocomplete: 'off', ...attributes }));
-const button = (/** @type {string} */ style, /** @type {string} */ words, type = 'button') =>
-  /** @type {HTMLButtonElement} */ (h(`button${style}`, { type }, words));
-const serverOf = (/** @type {string} */ target) => /^\s*(?:\w+:\/\/)?[^/?#]*/.exec(target)?.[0].trim().toLowerCase();
-const pathOf = (/** @type {string} */ name) => `/checks/${encodeURIComponent(name)}`;
+const serverOf = (/** @type {string} */ target) =>
+  /^\s*(?:\w+:\/\/)?[^/?#]*/
+    .exec(target)?.[0]
+    .replace(/\/\/.*@/, '//')
+    .trim()
+    .toLowerCase();
 
 class CheckForm {
   #options;
-  #name = input({ required: true, placeholder: 'Photos' });
+  #name = input({ required: true, autofocus: true, placeholder: 'Photos' });
   #target = input({
     required: true,
     inputmode: 'url',
@@ -42,6 +43,17 @@ class CheckForm {
   });
   #text = input({ maxlength: 100, autocapitalize: 'none', spellcheck: 'false' });
   #textLabel = h('label', {}, 'Text that the page must contain (optional) ', this.#text);
+  #headers = /** @type {HTMLTextAreaElement} */ (
+    h('textarea', {
+      rows: 2,
+      autocomplete: 'off',
+      autocapitalize: 'none',
+      spellcheck: 'false',
+      placeholder: 'X-Api-Key: 123',
+    })
+  );
+  #dropsLogin = input({ type: 'checkbox' });
+  #login = h('details.fold.check-login');
   #timeout = input({ type: 'number', min: 1, max: MAX_TIMEOUT_S, step: 'any', placeholder: '10' });
   #timeoutLabel = h('label', {}, 'Timeout in seconds ', this.#timeout);
   #node = /** @type {HTMLSelectElement} */ (h('select'));
@@ -68,12 +80,20 @@ class CheckForm {
   #shown = {};
   #seenCertificate = '';
 
-  /** @param {Options} options */
-  constructor(options) {
+  /** @param {Options} options @param {(name: string) => void} onSwitch */
+  constructor(options, onSwitch) {
     this.#options = options;
     const { check } = options;
     this.#fill();
+    const kept = check?.logs_in ? 'The check has a login, which stays unless you enter a new one. ' : '';
+    this.#login.append(
+      h('summary', {}, 'Login'),
+      h('p.muted', {}, `${kept}Put user:password@ before the host, or enter headers. Neither is shown again.`),
+      h('label', {}, 'Headers, one on each line ', this.#headers),
+      check?.logs_in ? h('label.check', {}, this.#dropsLogin, 'Send no login any more') : '',
+    );
     this.#fields.append(
+      check ? '' : kindChoice(false, () => onSwitch(this.#name.value)),
       h('label', {}, 'Name ', this.#name),
       h(
         'label',
@@ -83,6 +103,7 @@ class CheckForm {
         h('span.muted.below', {}, 'Or ping://192.168.1.1, or dns://192.168.1.2/example.org'),
       ),
       this.#textLabel,
+      this.#login,
       this.#timeoutLabel,
       h('label', {}, 'Run from ', this.#node),
       h('label.check', {}, this.#public, 'Show its name and state on the public status page'),
@@ -92,11 +113,7 @@ class CheckForm {
     );
     const cancel = button('.quiet', 'Cancel');
     cancel.addEventListener('click', () => this.#dialog.close());
-    if (check) {
-      const remove = button('.quiet.check-remove', 'Remove');
-      remove.addEventListener('click', () => this.#askRemoval(check.name));
-      this.#buttons.append(remove);
-    }
+    if (check) this.#buttons.append(removeButton(check, this.#dialog, options.onSaved));
     this.#buttons.append(cancel, this.#submit);
     const form = h(
       'form',
@@ -114,6 +131,8 @@ class CheckForm {
     for (const field of [
       this.#target,
       this.#text,
+      this.#headers,
+      this.#dropsLogin,
       this.#timeout,
       this.#node,
       this.#selfSigned,
@@ -128,6 +147,7 @@ class CheckForm {
   open() {
     document.body.append(this.#dialog);
     this.#dialog.showModal();
+    return this.#dialog;
   }
 
   #fill() {
@@ -148,7 +168,7 @@ class CheckForm {
   #showSaved(edited = []) {
     const { check } = this.#options;
     const setters = {
-      name: () => (this.#name.value = check?.name ?? ''),
+      name: () => (this.#name.value = check?.name ?? this.#options.name ?? ''),
       target: () => (this.#target.value = check?.target ?? ''),
       text: () => (this.#text.value = check?.text ?? ''),
       timeout_s: () => (this.#timeout.value = String(check?.timeout_s ?? '')),
@@ -167,15 +187,15 @@ class CheckForm {
     this.#shown = { ...this.#allValues(), ...Object.fromEntries(edited.map((field) => [field, this.#shown[field]])) };
   }
 
-  /** Take over a colleague's changes, so that the trial tests the check as it will be saved. @param {string} name */
-  async #catchUp(name) {
+  /** Take over a colleague's changes, so that the trial tests the check as it will be saved. @param {Api.ServiceCheckView} check */
+  async #catchUp(check) {
     const edited = Object.keys(changedFields(this.#shown, this.#allValues()));
-    this.#options = { ...this.#options, check: await call('GET', pathOf(name)) };
+    this.#options = { ...this.#options, check: await call('GET', pathOf(check)) };
     this.#showSaved(edited);
   }
 
   #showTextField() {
-    this.#textLabel.hidden = !/^\s*https?:/i.test(this.#target.value);
+    this.#login.hidden = this.#textLabel.hidden = !/^\s*https?:/i.test(this.#target.value);
   }
 
   /** @param {number} status @param {boolean} isChecked */
@@ -213,7 +233,7 @@ class CheckForm {
     this.#submit.disabled = this.#fields.disabled = true;
     try {
       const needsTrial = !this.#hasFailed && !isUnchanged;
-      if (check && needsTrial) await this.#catchUp(check.name);
+      if (check && needsTrial) await this.#catchUp(check);
       const trial = needsTrial ? await this.#try() : null;
       // The user may have cancelled during the trial.
       if (!this.#dialog.open) return;
@@ -233,7 +253,11 @@ class CheckForm {
       this.#selfSigned.checked &&
       !this.#newCertificate.checked &&
       serverOf(check.target ?? '') === serverOf(this.#target.value);
+    const headers = this.#login.hidden ? [] : this.#headers.value.split('\n').filter((line) => line.trim());
+    const dropsLogin = this.#dropsLogin.checked || (check?.logs_in && this.#login.hidden);
     return {
+      // Without `headers`, the stored login stays.
+      ...((headers.length > 0 || dropsLogin) && { headers }),
       target: this.#target.value,
       text: this.#textLabel.hidden ? '' : this.#text.value,
       timeout_s: this.#timeout.value ? Number(this.#timeout.value) : null,
@@ -253,7 +277,11 @@ class CheckForm {
     /** @type {Api.CheckTrialView} */
     let trial;
     try {
-      trial = await call('POST', '/check-trials', { ...this.#values(), name: this.#name.value });
+      trial = await call('POST', '/check-trials', {
+        ...this.#values(),
+        name: this.#name.value,
+        login_of: this.#options.check?.id,
+      });
     } finally {
       this.#result.replaceChildren();
     }
@@ -280,9 +308,7 @@ class CheckForm {
   async #save(trial) {
     const { check, onSaved } = this.#options;
     const values = this.#allValues();
-    await (check
-      ? call('PATCH', pathOf(check.name), changedFields(this.#shown, values))
-      : call('POST', '/checks', values));
+    await (check ? call('PATCH', pathOf(check), changedFields(this.#shown, values)) : call('POST', '/checks', values));
     onSaved();
     if (!trial) {
       this.#dialog.close();
@@ -295,7 +321,7 @@ class CheckForm {
     for (const each of [another, done]) each.addEventListener('click', () => this.#dialog.close());
     another.addEventListener('click', () => {
       this.#dialog.remove();
-      openCheckForm(this.#options);
+      openCheckForm({ onSaved });
     });
     this.#buttons.replaceChildren(...(check ? [done] : [another, done]));
     done.focus();
@@ -303,29 +329,15 @@ class CheckForm {
 
   /** @param {string} severity @param {string} words */
   #show(severity, words) {
-    this.#result.replaceChildren(
-      h(`p.note.${severity}`, {}, icon(severity, severity, 16), h('span', {}, withCommands(words))),
-    );
-  }
-
-  /** @param {string} name */
-  #askRemoval(name) {
-    this.#dialog.close();
-    const { onSaved } = this.#options;
-    ask({
-      title: `Remove the check ${name}`,
-      consequence: ['Its uptime history is deleted, and it sends no more alerts.'],
-      confirm: 'Remove',
-      async act() {
-        await call('DELETE', pathOf(name));
-        toast('Check removed.');
-        onSaved();
-      },
-    });
+    this.#result.replaceChildren(note(severity, words));
   }
 }
 
 /** Open the form for `check`, or for a new check. @param {Options} options */
-export function openCheckForm(options) {
-  new CheckForm(options).open();
+export function openCheckForm(options, isPush = Boolean(options.check?.push)) {
+  const onSwitch = (/** @type {string} */ name) => {
+    dialog.remove();
+    openCheckForm({ ...options, name }, !isPush);
+  };
+  const dialog = isPush ? openPushForm(options, onSwitch) : new CheckForm(options, onSwitch).open();
 }

@@ -10,17 +10,21 @@ from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Final, NamedTuple
 
+from msgspec import structs
+
 from vagus_controller.core.checks import text
 from vagus_controller.core.checks.hosts import find_host
+from vagus_controller.core.checks.pushes import PushChecks
 from vagus_controller.core.checks.results import FleetResults, NodeResults
 from vagus_controller.core.checks.runners import Runners, RunningCheck
 from vagus_controller.core.checks.status import CheckOptions, CheckState, CheckStatus
 from vagus_controller.core.fleet.fleet import Fleet
 from vagus_controller.core.moves.assignments import NodeChecks
 from vagus_controller.models.records import Refused
+from vagus_controller.models.service_checks import CheckLogin
 from vagus_faults.check_names import file_check_id, use_check_names
 from vagus_faults.check_results import CheckContext, is_evidence
-from vagus_protocol import checks
+from vagus_protocol import check_login, checks
 from vagus_protocol.messages import CheckOrder, CheckTrial, Report, Service
 
 # Seconds that a node gets for a trial besides its timeout: for lookups, its other checks and its next report.
@@ -50,6 +54,7 @@ class CheckSurroundings(NamedTuple):
 
     `can_publish()` says whether this controller leads. `publish(node)` sends the node's orders if they changed.
     `on_set()` is called when the owner's checks have changed. `Runners` explains `is_trusted`.
+    `key_of(node)` returns the key that only that node and the controllers have.
     """
 
     can_publish: Callable[[], bool]
@@ -57,6 +62,7 @@ class CheckSurroundings(NamedTuple):
     on_set: Callable[[], object]
     is_trusted: Callable[[str], bool]
     is_in_cluster: Callable[[str], bool]
+    key_of: Callable[[str], bytes]
 
 
 class FleetChecks:
@@ -65,6 +71,9 @@ class FleetChecks:
         self._removed = removed
         self._session = session
         self._can_publish, self._publish, self._on_set = around.can_publish, around.publish, around.on_set
+        self._key_of = around.key_of
+        self.pushes = PushChecks(fleet)
+        self._options: Mapping[str, CheckOptions] = {}
         self._runners = Runners(fleet, self._can_run, around.is_trusted)
         self._results = FleetResults(fleet, around.is_in_cluster)
         self._running: dict[str, RunningCheck] = {}
@@ -87,14 +96,21 @@ class FleetChecks:
     # --- orders ------------------------------------------------------------------------------------------------------
 
     def set(self, orders: Mapping[str, Sequence[CheckOrder]], options: Mapping[str, CheckOptions] = {}) -> None:
-        """Replace all checks, which are listed by their usual node. Until the first call, the nodes keep theirs."""
+        """Replace all checks, which are listed by their usual node. Until the first call, the nodes keep theirs.
+
+        A push check has only `options`.
+        """
+        self._options = options
+        self.pushes.set(options)
+        self._names.update({each.id: name for name, each in options.items()})
         before, self._running = self._running, {}
         for node, order in ((node, order) for node, own in orders.items() for order in own):
             own = options.get(order.name) or CheckOptions(order.name)
             target = checks.parse_target(order.target)
             host = "" if isinstance(target, checks.InvalidCheck) else target.host
             check = self._running[own.id] = RunningCheck(order, own, checks.revision(order), host, node, node)
-            if (old := before.get(own.id)) and (old.usual, old.host, old.options.pinned) == (node, host, own.pinned):
+            old, place = before.get(own.id), (node, host, own.pinned, own.login)
+            if old and (old.usual, old.host, old.options.pinned, old.options.login) == place:
                 self._running[own.id] = replace(old, order=order, options=own, revision=check.revision)
         self._ids = {check.order.name: key for key, check in self._running.items()}
         self._names.update({key: name for name, key in self._ids.items()})
@@ -105,7 +121,7 @@ class FleetChecks:
     @property
     def muted_until(self) -> dict[str, float]:
         """The Unix time at which each check's mute ends, by the check's ID."""
-        return {key: each.options.muted_until for key, each in self._running.items() if each.options.muted_until}
+        return {each.id: each.muted_until for each in self._options.values() if each.muted_until}
 
     def _distribute(self) -> None:
         self._revisions, self._orders = {}, {}
@@ -142,8 +158,22 @@ class FleetChecks:
         if node in self._removed:
             return NodeChecks((), (), node in self._involved)
         orders = None if self._revisions is None else self._orders.get(node, ())
+        if orders and any(each.login_id for each in orders):
+            usable = (each for each in orders if self.can_log_in(node) or not each.login_id)
+            orders = tuple(self._with_login(each, self._options[each.name].login, node) for each in usable)
         trials = tuple(each.order for each in self._trials.values() if each.node == node and each.is_open)
         return NodeChecks(orders, trials, node in self._involved)
+
+    def can_log_in(self, node: str) -> bool:
+        state = self._fleet.nodes.get(node)
+        return (
+            state is not None and state.presence is not None and state.presence.check_level >= check_login.LOGIN_LEVEL
+        )
+
+    def _with_login(self, order: CheckOrder, login: CheckLogin | None, node: str) -> CheckOrder:
+        if login is None:
+            return order
+        return structs.replace(order, login=check_login.encrypt(login.headers, self._key_of(node), login.id))
 
     def on_report(self, report: Report) -> None:
         node = report.node
@@ -171,7 +201,7 @@ class FleetChecks:
 
     # --- trials ------------------------------------------------------------------------------------------------------
 
-    def start_trial(self, node: str, order: CheckOrder, now: float) -> str:
+    def start_trial(self, node: str, order: CheckOrder, now: float, login: CheckLogin | None = None) -> str:
         """Ask `node` to run a check once, and return the trial's ID. Raises `Refused`."""
         if problem := checks.validate(order):
             raise Refused(problem.message)
@@ -179,11 +209,14 @@ class FleetChecks:
             raise Refused(text.STANDBY)
         if obstacle := self.obstacle(node, now):
             raise Refused(text.describe_state(obstacle, node))
+        if login and not self.can_log_in(node):
+            raise Refused(text.describe_state(CheckState.TOO_OLD, node))
         if len(self.for_node(node).trials) >= checks.MAX_TRIALS:
             raise Refused(text.too_many_trials(node))
         presence = self._fleet.nodes[node].presence
         assert presence is not None
         self._trial_count += 1
+        order = self._with_login(order, login, node)
         trial = CheckTrial(id=f"{self._session}-{self._trial_count}", session=presence.session, check=order)
         self._trials[trial.id] = _PendingTrial(node, trial, now)
         self._involved.add(node)
@@ -228,7 +261,7 @@ class FleetChecks:
         for node, state in self._fleet.nodes.items():
             own = state.report.services if state.report is not None and node not in self._removed else ()
             found += (self._status(file_check_id(each.name), node, None, each, now) for each in own if not each.order)
-        return found
+        return [*found, *self.pushes.statuses()]
 
     def down(self, now: float) -> list[str]:
         """Return the names of the checks that are down."""
@@ -279,6 +312,8 @@ class FleetChecks:
         # An agent that accepts no orders still runs the checks from its agent.toml.
         if obstacle and (obstacle in _UNWATCHED or result is None or result.order):
             return obstacle
+        if result is None and key in self._running and self._running[key].options.login and not self.can_log_in(node):
+            return CheckState.TOO_OLD
         if result is None or result.ok:
             return CheckState.PENDING if result is None else CheckState.UP
         if not is_evidence(result):

@@ -100,7 +100,8 @@ class Runners:
         return check.node if can_run else spares.take(check) or check.node
 
     def _choose_second(self, check: RunningCheck, spares: _Spares, now: float) -> str:
-        if check.failing_since is None or now - check.failing_since < _SECOND_S:
+        # A login goes to one node only.
+        if check.options.login or check.failing_since is None or now - check.failing_since < _SECOND_S:
             return ""
         return self._keep_second(check, now) or spares.take(check, check.refused_by)
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 from enum import StrEnum
 from typing import NamedTuple
 
+from vagus_controller.models.service_checks import CheckLogin, PushSchedule
 from vagus_protocol.messages import CheckOrder, Service
 
 
@@ -25,6 +26,9 @@ class CheckState(StrEnum):
     NO_LINE = "no-line"
     NO_DNS = "no-dns"
     OUT_OF_REACH = "out-of-reach"
+    # The job of a push check has never pushed, or its latest push may have been lost.
+    NO_PUSH = "no-push"
+    UNSEEN_PUSH = "unseen-push"
 
 
 class CheckOptions(NamedTuple):
@@ -34,6 +38,8 @@ class CheckOptions(NamedTuple):
     pinned: bool = True
     critical: bool = False
     muted_until: float = 0.0
+    push: PushSchedule | None = None
+    login: CheckLogin | None = None
 
 
 class CheckStatus(NamedTuple):

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final
 
+from vagus_controller.core.checks.push_text import NO_PUSH
 from vagus_controller.core.checks.status import CheckState, CheckStatus
 from vagus_controller.models.labels import node_label
 from vagus_protocol.phrases import join_names
@@ -16,12 +17,13 @@ _STATES: Final = {
     CheckState.PENDING: "{node} has not run this check yet",
     CheckState.UNSEEN: "{node} is not reporting, so the state of its checks is unknown",
     CheckState.REFUSED: "{node} refuses checks. Choose another node, or set accept_checks = true in its agent.toml",
-    CheckState.TOO_OLD: "The agent on {node} is too old to run checks. Upgrade it, or choose another node",
+    CheckState.TOO_OLD: "The agent on {node} is too old to run this check. Upgrade it, or choose another node",
     CheckState.NOT_ALLOWED: "{node} cannot run this check",
     CheckState.NO_NODE: "{node} is not in the fleet. Choose another node",
     CheckState.NO_LINE: "{node} may have no internet connection, so the state of this site is unknown",
     CheckState.NO_DNS: "DNS fails on {node}, so the state of this service is unknown",
     CheckState.OUT_OF_REACH: "{node} stands in for the usual node, but cannot reach this target",
+    CheckState.NO_PUSH: NO_PUSH,
 }
 
 

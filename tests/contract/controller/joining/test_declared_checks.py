@@ -9,10 +9,13 @@ import pytest
 
 from browser.reference_fleet import ONE_HOME, SimulatedFleet
 from vagus_controller.checks.declared import DeclaredChecks
+from vagus_controller.checks.layout import CheckDocument
+from vagus_controller.checks.store import CheckStore
 from vagus_controller.config import Config, HealthRule
 from vagus_controller.models.records import Refused
 from vagus_controller.models.service_checks import StoredCheck
 from vagus_controller.settings import reload
+from vagus_controller.settings.check_definition import with_changes
 from vagus_controller.settings.loader import ConfigError, load
 from vagus_controller.settings.targets import unmatched_warnings
 
@@ -56,6 +59,7 @@ class Home:
     def run(self, seconds: float) -> None:
         asyncio.run(self.declared.apply())
         asyncio.run(self.parts.store.flush())
+        asyncio.run(self.parts.store.secret.flush())
         for _ in range(0, int(seconds), 5):
             self.fleet.run(5)
             self.parts.listing.tick()
@@ -176,14 +180,15 @@ def test_unknown_node_is_reported(home: Home) -> None:
     [
         (NAS + NAS.replace("NAS", "nas"), 'checks: "nas" is listed twice'),
         (NAS.replace("NAS", "a/b"), ".name: the name must have 1 to 63 characters"),
-        (NAS.replace("//", "//ann:secret@"), '"NAS".target: the target must not contain a username or password'),
+        (NAS + 'headers = ["secret"]\n', '"NAS".headers: a header must be one line'),
+        ('[[checks]]\nname = "Job"\nschedule = "@daily"\n', '"Job".timezone: a cron schedule needs'),
         (NAS.replace("nas.example", "localhost"), '"NAS".node: is required, because a loopback target'),
         (NAS + "timeout_s = 99\n", '"NAS".timeout_s: the timeout must be between 1 and 30 seconds'),
         (ROUTER + 'text = "SSH"\n', '"Router".text: only an http(s) URL can have an expected text'),
         ('nodes = ["pi-1"]\n' + ROUTER, '"Router".node: "pi-2" is not in nodes'),
         ("".join(ROUTER.replace("Router", f"r{number}") for number in range(33)), '"pi-2" can run at most 32'),
     ],
-    ids=range(8),
+    ids=range(9),
 )
 def test_error_names_the_check_and_the_key(tmp_path: Path, text: str, error: str) -> None:
     with pytest.raises(ConfigError) as raised:
@@ -191,3 +196,38 @@ def test_error_names_the_check_and_the_key(tmp_path: Path, text: str, error: str
     [message] = raised.value.errors
     assert error in message
     assert "secret" not in message
+
+
+def test_push_check_in_the_file_keeps_its_token_through_changes_and_a_rename(home: Home) -> None:
+    job = '[[checks]]\nname = "Backup"\nschedule = "0 3 * * *"\ntimezone = "Europe/Berlin"\n'
+    home.reload(job)
+    tokens = home.parts.store.tokens
+    home.reload(job + "grace_s = 60\n")
+    home.reload(job.replace("Backup", "Restic") + "grace_s = 60\n")
+    assert (len(tokens), home.parts.store.tokens, home.states()) == (1, tokens, {"Restic": ("", "unseen")})
+    home.reload(ROUTER)
+    assert home.parts.store.tokens == {}
+
+
+def test_login_in_the_file_is_stored_apart_and_stays_only_on_request(home: Home) -> None:
+    nas = '[[checks]]\nname = "NAS"\nnode = "pi-2"\ntarget = "https://{}nas.example/"\n'
+    home.reload(nas.format(""))
+    home.reload(nas.format("ann:p%40ss@"))
+    store = home.parts.store
+    login = store.get("NAS").login
+    assert (login.headers, store.ids) == (("Authorization: Basic YW5uOnBAc3M=",), {"NAS": "NAS"})
+    assert not store.entries["NAS"].target, "release 0.10 would run the check without its login"
+    for text in (nas.format("ann:p%40ss@") + "public = true\n", nas.format("") + "keep_login = true\n"):
+        home.reload(text)
+        assert store.get("NAS").login == login
+    home.reload(nas.format("other.") + "keep_login = true\n")
+    assert (store.get("NAS").login, store.secret.checks, store.ids) == (None, {}, {"NAS": "NAS"})
+
+
+def test_push_check_survives_a_namesake_that_was_added_after_a_rollback(home: Home) -> None:
+    job = with_changes(StoredCheck(), {"interval_s": 60})
+    asyncio.run(home.parts.editor.add("Backup", job, who="ann"))
+    CheckStore.FILE.save(home.folder, CheckDocument(checks={"Backup": StoredCheck(target="nas:22", node="pi-2")}))
+    home.restart("")
+    store = home.parts.store
+    assert (store.get("Backup").target, store.tokens) == ("nas:22", {job.token: store.ids["Backup (2)"]})

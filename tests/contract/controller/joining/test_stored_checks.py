@@ -27,6 +27,7 @@ NAS = StoredCheck(target="nas.example:80", node="pi-1")
 def open_store(folder: Path, orders: list[object]) -> CheckStore:
     store = CheckStore(folder, lambda by_node, _: orders.append(by_node), lambda: 1000.0)
     store.read()
+    store.secret.read()
     store.send_orders()
     return store
 

@@ -191,5 +191,6 @@ _OWN_DRIVERS = {
     catalog.NODES: (Nodes,),
     catalog.LINES: (Lines,),
     catalog.CHECKS: (Checks,),
+    catalog.SECRET_CHECKS: (Checks,),
 }
 DRIVERS = [driver(table) for table in catalog.TABLES for driver in _OWN_DRIVERS.get(table, (Entries,))]
