@@ -7,6 +7,7 @@ from fnmatch import fnmatchcase
 
 from vagus_faults.check_names import named
 from vagus_protocol.health import is_harmless_unit
+from vagus_protocol.units import default_unit
 
 
 class NodeRules:
@@ -19,10 +20,11 @@ class NodeRules:
         self._narrowness = {name: narrowness for narrowness, name, _ in own}
         self.ignored = tuple(name for name, action in actions.items() if action == "ignore")
         self.required = tuple(name for name, action in actions.items() if action == "require")
+        self._jobs = {default_unit(name) for name in self.required if name.endswith(".timer")}
 
     def is_harmless(self, subject: str) -> bool:
         """Return whether `subject` is a unit whose failure is no fault, even without a rule."""
-        return is_harmless_unit(subject) and subject not in self.required
+        return is_harmless_unit(subject) and subject not in self.required and subject not in self._jobs
 
     def ignores(self, subject: str, variants: Collection[str] = ()) -> bool:
         return self.is_harmless(subject) or bool(self.rule_for(subject, variants))
@@ -34,7 +36,8 @@ class NodeRules:
     def _covers(self, name: str, subject: str, variants: Collection[str]) -> bool:
         variant, _, pattern = name.partition(":")
         if variant not in variants:
-            return subject not in self.required and _matches(subject, name)
+            is_named = name == subject if subject in self._jobs else _matches(subject, name)
+            return is_named and subject not in self.required
         if subject in self.required:
             return pattern == subject and self._narrowness[name] >= self._narrowness[subject]
         # The page copies a subject into the rule, so a mount such as "/media/disk[1]" must match only itself.

@@ -20,5 +20,10 @@ def is_watched(unit: str) -> bool:
     return not _SHORT_LIVED.match(unit)
 
 
+def default_unit(timer: str) -> str:
+    """Return the unit that a timer starts unless it names another."""
+    return f"{timer.removesuffix('.timer')}.service"
+
+
 def has_failed(units: Units | None, name: str) -> bool:
     return units is not None and (name in units.failed or name in units.more_failed)

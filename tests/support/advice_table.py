@@ -50,6 +50,19 @@ def _service(name: str, *settings: str) -> str:
     return f"printf '%s\\n' {lines} >{file}; systemctl daemon-reload; systemctl start {quote(name)}"
 
 
+def job(name: str, *settings: str, timer: str = "OnCalendar=*:*:0/20", rule: str = "") -> str:
+    """Start a timer, and require it by its own name or by that of the `rule`."""
+    files = {
+        "service": ("[Service]", "Type=oneshot", *settings),
+        "timer": ("[Timer]", timer, "AccuracySec=1", "[Install]", "WantedBy=timers.target"),
+    }
+    write = (
+        f"printf '%s\\n' {' '.join(map(quote, lines))} >/etc/systemd/system/{name}.{kind}"
+        for kind, lines in files.items()
+    )
+    return f"{'; '.join(write)}; systemctl enable --now {name}.timer; vagusctl health require {rule or name + '.timer'}"
+
+
 def _image(name: str, variable: str = "disk", size_mib: int = 128) -> str:
     return f"truncate -s {size_mib}M /root/{name}; {variable}=$(losetup --find --show /root/{name})"
 
@@ -64,6 +77,34 @@ def _damaged_ext4(name: str, mount: str, on_error: str) -> str:
 _CRASH: Final = "ExecStart=/bin/sh -c 'echo Cannot open {}; exit 1'"
 # Long names fill a report with few entries.
 _LONG: Final = "x" * 200
+
+# These jobs work until tests/ansible/test_timers.py creates /run/jobs-break, and switches sync.timer off.
+JOBS: Final = (
+    Fault(
+        "failed-service/StoppedTimer",
+        job("sync", "ExecStart=true"),
+        "sync.service is no longer scheduled",
+        ends="sync.service on austin is no longer failing",
+    ),
+    Fault(
+        "failed-service/StuckJob",
+        job("dump", "ExecStart=sh -c 'while test -e /run/jobs-break; do sleep 1; done'"),
+        "dump.service has not finished",
+        shows="activating",
+    ),
+    Fault(
+        "failed-service/MissedJob",
+        job("copy", "ExecStart=true", "[Unit]", "AssertPathExists=!/run/jobs-break"),
+        "copy.service missed a run",
+        shows="Assertion failed",
+    ),
+    Fault(
+        "failed-service/FailedJob",
+        job("prune", "ExecStart=sh -c 'test ! -e /run/jobs-break || ! echo Cannot open repo'"),
+        "prune.service failed",
+        shows="Cannot open repo",
+    ),
+)
 
 # These faults are caused together. None is a consequence of another, because that would get no advice.
 FIRST_ROUND: Final = (

@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import re
 from typing import Any, Final, NamedTuple
 
 _TIMEOUT_S: Final = 10.0
 _SYSTEMD: Final = "org.freedesktop.systemd1"
+_PROPERTIES: Final = "org.freedesktop.DBus.Properties"
 
 
 class ListedUnit(NamedTuple):
@@ -13,6 +15,11 @@ class ListedUnit(NamedTuple):
     state: str
     substate: str
     path: str
+
+
+def _path(unit: str) -> str:
+    """Return a unit's object path; see sd_bus_path_encode(3)."""
+    return "/org/freedesktop/systemd1/unit/" + re.sub(r"^\d|[^A-Za-z0-9]", lambda match: f"_{ord(match[0]):02x}", unit)
 
 
 class SystemdBus:
@@ -33,7 +40,15 @@ class SystemdBus:
         ]
 
     def service_property(self, unit: ListedUnit, name: str) -> Any:
-        return self._call(unit.path, "org.freedesktop.DBus.Properties", "Get", "ss", (f"{_SYSTEMD}.Service", name))[1]
+        return self._call(unit.path, _PROPERTIES, "Get", "ss", (f"{_SYSTEMD}.Service", name))[1]
+
+    def unit_property(self, unit: str, name: str, interface: str = "Unit") -> Any:
+        """systemd loads the unit if necessary."""
+        return self._call(_path(unit), _PROPERTIES, "Get", "ss", (f"{_SYSTEMD}.{interface}", name))[1]
+
+    def timer_properties(self, timer: str) -> dict[str, Any]:
+        properties = self._call(_path(timer), _PROPERTIES, "GetAll", "s", (f"{_SYSTEMD}.Timer",))
+        return {name: value for name, (_, value) in properties.items()}
 
     def close(self) -> None:
         if self._connection is not None:

@@ -1,4 +1,4 @@
-"""Finds the systemd units that have failed or keep restarting, and lists the active services.
+"""Finds the systemd units that have failed or keep restarting, and lists the active services and the timers.
 
 The agent polls, because systemd's signals would wake it for every container, login and timer. No restart is missed
 between two polls, because systemd counts them.
@@ -12,7 +12,7 @@ from collections.abc import Iterator
 from functools import partial
 from math import inf
 from pathlib import Path
-from time import monotonic
+from time import monotonic, time
 from typing import Final
 
 from msgspec.structs import replace
@@ -22,6 +22,7 @@ from vagus_agent.base.schedule import periods, ticks
 from vagus_agent.collectors import mounts, unit_lists
 from vagus_agent.collectors.restarts import WINDOW_S, RestartHistory
 from vagus_agent.collectors.systemd_bus import ListedUnit, SystemdBus
+from vagus_agent.collectors.timers import TimerWatch
 from vagus_agent.collectors.unit_aliases import AliasFinder
 from vagus_protocol.messages import MAX_BROKEN_UNITS, ActiveServices, Report, Units
 from vagus_protocol.units import is_watched
@@ -44,10 +45,11 @@ _NEED_REAL_ROOT: Final = ("systemd-remount-fs.service", "systemd-growfs-root.ser
 class UnitProbe(Component):
     """Polls systemd. `latest` is None before the first poll, and on a machine without systemd."""
 
-    def __init__(self, bus: SystemdBus, root: str = "/") -> None:
+    def __init__(self, bus: SystemdBus, root: str = "/", timers: TimerWatch | None = None) -> None:
         self.latest: Units | None = None
         self._bus = bus
         self._root = root
+        self._timers = timers
         self._aliases = AliasFinder(root)
         # This is the test of sd_booted(3).
         self.has_systemd = os.path.isdir("/run/systemd/system")
@@ -59,8 +61,8 @@ class UnitProbe(Component):
         self._began_at: float | None = None
         self._starting: set[str] = set()
         self._restarted: set[str] = set()
-        self._sent: object = None
-        self._sent_at = -inf
+        # For each long list: its revision and its receivers, and the time, when it was last sent.
+        self._sent: dict[str, tuple[object, float]] = {}
         self._wakeup = ticks.Wakeup()
 
     def check_soon(self) -> None:
@@ -73,6 +75,10 @@ class UnitProbe(Component):
             await self._wakeup.wait(periods.UNITS_S)
         await asyncio.Event().wait()
 
+    async def stop(self) -> None:
+        if self._timers is not None:
+            await threads.run("save", partial(self._timers.close, time()))
+
     def add_to_report(self, report: Report, now: float) -> Report:
         return replace(report, units=self.latest)
 
@@ -80,13 +86,15 @@ class UnitProbe(Component):
         return replace(report, units=self.for_report(receivers, now))
 
     def for_report(self, receivers: object, now: float) -> Units | None:
-        """Return `latest`. Leave out the active services if the same `receivers` have recently got the same list."""
-        units = self.latest
-        if units is None or units.active is None:
+        """Return `latest`. Leave out each long list that the same `receivers` have recently got."""
+        if (units := self.latest) is None or units.error:
             return units
-        if self._sent == (units.revision, receivers) and now - self._sent_at < periods.SERVICE_LIST_S:
-            return replace(units, active=None)
-        self._sent, self._sent_at = (units.revision, receivers), now
+        for field, revision in (("active", units.revision), ("timers", units.timers_revision)):
+            sent, sent_at = self._sent.get(field, (None, -inf))
+            if sent == (revision, receivers) and now - sent_at < periods.SERVICE_LIST_S:
+                units = replace(units, **{field: None})
+            else:
+                self._sent[field] = (revision, receivers), now
         return units
 
     def poll(self, now: float) -> None:
@@ -99,6 +107,8 @@ class UnitProbe(Component):
     def _read(self, now: float) -> Units:
         services = self._list(["active", "reloading", "activating", "deactivating"], ["*.service"])
         failed = {unit.name for unit in self._list(["failed"], []) if not self._has_nothing_to_do(unit)}
+        states = dict.fromkeys(failed, "failed") | {unit.name: unit.state for unit in services}
+        timers = self._timers.poll(states, monotonic(), time()) if self._timers is not None else None
         starting = {unit.name for unit in services if unit.state == "activating"}
         # A job that a timer starts again has not recovered until it succeeds.
         failed |= starting & self._failed
@@ -119,6 +129,9 @@ class UnitProbe(Component):
             undecided=unit_lists.fit(self._undecided(starting, looping, now), ())[0],
             revision=known.revision + (active != known.active),
             active=active,
+            timers=timers,
+            timers_revision=known.timers_revision + (timers != known.timers),
+            omits_timers=self._timers is not None and self._timers.is_cut,
         )
 
     def _list(self, states: list[str], patterns: list[str]) -> list[ListedUnit]:

@@ -208,7 +208,7 @@ def _shortened(report: Report) -> Iterator[Report]:
     yield report
     if report.workloads is not None:
         yield (report := replace(report, workloads=replace(report.workloads, listed=None)))
-    report = replace(report, units=report.units and replace(report.units, active=None))
+    report = replace(report, units=report.units and replace(report.units, active=None, timers=None))
     report = replace(report, services=tuple(replace(service, reason="") for service in report.services))
     yield (report := _with_links(report, reason="", obstacle=""))
     yield (report := replace(report, relayed=()))

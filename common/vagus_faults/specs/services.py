@@ -19,7 +19,7 @@ from vagus_faults.spec import (
     has_just_booted,
     never,
 )
-from vagus_faults.specs import workloads
+from vagus_faults.specs import jobs, workloads
 from vagus_faults.specs.blind_spots import may_be_omitted
 from vagus_protocol.messages import Units
 from vagus_protocol.units import is_watched
@@ -83,11 +83,13 @@ def _is_not_required(seen: Observation, name: str) -> bool:
 
 
 def _stopped(seen: Observation) -> Iterator[tuple[str, StoppedUnit]]:
-    if (active := seen.trends.units.active) is None:
+    # Any service may be a job until the node's list of timers has arrived.
+    awaits_timers = _units(seen).timers_revision and seen.trends.units.timers is None
+    if (active := seen.trends.units.active) is None or awaits_timers:
         return
     for name in filter(is_watched, seen.rules.required):
         real_name = active.aliases.get(name, name)
-        if is_workload(name) or real_name in active.running or real_name in active.exited:
+        if is_workload(name) or real_name in active.running or real_name in active.exited or jobs.timers_of(seen, name):
             continue
         # A broken service is reported under its real name, unless that name is ignored.
         is_broken = real_name in _failed(seen) or real_name in _restarting(seen)
@@ -101,6 +103,11 @@ def _may_be_stopped(seen: Observation, name: str) -> bool:
     return active is None or active.aliases.get(name, name) not in (*active.running, *active.exited)
 
 
+def _is_job(seen: Observation, name: str) -> bool:
+    """A job is not expected to keep running."""
+    return seen.trends.units.knows_timers and bool(jobs.timers_of(seen, name))
+
+
 def _has_not_run(seen: Observation, name: str) -> bool:
     """systemd forgets a failure at shutdown, and a timer's job may not run again for days."""
     return has_just_booted(seen) and _may_be_stopped(seen, name)
@@ -109,6 +116,8 @@ def _has_not_run(seen: Observation, name: str) -> bool:
 def _unknown(seen: Observation) -> Iterator[tuple[str, UnknownUnit]]:
     for name in seen.rules.required:
         is_unit_unknown = seen.trends.units.active is None or not is_watched(name)
+        if timers := jobs.timers_of(seen, name):
+            is_unit_unknown = any(jobs.is_unknown(seen, timer) for timer in timers)
         if workloads.is_unknown(seen, name) if is_workload(name) else is_unit_unknown:
             yield name, UnknownUnit(name)
 
@@ -116,6 +125,8 @@ def _unknown(seen: Observation) -> Iterator[tuple[str, UnknownUnit]]:
 def _explain_unknown(unit: UnknownUnit) -> str:
     if is_workload(unit.name):
         return "run `sudo vagus-agent doctor`"
+    if unit.name.endswith(".timer"):
+        return "upgrade the agent if it is older than the controller, or else run `sudo vagus-agent doctor`"
     if is_watched(unit.name):
         return "check `sudo systemctl status dbus --no-pager`"
     return (
@@ -168,7 +179,7 @@ SPECS: Final[tuple[FaultSpec[Any], ...]] = (
         **_FAILED_SERVICE,
         find=lambda seen: ((name, FailedUnit(name)) for name in _failed(seen)),
         facts=FailedUnit,
-        is_hidden=may_be_omitted,
+        is_hidden=lambda seen, name: may_be_omitted(seen, name) or jobs.may_have_failed(seen, name),
         is_forgotten=_has_not_run,
         is_unwatched=_is_ignored_by_alias,
         title="{subject} failed on {node}",
@@ -192,7 +203,7 @@ SPECS: Final[tuple[FaultSpec[Any], ...]] = (
         **_FAILED_SERVICE,
         find=_stopped,
         facts=StoppedUnit,
-        is_hidden=_may_be_stopped,
+        is_hidden=lambda seen, name: _may_be_stopped(seen, name) and not _is_job(seen, name),
         is_unwatched=lambda seen, name: _is_not_required(seen, name) or not is_watched(name),
         title="{subject} is not running on {node}",
         remedy=lambda unit: f"run `sudo systemctl start {quote(unit.name)}`",

@@ -17,5 +17,6 @@ from vagus_protocol.messages.orders import *
 from vagus_protocol.messages.presence import *
 from vagus_protocol.messages.report import *
 from vagus_protocol.messages.roster import *
+from vagus_protocol.messages.timers import *
 from vagus_protocol.messages.upkeep import *
 from vagus_protocol.messages.usage import *

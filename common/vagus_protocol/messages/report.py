@@ -17,6 +17,7 @@ from vagus_protocol.messages.base import (
     Share,
     Text,
 )
+from vagus_protocol.messages.timers import Timer
 from vagus_protocol.messages.upkeep import Upkeep
 from vagus_protocol.messages.usage import LateBatch, Usage
 
@@ -655,6 +656,10 @@ class Units(Message, frozen=True, kw_only=True):
     undecided: tuple[Text, ...] = ()
     # The seconds since the first restart of each service in `restarting`.
     restarting_s: dict[Text, Seconds] = {}
+    # `timers` is left out like `active`, but has its own revision. That is 0 if the agent does not list timers.
+    timers: tuple[Timer, ...] | None = None
+    timers_revision: Count = 0
+    omits_timers: bool = False
 
 
 class PodLink(Message, frozen=True, kw_only=True):

@@ -11,6 +11,7 @@ from vagus_agent.collectors.etcd_watch import EtcdWatch
 from vagus_agent.collectors.kubernetes import KubernetesProbe
 from vagus_agent.collectors.system import SystemProbe
 from vagus_agent.collectors.systemd_bus import SystemdBus
+from vagus_agent.collectors.timers import TimerWatch
 from vagus_agent.collectors.units import UnitProbe
 from vagus_agent.collectors.unwatched import UnwatchedCluster
 from vagus_agent.diagnostics import facts
@@ -43,7 +44,8 @@ class Collectors:
         )
         agent.news.report_settings_changed.connect(self.system.reconfigure)
         self.checks = ServiceChecks(config, agent.session, agent.health.on_service_change, agent.news.report_wanted)
-        self.units = UnitProbe(SystemdBus())
+        bus = SystemdBus()
+        self.units = UnitProbe(bus, timers=TimerWatch(bus, config.state_dir))
         self.dns = DnsProbe(config.state_dir)
         self.certificates = BrokerCertificates(config.mqtt)
         self.etcd = EtcdWatch(

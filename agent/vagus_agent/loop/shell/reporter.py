@@ -166,7 +166,8 @@ class Reporter(Component):
         """Publish a report, and return its size in bytes. The size determines the interval until the next report."""
         payload = whole = report.encode_report(replace(message, usage=None, upkeep=None))
         # These parts are rarely sent. Leave them out of the returned size, so that they do not delay the next report.
-        lists = (message.units and message.units.active, message.workloads and message.workloads.listed)
+        units = message.units
+        lists = (units and units.active, units and units.timers, message.workloads and message.workloads.listed)
         nodes, late = self._collectors.kubernetes.pop_update(now), self._backfill.next_batch(now)
         for field, part in {
             "kubernetes": nodes,

@@ -39,7 +39,7 @@ from vagus_faults.specs.memory import OutOfMemory
 from vagus_faults.specs.tailscale import BROKEN_TAILSCALE
 from vagus_faults.trends import SavedTrends, Trends
 from vagus_protocol.json_text import from_json
-from vagus_protocol.messages import ActiveServices, Report, System, Workload
+from vagus_protocol.messages import ActiveServices, Report, System, Timer, Workload
 
 _NOTHING_KNOWN: Final = Surroundings()
 _OF_SERVICES: Final = (BY_CODE[FAILING_CHECK], BY_CODE[EXPIRING_CERTIFICATE])
@@ -138,6 +138,10 @@ class MachineDetector:
 
     def active_services(self, node: str) -> ActiveServices | None:
         return self._machines[node].trends.units.active if node in self._machines else None
+
+    def timers(self, node: str) -> tuple[Timer, ...] | None:
+        units = self._machines[node].trends.units if node in self._machines else None
+        return units.timers if units is not None and units.knows_timers else None
 
     def workloads(self, node: str) -> tuple[Workload, ...] | None:
         return self._machines[node].trends.workloads.listed if node in self._machines else None

@@ -13,6 +13,7 @@ from typing import Any, Final
 from vagus_faults.check_names import named
 from vagus_faults.specs import BY_CODE
 from vagus_faults.specs.blind_spots import OmittedUnits
+from vagus_faults.specs.jobs import MissedJob, StoppedTimer, StuckJob
 from vagus_faults.specs.memory import Thrashing
 from vagus_faults.specs.mounts import BtrfsErrors, CrashedMount, DiskErrors
 from vagus_faults.specs.redundancy import InactiveRaid
@@ -46,7 +47,13 @@ _SPECIAL: Final[dict[str, dict[str, Callable[[Any], bool]]]] = {
         "failed-pool": lambda pool: isinstance(pool, DegradedPool) and pool.type == "zfs" and pool.state != "DEGRADED",
     },
     "io-stall": {"thrashing": _has(Thrashing)},
-    "failed-service": {"restarting-service": _has(RestartingUnit), "stopped-service": _has(StoppedUnit)},
+    "failed-service": {
+        "restarting-service": _has(RestartingUnit),
+        "stopped-service": _has(StoppedUnit),
+        "stopped-timer": _has(StoppedTimer),
+        "stuck-job": _has(StuckJob),
+        "missed-job": _has(MissedJob),
+    },
     "failed-workload": {
         "restarting-workload": _has(RestartingWorkload),
         "unhealthy-container": _has(UnhealthyContainer),

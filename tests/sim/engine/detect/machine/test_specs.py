@@ -9,7 +9,16 @@ from functools import cache
 import pytest
 
 from sim.engine.health_harness import HealthHarness, on_a
-from support.advice_table import FIRST_ROUND, NOT_CAUSED, OWN_KERNEL, RUNTIME_FAULTS, SECOND_ROUND, WORKLOADS, row_name
+from support.advice_table import (
+    FIRST_ROUND,
+    JOBS,
+    NOT_CAUSED,
+    OWN_KERNEL,
+    RUNTIME_FAULTS,
+    SECOND_ROUND,
+    WORKLOADS,
+    row_name,
+)
 from support.seed_share import SEED, examples
 from unit.controller.core.detect.machine.samples import SAMPLES, Sample, all_of
 from vagus_controller.api.metrics import render_metrics
@@ -62,7 +71,7 @@ EXCLUSIVE = (
 )
 IN_ADVICE_TABLE = {
     *NOT_CAUSED,
-    *(fault.row for fault in (*FIRST_ROUND, *SECOND_ROUND, *OWN_KERNEL, *WORKLOADS, *RUNTIME_FAULTS)),
+    *(fault.row for fault in (*FIRST_ROUND, *SECOND_ROUND, *OWN_KERNEL, *JOBS, *WORKLOADS, *RUNTIME_FAULTS)),
 }
 every_sample = pytest.mark.parametrize("sample", SAMPLES, ids=str)
 

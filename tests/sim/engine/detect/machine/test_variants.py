@@ -76,6 +76,7 @@ def test_every_row_can_be_ignored_on_its_own_and_stays_visible() -> None:
         "read-only-disk": {"ReadOnlyDisk", "ReadOnlyVolume"},
         "disk-errors": {"DiskErrors", "BtrfsErrors"},
         "degraded-raid": {"DegradedRaid", "DegradedPool"},
+        "failed-service": {"FailedUnit", "FailedJob"},
         "failed-workload": {"DeadWorkload", "FailedUserService"},
         "blind-spot": {
             "Unread",

@@ -23,6 +23,7 @@ from vagus_protocol.messages import (
     Disk,
     DiskIo,
     Drive,
+    JobRun,
     Kubernetes,
     Pressure,
     RefusedClaim,
@@ -32,6 +33,7 @@ from vagus_protocol.messages import (
     System,
     Tailscale,
     Throttling,
+    Timer,
     Units,
     Unread,
     UnreadyService,
@@ -110,6 +112,11 @@ def _require(unit: str) -> Callable[[HealthHarness], None]:
     return lambda harness: harness.set_rules(
         *harness.config.health, HealthRule(scope="node", target="a", name=unit, action="require")
     )
+
+
+def _job(facts: str, name: str, **fields: Any) -> Sample:
+    units = Units(timers=(Timer(name=f"{name}.timer", unit=f"{name}.service", **fields),), timers_revision=1)
+    return Sample("failed-service", facts, f"{name}.service", {"units": units}, prepare=_require(f"{name}.timer"))
 
 
 def _refuse(harness: HealthHarness) -> None:
@@ -255,6 +262,10 @@ SAMPLES = (
     Sample("failed-service", "FailedUnit", "backup.service", {"units": Units(failed=("backup.service",))}),
     Sample("failed-service", "RestartingUnit", "jellyfin.service", {"units": Units(restarting=("jellyfin.service",))}),
     Sample("failed-service", "StoppedUnit", "samba.service", prepare=_require("samba.service")),
+    _job("StoppedTimer", "restic", state="off"),
+    _job("StuckJob", "rsync", state="stuck"),
+    _job("FailedJob", "dump", last=JobRun(at=1, result="failed")),
+    _job("MissedJob", "borg", last=JobRun(at=1, result="missed")),
     Sample(
         *("failing-check", "FailingCheck", "check:pihole", {"services": (Service(name="pihole", ok=False),)}),
         healthy={"services": (Service(name="pihole", ok=True),)},
@@ -358,6 +369,8 @@ def _combine(first: Any, second: Any) -> Any:
     if isinstance(first, Units | Throttling | Updates):
         defaults = asdict(type(second)())
         changes = {name: value for name, value in asdict(second).items() if value != defaults[name]}
+        if "timers" in changes:
+            changes["timers"] += first.timers or ()
         # A new revision without a list makes the list of services unknown.
         return replace(first, **changes, **({"active": None} if "revision" in changes else {}))
     return second
