@@ -94,7 +94,7 @@ class LiveOperator:
     def agent(self, node: str) -> AgentView:
         machines = self._state.machines
         workloads = with_figures(machines.workloads(node), self.usage(node))
-        return agent_view(self._state.fleet, node, machines.active_services(node), workloads)
+        return agent_view(self._state.fleet, node, machines.active_services(node), workloads, machines.timers(node))
 
     def usage(self, node: str) -> Usage | None:
         return current_usage(self._state, node, monotonic())

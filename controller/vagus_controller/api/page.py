@@ -30,6 +30,7 @@ from litestar.response import Response
 from vagus_controller.config import SshTunnel
 from vagus_controller.core.detect.machine.label_text import SUBJECT_LABELS
 from vagus_controller.models.survival import CLUSTER_NOTES
+from vagus_controller.models.timer_text import RUN_RESULTS, TIMER_STATES
 from vagus_controller.models.upkeep_text import DRIVE_GAPS, UPDATE_GAPS
 from vagus_protocol.metrics import LIMITS, SENSORS
 
@@ -129,6 +130,7 @@ def _metrics_json() -> str:
     limits = [entry._asdict() for entry in LIMITS]
     tables = {"sensors": sensors, "limits": limits, "subjects": SUBJECT_LABELS, "clusterNotes": CLUSTER_NOTES}
     tables |= {"driveGaps": DRIVE_GAPS, "updateGaps": UPDATE_GAPS}
+    tables |= {"runResults": RUN_RESULTS, "timerStates": TIMER_STATES}
     return html.escape(json.dumps(tables))
 
 

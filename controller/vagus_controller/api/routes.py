@@ -84,7 +84,7 @@ from vagus_controller.models.views import (
 )
 from vagus_controller.views.timeline_rows import decision_view, event_view, with_summaries
 from vagus_faults.check_names import CHECK_PREFIX
-from vagus_protocol.messages import Name
+from vagus_protocol.messages import Name, Timer
 from vagus_runtime import memory
 
 ProblemSource = Callable[[], list[str]]
@@ -518,6 +518,7 @@ async def _explain(operator: Operator, history: HistoryReader, subject: str) -> 
     pairs: tuple[PairView, ...] = ()
     checks: tuple[CheckView, ...] = ()
     verdicts: list[VerdictView] = []
+    timers: tuple[Timer, ...] = ()
     if subject in ("fleet", fleet.fleet, fleet.controller):
         verdicts = [fleet.observer, fleet.quorum.verdict]
         history_subject = None if subject in ("fleet", fleet.fleet) else subject
@@ -527,6 +528,8 @@ async def _explain(operator: Operator, history: HistoryReader, subject: str) -> 
     elif subject in snapshot.names:
         node = snapshot.node(subject)
         verdicts = list(node.verdicts)
+        if node.report is not None and node.report.units is not None:
+            timers = operator.agent(subject).timers or ()
         pairs = tuple(snapshot.pair(pair) for pair in snapshot.pairs if subject in pair)
         history_subject = subject
     elif "--" not in name:
@@ -566,6 +569,7 @@ async def _explain(operator: Operator, history: HistoryReader, subject: str) -> 
         ledger=ledger,
         events=events,
         timeline=tuple(page.entries),
+        timers=timers,
     )
 
 

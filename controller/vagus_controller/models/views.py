@@ -30,7 +30,7 @@ from vagus_controller.models.records import (
 from vagus_controller.models.row_facts import EventFacts
 from vagus_controller.models.survival import KubernetesView, RebootView, SurvivalView
 from vagus_faults.check_names import CHECK_PREFIX
-from vagus_protocol.messages import ActiveServices, Etcd, Link, Mute, Report, Usage, Verification, Workload
+from vagus_protocol.messages import ActiveServices, Etcd, Link, Mute, Report, Timer, Usage, Verification, Workload
 from vagus_protocol.path_names import OVERLAY, path_label
 
 Pair = tuple[str, str]
@@ -220,6 +220,8 @@ class AgentView(View, frozen=True, kw_only=True):
     steering: Steering | None
     # The active systemd services, or None if they are unknown.
     services: ActiveServices | None = None
+    # The systemd timers, or None if they are unknown.
+    timers: tuple[Timer, ...] | None = None
     # The containers and user services, or None if they are unknown.
     workloads: tuple[Workload, ...] | None = None
     # The names of the board and the operating system, and the kernel's release.
@@ -752,6 +754,8 @@ class WhyView(View, frozen=True, kw_only=True):
     events: list[EventEntry]
     # The recent history, with one entry per occurrence.
     timeline: tuple[TimelineEntry, ...] = ()
+    # The systemd timers of a node.
+    timers: tuple[Timer, ...] = ()
 
 
 def concerns(subject: str, target: str) -> bool:

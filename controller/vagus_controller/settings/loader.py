@@ -81,7 +81,7 @@ _MAX_PREFIX_LENGTH = 200
 # The maximum number of entries in each list of the `[report]` settings, and the maximum length of an entry. The lists
 # must stay small, because the controller includes them in every message that assigns paths to a node.
 _MAX_REPORT_ENTRIES, _MAX_REPORT_ENTRY_LENGTH = 32, 200
-_SERVICE_NAME = re.compile(r"[\w:@][\w:.@\\-]*\.service", re.ASCII)
+_SERVICE_NAME = re.compile(r"[\w:@][\w:.@\\-]*\.(service|timer)", re.ASCII)
 _WORKLOAD_NAME = re.compile(r"container:([\w.@$-]+/)?\w[\w.-]*|user:[\w.@$-]+/[\w:.@\\-]+\.service", re.ASCII)
 # Stored rules may name this fault, which vagus does not look for.
 _RETIRED_RULES = ("broker", "displaced-session:broker")
@@ -389,7 +389,7 @@ def _check_health_rule(rule: HealthRule, report_error: ErrorSink) -> None:
     elif rule.action == "require" and not (_SERVICE_NAME.fullmatch(rule.name) or _WORKLOAD_NAME.fullmatch(rule.name)):
         report_error(
             "name",
-            f"must be the full name of one service, such as k3s.service, not {format_value(rule.name)}. "
+            f"must be the full name of one service or timer, such as k3s.service, not {format_value(rule.name)}. "
             "Write a container as container:NAME, and a user service as user:USER/NAME.service",
         )
     elif rule.name in _RETIRED_RULES:

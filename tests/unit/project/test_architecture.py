@@ -275,7 +275,9 @@ BANS: list[tuple[str, tuple[str, ...], str, tuple[str, ...]]] = [
         ("subprocess",),
         "an overloaded node must be able to fail over without starting a process",
         within(AGENT, "base.kernel.host failover.wireguard.interface diagnostics.machine.reading")
-        + within(AGENT, "upgrade repair.root.unit workloads.helper upkeep.smart_helper"),
+        + within(AGENT, "upgrade repair.root.unit workloads.helper upkeep.smart_helper")
+        # Only systemd can evaluate a timer's calendar. That happens in a thread, and no route waits for it.
+        + within(AGENT, "collectors.timer_reading"),
     ),
     (AGENT, within(AGENT, "workloads.helper"), "the running agent never talks to Docker or Podman", ()),
     (
@@ -483,6 +485,7 @@ WALL_CLOCK_EXEMPTIONS = {
     "vagus_agent.diagnostics.facts": "WireGuard reports its last handshake as a date, which only explains a dead link",
     "vagus_runtime.certificates": "a certificate expires on a date",
     "vagus_agent.collectors.clock": "it reports jumps of the wall clock",
+    "vagus_agent.collectors.units": "a timer's calendar names dates, but runs are measured on the monotonic clock",
     "vagus_agent.workloads.helper": "Docker reports the end of a container as a date",
     "vagus_agent.upkeep": "the age of an update must outlast reboots, and files have dates",
     "vagus_agent.usage.probe": "it measures at the full minute, and a wrong clock only blurs the charts' minutes",

@@ -8,6 +8,8 @@ export const {
   subjects: SUBJECTS,
   clusterNotes: CLUSTER_NOTES,
   driveGaps: DRIVE_GAPS,
+  runResults: RUN_RESULTS,
+  timerStates: TIMER_STATES,
   updateGaps: UPDATE_GAPS,
 } = JSON.parse(document.querySelector('meta[name="metrics"]')?.getAttribute('content') ?? '');
 
