@@ -13,7 +13,7 @@ from vagus_controller.config import HealthRule
 from vagus_controller.core.detect.machine.text import coverage
 from vagus_controller.models.records import Severity
 from vagus_controller.models.views import HealthFaultView
-from vagus_protocol.messages import ActiveServices, Workload
+from vagus_protocol.messages import ActiveServices, JobRun, Timer, Workload
 
 
 def publish(site: SiteHarness, **changes: object) -> None:
@@ -89,6 +89,27 @@ def test_service_that_is_required_by_an_alias_is_shown_as_running(
     site.open(page, f"/nodes/{OSAKA}")
     expect(page.get_by_text("1 other running service")).to_be_visible()
     expect(page.locator('#health li[data-key="sshd.service"] svg.ok')).to_be_visible()
+
+
+def test_timers_are_listed_and_can_be_required(page: Page, site: SiteHarness, monkeypatch: pytest.MonkeyPatch) -> None:
+    agent, run = samples.agent, JobRun(at=1_800_000_000, result="succeeded", length_s=240.0)
+    timers = (
+        Timer(name="backup.timer", unit="backup.service", last=run, next_at=1_800_086_400),
+        Timer(name="<b>.timer", unit="sync.service", state="off"),
+        Timer(name="man-db.timer", unit="man-db.service", is_packaged=True),
+    )
+    monkeypatch.setattr(samples, "agent", lambda *arguments: replace(agent(*arguments), timers=timers))
+    publish(site, required=("sync.service",))
+    site.open(page, f"/nodes/{OSAKA}")
+    expect(page.locator("#timers li")).to_contain_text(["succeeded, took 4 min", "switched off"])
+    expect(page.locator("#timers")).to_contain_text("<b>.timer")
+    expect(page.get_by_role("button", name="Stop requiring: sync.service")).to_have_count(1)
+    expect(page.get_by_text("man-db.timer")).to_be_hidden()
+    page.get_by_text("1 timer from packages").click()
+    expect(page.get_by_text("man-db.timer")).to_be_visible()
+    page.get_by_role("button", name="Require: backup.timer").click()
+    expect(page.locator("#toasts")).to_contain_text("must now succeed on its schedule")
+    assert [(rule.name, rule.action) for rule in site.settings.config.health] == [("backup.timer", "require")]
 
 
 def test_containers_are_listed_and_can_be_required(

@@ -1,4 +1,4 @@
-"""`vagusctl health`, which ignores faults, or marks a service as one that must be running."""
+"""`vagusctl health`, which ignores faults, or requires that a service runs or a timer's job succeeds."""
 
 from __future__ import annotations
 
@@ -14,6 +14,7 @@ from vagus_controller.ctl.grid import TableColumn
 from vagus_controller.ctl.output import Json, api_client, show
 from vagus_controller.ctl.prose import hint
 from vagus_controller.ctl.settings import NodeOption, SiteOption, scope_body
+from vagus_protocol.workloads import is_workload
 
 health = typer.Typer()
 
@@ -27,7 +28,10 @@ _Name = Annotated[
 ]
 _Service = Annotated[
     str,
-    typer.Argument(metavar="SERVICE", help="A service such as k3s.service, container:NAME, or user:USER/NAME.service."),
+    typer.Argument(
+        metavar="SERVICE",
+        help="A unit such as k3s.service or backup.timer, container:NAME, or user:USER/NAME.service.",
+    ),
 ]
 
 
@@ -61,7 +65,10 @@ def ignore(context: typer.Context, name: _Name, site: SiteOption = None, node: N
 
 @health.command()
 def require(context: typer.Context, name: _Service, site: SiteOption = None, node: NodeOption = None) -> None:
-    """Report a service whenever it is not running."""
+    """Report a stopped service or a missed job.
+
+    A timer, or a service that a timer starts, must succeed on its schedule. Any other service must be running.
+    """
     _set_rule(context, name, "require", site, node)
 
 
@@ -85,6 +92,15 @@ def _set_rule(context: typer.Context, name: str, action: str, site: str | None, 
     show(False, client.request("GET", "/health-rules"), list[HealthRuleRow], print_result)
 
 
+def _describe(rule: HealthRuleRow) -> str:
+    if rule.action == "ignore":
+        return f"ignored: {rule.covers or 'every fault'}"
+    if rule.name.endswith(".timer"):
+        return "must succeed on schedule"
+    # Only each node knows whether a timer starts the service.
+    return "must be running" if is_workload(rule.name) else "must be running, or succeed on its timer"
+
+
 def _print_rules(console: Console, rules: list[HealthRuleRow]) -> None:
     columns = (
         TableColumn("scope"),
@@ -96,7 +112,7 @@ def _print_rules(console: Console, rules: list[HealthRuleRow]) -> None:
         (
             f"{rule.scope} {rule.target}".strip(),
             rule.name,
-            f"ignored: {rule.covers or 'every fault'}" if rule.action == "ignore" else "must be running",
+            _describe(rule),
             "settings file" if rule.in_file else "page or vagusctl",
         )
         for rule in rules

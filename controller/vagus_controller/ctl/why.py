@@ -16,6 +16,7 @@ from vagus_controller.ctl.ratings import health_caveat
 from vagus_controller.ctl.status import print_overview
 from vagus_controller.ctl.tables import duration, print_copies, print_links, print_verdicts, table
 from vagus_controller.ctl.timeline import print_timeline
+from vagus_controller.ctl.timers import print_timers
 from vagus_controller.ctl.upkeep import print_upkeep
 from vagus_controller.models.phrases import path_name, rescued_packets, sentence
 from vagus_controller.models.records import IncidentView, Severity
@@ -28,6 +29,7 @@ def print_why(console: Console, view: WhyView, fleet: FleetView, *, verbose: boo
     kinds = {verdict.kind for verdict in view.verdicts}
     if node := next((node for node in fleet.nodes if node.name == view.subject and kinds != {"quorum"}), None):
         _print_node(console, node, fleet, verbose=verbose)
+        print_timers(console, node, view.timers, verbose=verbose)
     elif view.pairs:
         _print_pair(console, view.pairs[0], view.at)
     elif kinds == {"quorum"}:

@@ -17,6 +17,7 @@ const BUTTONS = {
   ignore: ['Ignore', 'ignore', 'is now ignored. vagus still reports a worse or a different fault'],
   unignore: ['Stop ignoring', 'reset', 'is no longer ignored'],
   require: ['Require', 'require', 'must now be running'],
+  requireJob: ['Require', 'require', 'must now succeed on its schedule'],
   unrequire: ['Stop requiring', 'reset', 'is no longer required'],
 };
 
@@ -76,6 +77,10 @@ const diskSeverity = (node, mount) =>
 const realName = (agent, name) =>
   Object.entries(agent?.services?.aliases ?? {}).find(([alias]) => alias === name)?.[1] ?? name;
 
+/** Return the name of the rule that requires a timer's job, if any. @param {Api.NodeView} node @param {Api.Timer} timer */
+export const ruleOf = (node, timer) =>
+  node.required.find((name) => name === timer.name || (name === timer.unit && !timer.starts_daemon));
+
 /** @param {Api.AgentView | null} agent */
 const runningWorkloads = (agent) =>
   (agent?.workloads ?? []).filter(({ state }) => state === 'running').map(({ name }) => name);
@@ -86,6 +91,10 @@ export function healthBody(node, agent) {
     return [h('p.empty', {}, 'The node is not reporting, so the state of its disks and services is unknown.')];
   const active = [...(agent?.services?.running ?? []), ...(agent?.services?.exited ?? []), ...runningWorkloads(agent)];
   const isActive = (/** @type {string} */ name) => active.includes(realName(agent, name));
+  // The list of timers shows these rules.
+  const jobs = (agent?.timers ?? []).map((timer) => ruleOf(node, timer));
+  const services = node.required.filter((name) => !jobs.includes(name));
+  const isKnown = (/** @type {string} */ name) => (name.endsWith('.timer') ? agent?.timers : agent?.services);
   const disks = node.report.system?.disks ?? [];
   const units = describeUnits(node, node.report.units);
   return [
@@ -111,9 +120,9 @@ export function healthBody(node, agent) {
     ),
     group(
       'Required services',
-      node.required.map((name) =>
+      services.map((name) =>
         row(
-          isActive(name) ? 'ok' : agent?.services ? 'warning' : 'unknown',
+          isActive(name) ? 'ok' : isKnown(name) ? 'warning' : 'unknown',
           name,
           ruleButton('unrequire', node.name, name),
         ),

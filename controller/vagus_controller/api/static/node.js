@@ -28,6 +28,7 @@ import { MOODS, page, subject } from './shell.js';
 import { drawSoon, listen, named, store } from './store.js';
 import { whatIsNext } from './summary.js';
 import { Timeline } from './timeline.js';
+import { timerRows } from './timers.js';
 import { relayBody } from './transports.js';
 import { drivesBody, RebootAnswer } from './upkeep.js';
 import { Workloads } from './usage.js';
@@ -114,6 +115,8 @@ function draw(fleet) {
     node.report?.units?.revision,
     node.report?.units?.error,
     Boolean(node.report?.units?.active),
+    node.report?.units?.timers_revision,
+    Boolean(node.report?.units?.timers),
     node.report?.workloads?.revision,
     Boolean(node.report?.workloads?.listed),
     node.liveness.state,
@@ -149,6 +152,12 @@ function draw(fleet) {
   place('running').hidden = !running.rows.length;
   say('running-title', running.title);
   replaceChildren(place('running-list'), ...running.rows);
+  const timers = timerRows(node, agent);
+  place('timers-card').hidden = !timers.own.length && !timers.packaged.length;
+  replaceChildren(place('timers'), ...timers.own);
+  place('packaged').hidden = !timers.packaged.length;
+  say('packaged-title', timers.title);
+  replaceChildren(place('packaged-list'), ...timers.packaged);
   const containers = containersBody(node, agent);
   place('containers-card').hidden = !containers.length;
   replaceChildren(place('containers'), ...containers);
