@@ -131,7 +131,9 @@ function draw(fleet) {
     ...(push && { token: 'Replace URL' }),
     change: 'Change',
   };
-  const offered = check.in_file ? [] : Object.entries(labels).filter(([action]) => !check?.declared_by || action === 'token');
+  const offered = check.in_file
+    ? []
+    : Object.entries(labels).filter(([action]) => !check?.declared_by || action === 'token');
   replaceChildren(place('silenced'), muteList(mutesOf(fleet, [checkTarget(check)])));
   replaceChildren(
     place('actions'),

@@ -334,8 +334,8 @@ def ending(cause: IncidentCause, causes: list[Trouble]) -> str:
         ignored = (machine_fault(trouble) for trouble in causes if trouble.ending is Ending.IGNORED)
         return f"now ignored: {join_limited(ignored)}"
     if any(trouble.ending is Ending.PLANNED for trouble in causes):
-        names = (named(as_fault(each.key[1]).name).removeprefix(CHECK_PREFIX) for each in causes)
-        return f"a maintenance window now covers the stops of {join_limited(names)}"
+        checks = (named(as_fault(each.key[1]).name).removeprefix(CHECK_PREFIX) for each in causes)
+        return f"a maintenance window now covers the stops of {join_limited(checks)}"
     if eased := [trouble for trouble in causes if trouble.ending is Ending.EASED]:
         return fault_text.eased(machine_fault(eased[0]))
     if forgotten := [trouble for trouble in causes if trouble.ending is Ending.FORGOTTEN]:
