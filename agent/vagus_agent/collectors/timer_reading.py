@@ -60,7 +60,7 @@ class TimerReading(NamedTuple):
 
 def read_timer(bus: SystemdBus, name: str, wall_offset: float) -> TimerReading | None:
     """Return None if there is no such timer. `wall_offset` is the wall clock minus the monotonic time."""
-    if bus.unit_property(name, "LoadState") == "not-found":
+    if (load_state := bus.unit_property(name, "LoadState")) == "not-found":
         return None
     timer = bus.timer_properties(name)
     # A masked timer names no unit.
@@ -73,6 +73,8 @@ def read_timer(bus: SystemdBus, name: str, wall_offset: float) -> TimerReading |
     planned = ((timer["NextElapseUSecRealtime"], 0.0), (timer["NextElapseUSecMonotonic"], wall_offset))
     # The owner chooses the instances of a package's template.
     is_shipped = "@" not in name and bus.unit_property(name, "FragmentPath").startswith(_PACKAGE_DIRECTORIES)
+    # A mask hides the file's path, but cannot be put over the owner's own file.
+    is_shipped = is_shipped or load_state == "masked"
     reading = TimerReading(
         unit=unit,
         substate=bus.unit_property(name, "SubState"),

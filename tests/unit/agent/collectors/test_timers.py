@@ -181,8 +181,9 @@ def test_disabled_timer_is_listed_until_its_file_is_gone(node):
     assert node.poll(600) is None
 
 
-def test_timer_of_a_package_is_marked(node):
-    node.unit["FragmentPath"] = "/usr/lib/systemd/system/backup.timer"
+@pytest.mark.parametrize("unit", [{"FragmentPath": "/usr/lib/systemd/system/backup.timer"}, {"LoadState": "masked"}])
+def test_timer_of_a_package_is_marked(node, unit):
+    node.unit |= unit
     assert node.poll().is_packaged
 
 
