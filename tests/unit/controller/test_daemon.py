@@ -28,6 +28,7 @@ def test_broken_store_is_reported_as_a_single_warning_event(tmp_path: Path) -> N
     controller._settings.read()
     controller._profiles.read()
     controller._checks.read()
+    controller._checks.secret.read()
     controller._health.access = SimpleNamespace(notes=[], ending_tokens=list)
     controller._store.start()
     try:

@@ -36,7 +36,9 @@ class Shops:
             fields = {"site": f"shop{site_of(node)}", "lan": (lan_of(node),)}
             self.harness.deliver(build.presence(f"n{node:03}", accepts_checks=True, **fields))
             self.harness.seq[f"n{node:03}"] = self.harness.event_seq[f"n{node:03}"] = 0
-        around = CheckSurroundings(lambda: True, lambda _: None, lambda: None, lambda _: True, lambda _: False)
+        around = CheckSurroundings(
+            lambda: True, lambda _: None, lambda: None, lambda _: True, lambda _: False, lambda _: b""
+        )
         self.checks = FleetChecks(self.harness.fleet, (), "s1", around)
         orders: dict[str, list[CheckOrder]] = {}
         for index, (node, target) in enumerate(targets):
