@@ -427,7 +427,8 @@ def _request_once(path: str, body: bytes | None) -> bytes:
                 content: bytes = response.read()
                 return content
         except urllib.error.HTTPError as error:
-            message = error.read().decode(errors="replace").strip() or str(error)
+            with error:
+                message = error.read().decode(errors="replace").strip() or str(error)
             wait_s = error.headers.get("Retry-After", "")
             raise (_ControllerBusy(message, int(wait_s)) if wait_s.isdecimal() else InstallError(message)) from None
     except http.client.HTTPException:

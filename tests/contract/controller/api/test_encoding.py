@@ -14,6 +14,7 @@ import pytest
 from contract.api_harness import TOKEN, ApiServer
 from contract.clients import CtlRunner, ctl_environment
 from contract.vagusctl import vagusctl
+from vagus_controller.models.service_checks import PUSH_PATH
 from vagus_lab.polling import DEFAULT_TIMEOUT_S
 
 TEXT = '{"reason": "café"}'
@@ -28,8 +29,11 @@ JSON, FORM = "application/json", "application/x-www-form-urlencoded"
 
 
 def routes(server: ApiServer) -> Iterator[tuple[str, str]]:
-    """Yield the method and the path template of each route, including those that the OpenAPI document omits."""
-    for route in server._app.routes:
+    """Yield the method and the path template of each route, including those that the OpenAPI document omits.
+
+    A push must count whatever bytes the job has printed, so its routes are left out.
+    """
+    for route in (each for each in server._app.routes if not each.path.startswith(PUSH_PATH)):
         yield from ((method, route.path) for method in sorted(route.methods - {"OPTIONS"}))
 
 

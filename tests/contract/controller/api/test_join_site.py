@@ -250,7 +250,8 @@ def test_download_is_aborted_if_the_file_shrinks_while_it_is_being_sent(join_ser
 @pytest.mark.parametrize(
     ("body", "reason"),
     [
-        (b'{"x":' + b"[" * 16000, b"invalid join request: .*nested too deeply"),
+        # From Python 3.14 on, the stack has room for this depth.
+        (b'{"x":' + b"[" * 16000, b"invalid join request: .*(nested too deeply|truncated)"),
         (b'{"claimant":"\xff"}', b"the request body is not valid UTF-8 at byte 14"),
     ],
     ids=["deep", "not UTF-8"],

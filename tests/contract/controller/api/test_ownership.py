@@ -33,6 +33,9 @@ PUBLIC_ROUTES = {
     *("GET /login", "POST /login", "POST /logout", "GET /login/oidc", "GET /login/oidc/callback"),
     "GET /login/root",
 }
+# The token in the path is the only credential of these routes.
+PUSH_ROUTES = {f"{method} /push/{path}" for method in ("GET", "POST", "PUT") for path in ("1", "1/1")}
+PUBLIC_ROUTES |= PUSH_ROUTES
 
 
 class Site:
@@ -145,6 +148,11 @@ def test_all_but_the_public_routes_need_a_caller(site: Site) -> None:
     for route, stranger in product(routes - PUBLIC_ROUTES, strangers):
         reply = site.send(stranger, route)
         assert reply.status_code == 401 or reply.headers.get("location", "").startswith("/login"), (route, stranger)
+
+
+def test_no_session_or_api_token_takes_the_place_of_a_push_token(site: Site) -> None:
+    for route, caller in product(PUSH_ROUTES, ({}, FILE_TOKEN, site.sign_in("operator"))):
+        assert site.send(caller, route).status_code == 404, (route, caller)
 
 
 def test_another_site_cannot_use_a_session_to_change_anything(site: Site) -> None:
