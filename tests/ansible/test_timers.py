@@ -25,6 +25,7 @@ def vps(booted: Callable[..., Hosts], tmp_path_factory: pytest.TempPathFactory) 
     vps.install()
     # The root disk belongs to the machine that runs the tests.
     vps.run("vagusctl health ignore /")
+    vps.owner.create_user()
     vps.run(job("backup", "ExecStart=sleep 2", rule="backup.service"))
     vps.run(job("steady", "ExecStart=sleep 40", timer="OnActiveSec=1\nOnUnitInactiveSec=45\nRandomizedDelaySec=5"))
     vps.run(job("never", "ExecStart=true", timer="OnUnitActiveSec=1h") + "; vagusctl health reset never.timer")
