@@ -244,6 +244,7 @@ class LoadedChecks:
 
     listing: CheckListing | None = None
     has_public = False
+    inbox = None
 
     def current(self) -> list[ServiceCheckView]:
         return self.listing.current() if self.listing else []
