@@ -36,6 +36,7 @@ _NO_UNITS: Final = Units()
 
 class FailedUnit(NamedTuple):
     name: str
+    is_job: bool = False
 
 
 class RestartingUnit(NamedTuple):
@@ -177,7 +178,7 @@ _FAILED_SERVICE: Final[dict[str, Any]] = {
 SPECS: Final[tuple[FaultSpec[Any], ...]] = (
     FaultSpec(
         **_FAILED_SERVICE,
-        find=lambda seen: ((name, FailedUnit(name)) for name in _failed(seen)),
+        find=lambda seen: ((name, FailedUnit(name, bool(jobs.timers_of(seen, name)))) for name in _failed(seen)),
         facts=FailedUnit,
         is_hidden=lambda seen, name: may_be_omitted(seen, name) or jobs.may_have_failed(seen, name),
         is_forgotten=_has_not_run,

@@ -42,7 +42,8 @@ def validate(push: PushSchedule) -> InvalidField | None:
         return InvalidField("timezone", "Only a cron schedule has a time zone. Remove it") if push.timezone else None
     if zone_of(push) is None:
         remedy = "such as Europe/Berlin or UTC. `timedatectl` shows it there"
-        return InvalidField("timezone", f"A cron schedule needs the time zone of the job's machine, {remedy}")
+        cause = "The time zone is unknown. Use that" if push.timezone else "A cron schedule needs the time zone"
+        return InvalidField("timezone", f"{cause} of the job's machine, {remedy}")
     # CronSim would take a sixth field as seconds.
     if len(_expression(push).split()) != _CRON_FIELDS or len(push.schedule) > 200:
         return InvalidField("schedule", 'The schedule must have the five fields of a crontab, such as "30 3 * * *"')

@@ -23,9 +23,11 @@ export function pushLine({ url = '', command = '' }) {
   );
 }
 
+const unitOf = (/** @type {number} */ seconds) => Object.values(UNITS).find((each) => seconds % each === 0) ?? 1;
+
 /** A number with a unit. @param {string} words @param {number} seconds */
 function timeField(words, seconds) {
-  const size = Object.values(UNITS).find((each) => seconds % each === 0) ?? 1;
+  const size = unitOf(seconds);
   const number = input({ type: 'number', min: 0, step: 'any', required: true, value: seconds / size });
   const unit = /** @type {HTMLSelectElement} */ (h('select', { 'aria-label': 'Unit' }));
   unit.append(...Object.entries(UNITS).map(([name, each]) => new Option(name, String(each), false, each === size)));
@@ -34,6 +36,9 @@ function timeField(words, seconds) {
       h('fieldset.push-time', {}, h('label', {}, `${words} `, number), unit)
     ),
     value: () => Number(number.value) * Number(unit.value),
+    set(/** @type {number} */ to) {
+      [number.value, unit.value] = [String(to / unitOf(to)), String(unitOf(to))];
+    },
   };
 }
 
@@ -143,6 +148,12 @@ export function openPushForm({ check, name: typed, onSaved }, onSwitch) {
     submit.disabled = false;
   });
   kind.addEventListener('change', showKind);
+  // Until the user sets it, a new check's grace time follows the controller's default.
+  let isGraceSet = Boolean(check);
+  form.addEventListener('input', ({ target }) => {
+    isGraceSet ||= grace.element.contains(/** @type {Node} */ (target));
+    if (!isGraceSet) grace.set(Math.min((!kind.value && interval.value()) || UNITS.hours, UNITS.hours));
+  });
   cancel.addEventListener('click', () => dialog.close());
   dialog.addEventListener('close', () => dialog.remove());
   showKind();

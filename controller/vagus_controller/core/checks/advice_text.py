@@ -36,8 +36,8 @@ _ADVICE: Final[dict[str, TrialAdvice]] = {
     ),
     CheckFailure.NO_ADDRESS: TrialAdvice("Correct the name, or use the device's IP address"),
     CheckFailure.NO_TEXT: TrialAdvice(
-        "Choose a text from the page's source, with the same capital letters. A check runs no scripts, and does not "
-        "log in"
+        "Choose a text from the page's source, with the same capital letters. A check runs no scripts, and fills in "
+        "no login form"
     ),
     CheckFailure.NO_RECORD: TrialAdvice("Ask for a name that this server knows, and let it answer the node's network"),
     CheckFailure.NOT_TLS: TrialAdvice("Correct the port, or use http:// instead of https://"),
@@ -97,7 +97,12 @@ def _advise_on_status(order: CheckOrder, target: CheckTarget, status: int) -> Tr
         )
     if status == _BAD_REQUEST and target.scheme == "http":
         return TrialAdvice("Use https:// if this port expects it, and the host name that a browser uses")
-    page = _NO_LOGIN if status in _LOGIN_STATUSES else "a page that a browser can open"
+    if status in _LOGIN_STATUSES and order.login_id:
+        return TrialAdvice(
+            "Correct the password or the header. If the URL redirects to another server, that one gets no login, so "
+            "use the URL at which a browser ends up"
+        )
+    page = f"{_NO_LOGIN}, or give the check a login" if status in _LOGIN_STATUSES else "a page that a browser can open"
     return TrialAdvice(
         f"Check {page}. Expecting {status} is right only if the service itself sends it: a proxy sends it even when "
         "the service is dead",

@@ -332,7 +332,7 @@ def ending(cause: IncidentCause, causes: list[Trouble]) -> str:
         return f"a threshold for {join_limited(dict.fromkeys(relaxed))} was changed"
     if any(trouble.ending is Ending.IGNORED for trouble in causes):
         ignored = (machine_fault(trouble) for trouble in causes if trouble.ending is Ending.IGNORED)
-        return f"now ignored: {join_limited(ignored)}"
+        return f"no longer watched: {join_limited(ignored)}"
     if any(trouble.ending is Ending.PLANNED for trouble in causes):
         checks = (named(as_fault(each.key[1]).name).removeprefix(CHECK_PREFIX) for each in causes)
         return f"a maintenance window now covers the stops of {join_limited(checks)}"
@@ -463,7 +463,8 @@ def describe_cause(cause: IncidentCause, state: str, total: int, first: Trouble 
 
 def machine_fault(trouble: Trouble) -> str:
     """Return the title of a machine's fault. After a restart, the fault's facts are missing until its node reports."""
-    return trouble.facts.brief or fault_text.title_of(trouble.state, trouble.subject, as_fault(trouble.key[1]).name)
+    brief = trouble.facts.brief or trouble.worst.facts.brief
+    return brief or fault_text.title_of(trouble.state, trouble.subject, as_fault(trouble.key[1]).name)
 
 
 def own_names(cause: IncidentCause, troubles: Iterable[Trouble]) -> set[str]:

@@ -28,7 +28,7 @@ def can_cause(cause: Trouble, effect: Trouble) -> bool:
         return cause.started_at < effect.started_at - LASTING.hold_s
     code, subject = (effect.state, effect.fault.subject) if effect.fault is not None else (NOT_READY, "")
     facts = effect.fault.facts if effect.fault is not None else None
-    return explains(cause.fault.spec, cause.fault.subject, code, subject, facts, effect.started_at - cause.started_at)
+    return explains(cause.fault, code, subject, facts, effect.started_at - cause.started_at)
 
 
 def only_coincides(cause: Trouble, effect: Trouble) -> bool:
@@ -81,7 +81,7 @@ def can_cause_load(cause: Trouble, load: Trouble) -> bool:
     if cause.fault is None or not (isinstance(load.facts, LoadFacts) and load.facts.kinds[:1] == ("memory",)):
         return False
     later_s = load.started_at - cause.started_at
-    return explains(cause.fault.spec, cause.fault.subject, THRASHING_LOAD, "", None, later_s)
+    return explains(cause.fault, THRASHING_LOAD, "", None, later_s)
 
 
 def is_out_of_memory(trouble: Trouble) -> bool:

@@ -22,7 +22,7 @@ from vagus_protocol.durations import seconds
 NOT_REPORTED: Final = "not reported again since the restart"
 _ENDINGS: Final = {
     Ending.THRESHOLD_CHANGED: "no longer reported, after a threshold was changed",
-    Ending.IGNORED: "no longer reported, because it is now ignored",
+    Ending.IGNORED: "no longer reported, because it is now ignored or not required",
     Ending.UNCONFIGURED: "no longer configured",
     Ending.EASED: "back at the level that is ignored",
     Ending.ACCEPTED: "has not changed back, and now counts as usual",

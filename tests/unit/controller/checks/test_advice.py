@@ -41,6 +41,12 @@ def test_advice_on_a_status_says_that_a_proxy_may_send_it(status, offer):
     assert (found.offer, "proxy" in found.text) == (offer, True)
 
 
+def test_refused_login_is_not_offered_as_the_expected_status():
+    order = CheckOrder(name="nas", target=URL, login_id="1")
+    found = advise(order, Service(name="nas", ok=False, failure=CheckFailure.STATUS, status=401), has_other_homes=False)
+    assert (found.offer, "Correct the password" in found.text) == ("", True)
+
+
 def test_slow_page_gets_more_time_while_there_is_any():
     offers = [advice(CheckFailure.TIMEOUT, hint=CheckHint.SLOW, timeout_s=each).offer for each in (None, 30.0)]
     assert offers == ["timeout", ""]

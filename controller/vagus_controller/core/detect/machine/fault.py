@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import math
-from typing import Any, Final
+from typing import Any, Final, Protocol
 
 from vagus_controller.core.detect.machine.variants import variant_of
 from vagus_controller.core.detect.verdict import RepairableFacts
@@ -13,6 +13,7 @@ from vagus_faults.observation import RepairNote
 from vagus_faults.spec import LASTING, FaultSpec
 from vagus_faults.specs.mounts import SERVICE_FAULTS
 from vagus_faults.specs.service_checks import ExpiringHttpsCertificate, UnwatchedChecks
+from vagus_faults.specs.services import FailedUnit
 from vagus_protocol.metrics import SENSORS
 
 # The states of the verdict that ends a fault. It is "well" if the machine has no other fault, and "recovered" if it
@@ -84,13 +85,25 @@ def fault_id(spec: FaultSpec[Any], subject: str) -> str:
     return f"{spec.family}:{subject}"
 
 
-def explains(cause: FaultSpec[Any], cause_subject: str, code: str, subject: str, facts: object, later_s: float) -> bool:
+class Cause(Protocol):
+    @property
+    def spec(self) -> FaultSpec[Any]: ...
+    @property
+    def subject(self) -> str: ...
+    @property
+    def facts(self) -> object: ...
+
+
+def explains(fault: Cause, code: str, subject: str, facts: object, later_s: float) -> bool:
     """Return whether a fault can have caused the fault (`code`, `subject`), which began `later_s` seconds after it.
 
     The agent reads some things only now and then, so an effect can be seen shortly before its cause. `facts` are
     those of the effect.
     """
-    if cause.stops_a_server and isinstance(facts, FailingCheck) and facts.is_local and abs(later_s) <= _SAME_TIME_S:
+    cause = fault.spec
+    # A job that a timer starts serves no requests.
+    stops_a_server = cause.stops_a_server and not (isinstance(fault.facts, FailedUnit) and fault.facts.is_job)
+    if stops_a_server and isinstance(facts, FailingCheck) and facts.is_local and abs(later_s) <= _SAME_TIME_S:
         return True
     is_local = not isinstance(facts, FailingCheck) or facts.is_local
     if cause.takes_data_away and code in SERVICE_FAULTS and is_local and abs(later_s) <= _SAME_TIME_S:
@@ -99,4 +112,4 @@ def explains(cause: FaultSpec[Any], cause_subject: str, code: str, subject: str,
         return False
     is_related = cause.explains.get(code)
     is_in_time = -LASTING.hold_s <= later_s <= (math.inf if cause.has_late_effects else _EFFECT_WITHIN_S)
-    return is_related is not None and is_related(cause_subject, named(subject)) and is_in_time
+    return is_related is not None and is_related(fault.subject, named(subject)) and is_in_time

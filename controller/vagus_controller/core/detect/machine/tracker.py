@@ -245,13 +245,6 @@ def _waiting_to_end(records: _Records, ended: list[tuple[str, str]]) -> set[tupl
 
 def _causes_any(cause: FaultRecord, effects: Iterable[FaultRecord]) -> bool:
     return any(
-        explains(
-            cause.spec,
-            cause.subject,
-            effect.spec.code,
-            effect.subject,
-            effect.facts,
-            effect.began_at - cause.began_at,
-        )
+        explains(cause, effect.spec.code, effect.subject, effect.facts, effect.began_at - cause.began_at)
         for effect in effects
     )

@@ -3,9 +3,10 @@
 import pytest
 from msgspec.structs import replace
 
+from sim.engine.check_harness import LAN, CheckFleet, failing
 from sim.engine.health_harness import HEALTHY_UNITS, HealthHarness, on_a
 from vagus_controller.config import HealthRule
-from vagus_protocol.messages import ActiveServices, JobRun, Timer
+from vagus_protocol.messages import ActiveServices, CheckOrder, JobRun, Timer
 
 WORKS = Timer(name="backup.timer", unit="backup.service", last=JobRun(at=1, result="succeeded"))
 OFF, STUCK = replace(WORKS, state="off"), replace(WORKS, state="stuck")
@@ -88,3 +89,21 @@ def test_required_timer_outranks_a_pattern_and_the_harmless_units():
     timer = replace(WORKS, name="man-db.timer", unit="man-db.service")
     harness = requiring("man-db.timer", HealthRule(name="man-*.service"), fault=having(timer))
     assert kinds(harness.live(300, having(timer, failed=("man-db.service",)))) == ["began"]
+
+
+@pytest.mark.parametrize(("timers", "incidents"), [((FAILED,), 2), ((), 1)], ids=["job", "service"])
+def test_only_a_failed_service_explains_a_check_that_fails_at_the_same_time(timers, incidents):
+    order = CheckOrder(name="Jellyfin", target=f"http://{LAN['a']}:8096/")
+    fleet = CheckFleet(order)
+    units = replace(HEALTHY_UNITS, timers=timers, timers_revision=1, failed=("backup.service",))
+    fleet.live(600, on_a(units=units, services=(failing(order),)))
+    assert len(fleet.view.incidents) == incidents
+
+
+def test_removed_requirement_closes_with_the_title_of_its_fault():
+    harness = requiring("backup.timer")
+    [alert] = harness.live(900, having())
+    harness.engine.reconfigure(replace(harness.config, health=()))
+    [closed] = harness.live(900, having())
+    assert "is no longer scheduled" in alert.title
+    assert "no longer watched: backup.service is no longer scheduled" in closed.title

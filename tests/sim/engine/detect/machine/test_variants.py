@@ -63,7 +63,7 @@ def test_every_row_can_be_ignored_on_its_own_and_stays_visible() -> None:
         assert any(harness.live(60, fault) for _ in range(70)), sample
         rule = tap_ignore(harness)
         [closed] = harness.live(300, fault)
-        assert "now ignored" in closed.title, sample
+        assert "no longer watched" in closed.title, sample
         view = harness.view
         assert ([each.rule for each in view.nodes[0].ignored_faults], view.nodes[0].health) == ([rule], ()), sample
         assert "1 ignored fault" in view.summary
@@ -161,7 +161,7 @@ def test_ignored_fault_is_no_recovery_even_if_the_controller_restarts_at_once() 
     assert harness.live(harness.step_s, on_a(**NEARLY_FULL)) == []
     harness.restart()
     [closed] = harness.live(180, on_a(**NEARLY_FULL))
-    assert "now ignored" in closed.title
+    assert "no longer watched" in closed.title
 
 
 def test_worse_stage_that_keeps_returning_is_one_recurring_incident() -> None:
@@ -185,7 +185,7 @@ def test_recurring_fault_can_be_ignored_between_its_occurrences(restarts: bool) 
     [incident] = harness.engine.incidents.tracker.open(harness.now)
     harness.set_rules(HealthRule(name=incident.troubles[0].rule))
     [closed] = harness.live(180)
-    assert "now ignored" in closed.title
+    assert "no longer watched" in closed.title
     assert harness.view.incidents == ()
 
 
