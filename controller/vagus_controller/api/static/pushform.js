@@ -150,7 +150,7 @@ export function openPushForm({ check, name: typed, onSaved }, onSwitch) {
   kind.addEventListener('change', showKind);
   // Until the user sets it, a new check's grace time follows the controller's default.
   let isGraceSet = Boolean(check);
-  form.addEventListener('input', ({ target }) => {
+  form.addEventListener('input', (/** @type {Event} */ { target }) => {
     isGraceSet ||= grace.element.contains(/** @type {Node} */ (target));
     if (!isGraceSet) grace.set(Math.min((!kind.value && interval.value()) || UNITS.hours, UNITS.hours));
   });
