@@ -190,7 +190,7 @@ def test_ignoring_ends_the_incident_of_that_node_only() -> None:
     harness.live(180, fault)
     harness.set_rules(HealthRule(scope="node", target="a", name="my-*"))
     [sent] = harness.live(300, fault)
-    assert "ignored" in sent.title
+    assert "no longer watched" in sent.title
     assert [node.name for node in harness.view.nodes if node.severity is Severity.OK] == ["a"]
 
 

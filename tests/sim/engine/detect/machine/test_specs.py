@@ -149,7 +149,7 @@ def test_fault_is_short_exported_kept_across_a_restart_and_can_be_ignored(sample
     [closed] = harness.live(240, fault)
     assert (closed.what, closed.incident) == ("over", sent.incident)
     assert closed.title.startswith("[test] closed")
-    assert "ignored" in closed.title
+    assert "no longer watched" in closed.title
 
 
 @pytest.mark.parametrize("sample", [sample for sample in SAMPLES if sample.readings], ids=str)
