@@ -31,6 +31,7 @@ from support.advice_table import container
 from usage import DAY_S, read_usage
 from vagus_agent.base.schedule import periods
 from vagus_lab.harness.services import MQTT_TLS_PORT
+from vagus_protocol.workloads import RuntimeCause
 
 _PERIOD_S: Final = {"docker": periods.DOCKER_S, "podman": periods.PODMAN_S}
 _SCRAPE: Final = "while sleep 15; do curl -so /dev/null --compressed http://127.0.0.1:9100/metrics; done"
@@ -133,7 +134,9 @@ def main() -> None:
 
     def measure_with_containers(vps: MonitoredHost, exporter: int) -> Cost:
         cost = measure(vps, exporter, seconds)
-        if not cost.shares["helpers"] or vps.node()["report"]["workloads"].get("problems"):
+        causes = {each["cause"] for each in vps.node()["report"]["workloads"].get("problems", ())}
+        # A report has room for the states of about 140 workloads, but the agent queries and measures the others too.
+        if not cost.shares["helpers"] or causes - {RuntimeCause.TOO_MANY}:
             raise SystemExit(f"the containers were not watched:\n{vps.logs()}")
         return cost
 
