@@ -59,7 +59,7 @@ DOCS_SCREENSHOTS = (
     Screenshot("fleet-well", "well"),
     Screenshot("fleet-home-offline", "home-offline"),
     Screenshot("fleet-quorum-lost", "quorum-lost", scheme="dark"),
-    Screenshot("settings-light", "well", "/settings"),
+    Screenshot("settings-light", "well", "/settings/silences"),
 )
 
 
