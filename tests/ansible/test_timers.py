@@ -39,7 +39,8 @@ def timers(vps: MonitoredHost) -> dict[str, Any]:
 
 
 def about(vps: MonitoredHost, name: str) -> list[str]:
-    return [text for text in vps.owner.notifications() if f"{name}.service" in text]
+    """A recovery also lists the faults that are still open, which is no news about them."""
+    return [text for text in vps.owner.notifications() if f"{name}.service" in text.partition("Still open:")[0]]
 
 
 def test_timers_are_listed_without_any_setup(vps: MonitoredHost) -> None:
@@ -47,7 +48,8 @@ def test_timers_are_listed_without_any_setup(vps: MonitoredHost) -> None:
     listed = timers(vps)
     print(listed, vps.run("COLUMNS=100 vagusctl why austin --verbose"))  # noqa: T201
     assert listed["backup.timer"]["last"]["result"] == "succeeded"
-    assert listed["backup.timer"]["last"]["length_s"] >= 2
+    # systemd notes the start only after it has started the process.
+    assert listed["backup.timer"]["last"]["length_s"] > 1
     assert listed["never.timer"]["state"] == "unscheduled"
     assert listed["systemd-tmpfiles-clean.timer"]["is_packaged"]
     screen = vps.run("vagusctl why austin")
