@@ -67,7 +67,7 @@ def open_phone(context: BrowserContext, site: GallerySite, path: str) -> Page:
     return page
 
 
-def test_one_dialog_silences_a_check_from_its_incident_and_says_when_failover_pauses(
+def test_one_dialog_silences_a_check_from_its_incident_and_warns_of_paused_failover(
     home: GallerySite, context: BrowserContext
 ) -> None:
     home.fleet.controller.failures["nas:443"] = Service(
@@ -90,7 +90,7 @@ def test_one_dialog_silences_a_check_from_its_incident_and_says_when_failover_pa
     dialog.get_by_label("About").select_option(label=f"check {NAME}")
     expect(dialog).to_contain_text("Failover stays on")
 
-    # The dialog keeps to its check, although a colleague gives the name to another.
+    # The dialog still silences the same check after a colleague has given its name to another one.
     call(home, "PATCH", f"/checks/{NAME}", name="Drive")
     call(home, "POST", "/checks", name=NAME, target="nas:80")
     dialog.get_by_role("button", name="Silence", exact=True).click()

@@ -73,7 +73,7 @@ def read_timer(bus: SystemdBus, name: str, wall_offset: float) -> TimerReading |
     planned = ((timer["NextElapseUSecRealtime"], 0.0), (timer["NextElapseUSecMonotonic"], wall_offset))
     # The owner chooses the instances of a package's template.
     is_shipped = "@" not in name and bus.unit_property(name, "FragmentPath").startswith(_PACKAGE_DIRECTORIES)
-    # A mask hides the file's path, but cannot be put over the owner's own file.
+    # systemd hides a masked timer's path, and refuses to mask a file in /etc. So a package has shipped it.
     is_shipped = is_shipped or load_state == "masked"
     reading = TimerReading(
         unit=unit,

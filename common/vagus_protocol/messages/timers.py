@@ -52,5 +52,5 @@ class Timer(Message, frozen=True, kw_only=True):
     running_since: Count | None = None
     next_at: Count | None = None
     is_packaged: bool = False
-    # Whether the unit is meant to keep running, and so is no job.
+    # True if the timer starts a long-running service rather than a job.
     starts_daemon: bool = False

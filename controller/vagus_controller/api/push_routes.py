@@ -43,7 +43,7 @@ def parse_push(action: str, query: Mapping[str, str]) -> Push | None:
 
 
 def as_message(text: str, token: str) -> str:
-    """Return the end of a job's output as one line of plain text. A traced script prints its own URL."""
+    """Return the end of a job's output as one line of plain text. Hide the token, which `set -x` would print."""
     end = _MARKUP.sub("", text[-10 * _MAX_MESSAGE_LENGTH :])
     line = " ".join("".join(each for each in end if each.isprintable() or each.isspace()).split()).replace(token, "…")
     return line if len(line) <= _MAX_MESSAGE_LENGTH else f"…{line[1 - _MAX_MESSAGE_LENGTH :]}"

@@ -118,7 +118,7 @@ def new_token() -> str:
 
 
 def _schedule(before: PushSchedule | None, fields: Mapping[str, Any]) -> PushSchedule | None:
-    """An interval replaces a cron schedule, and the reverse."""
+    """Setting an interval removes the cron schedule, and vice versa."""
     given = {field: fields[field] for field in PUSH_FIELDS if field in fields}
     given |= {field: " ".join(value.split()) for field, value in given.items() if isinstance(value, str)}
     other: dict[str, Any] = {"interval_s": None} if given.get("schedule") else {}

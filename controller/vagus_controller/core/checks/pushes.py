@@ -71,7 +71,7 @@ class PushChecks:
         self._runs: dict[str, JobRuns] = {}
         self._faults: dict[str, Verdict] = {}
         self._watched_at, self._reviewed_at = 0.0, -math.inf
-        # These grow with every change, and with every change that should not wait to be saved and shared.
+        # `revision` counts all changes. `news` counts those that must be saved and shared at once.
         self.revision = self.news = 0
 
     def set(self, options: Mapping[str, CheckOptions]) -> None:

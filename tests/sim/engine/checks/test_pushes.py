@@ -1,4 +1,4 @@
-"""Tests when a job that pushes counts as missed, failed or unseen, and what the owner is told."""
+"""Tests when a job that pushes counts as missed, failed or unseen, and which notifications are sent."""
 
 import msgspec
 import pytest

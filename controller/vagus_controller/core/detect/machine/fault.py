@@ -101,7 +101,7 @@ def explains(fault: Cause, code: str, subject: str, facts: object, later_s: floa
     those of the effect.
     """
     cause = fault.spec
-    # A job that a timer starts serves no requests.
+    # A scheduled job is not a server, so its failure does not explain a failing check.
     stops_a_server = cause.stops_a_server and not (isinstance(fault.facts, FailedUnit) and fault.facts.is_job)
     if stops_a_server and isinstance(facts, FailingCheck) and facts.is_local and abs(later_s) <= _SAME_TIME_S:
         return True
