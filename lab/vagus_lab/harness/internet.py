@@ -25,9 +25,12 @@ table bridge lab {
   set cut { type ipv4_addr . ipv4_addr . inet_service; }
   chain loss { }
   chain leaked {
-    # What answers probes that came before a host had its routes is no traffic.
+    # A lab host has its tunnels before it has any route through them. Its kernel then answers the peers' probes, and
+    # their pings of 8 bytes, over the default route. That is no traffic.
     icmp type destination-unreachable drop
     icmpv6 type destination-unreachable drop
+    icmp type echo-reply ip length 36 drop
+    icmpv6 type echo-reply ip6 length 16 drop
     counter drop
   }
   chain prerouting {
