@@ -32,7 +32,8 @@ agent subtracts this time from the round trip, so that a busy peer is not mistak
 more views than its probe, so a reply is never larger than the request.
 
 A wide probe tests whether full-size packets pass in one direction. It has padding before the tag, and gets an echo of
-normal size. A wide probe without views may carry a message in place of the padding (see `ports.py`).
+normal size. A wide probe without views may carry a message in place of the padding (see `ports.py`). The
+message `ROUTE_NOTICE` follows each move, and arrives on the path that the sender's traffic now takes.
 
 A probe whose `hold_us` is `ASKS_FOR_BURST` asks the peer to test the path that carries the pair's traffic at once.
 """
@@ -60,6 +61,7 @@ MAX_WIDE: Final = 1472
 # The `hold_us` of an ordinary probe.
 ANSWERS_WIDE: Final = 1
 ASKS_FOR_BURST: Final = 0xFFFFFFFF
+ROUTE_NOTICE: Final = b"moved"
 # A node that checks the copies of packets that it receives puts this 24-bit marker at the start of the `boot` field.
 # Its peers may then send copies. Other nodes put zeros there. The remaining 40 bits are random.
 _COPIES_MARKER, _RANDOM_BITS = 0xC0B1E5, 40

@@ -60,7 +60,7 @@ config = Config(
 prober, warnings, loop = Prober(config, bytes(32), 1, 0.0, 0.0), [], asyncio.new_event_loop()
 links = LinkTable(config, prober.links, dict)
 callbacks = {"may_copy": set, "etcd": lambda: None, "warn": warnings.append}
-callbacks |= dict.fromkeys(("on_doubt", "on_first_packet", "ping_ipv6"), print)
+callbacks |= dict.fromkeys(("on_doubt", "on_first_packet", "on_unanswered", "ping_ipv6"), print)
 service = CopyService(config, prober=prober, links=links, protected=set(), **callbacks)
 
 def poll():

@@ -7,13 +7,17 @@ the pod's ports. Tailscale is the yardstick: the tests contain no model of its r
 from __future__ import annotations
 
 import random
+import sys
 from collections.abc import Iterator
+from contextlib import contextmanager
 from itertools import permutations
+from time import monotonic
 
 import pytest
 
 from support.access_samples import filter_rule
 from support.seed_share import share
+from vagus_lab.copies import copies_match, copy_reports
 from vagus_lab.fleet import CONTROLLER, fleet, until, until_healthy, until_settled
 from vagus_lab.tailscale.cluster import ClusterLab, TcpFlow, TcpFlows, pod_address
 from vagus_lab.tailscale.flows import PORT as FLOW_PORT
@@ -143,6 +147,86 @@ def test_random_policy_admits_the_same_connections_on_both_paths(lab, seed):
     assert 0 < len(admitted) < len(all_attempts(lab))
 
 
+# It streams to each client that has asked once, and prints the sender and the length of each datagram.
+STREAM = """
+import select, socket, sys
+server, clients = socket.socket(type=socket.SOCK_DGRAM), set()
+server.bind((sys.argv[1], int(sys.argv[2])))
+print("ready", flush=True)
+while True:
+    while select.select([server], [], [], 0.1)[0]:
+        data, client = server.recvfrom(100)
+        clients.add(client)
+        print(client[0], len(data), flush=True)
+    for client in clients:
+        server.sendto(b"frame", client)
+"""
+VIEWER = """
+import socket, sys, time
+viewer = socket.socket(type=socket.SOCK_DGRAM)
+viewer.bind((sys.argv[1], 0))
+viewer.sendto(b"play", (sys.argv[2], int(sys.argv[3])))
+while viewer.recv(100):
+    print(time.monotonic(), flush=True)
+"""
+# The queries have an unusual TTL, which a resent one has not.
+RESOLVER = """
+import socket, sys, time
+while True:
+    resolver = socket.socket(type=socket.SOCK_DGRAM)
+    resolver.setsockopt(socket.IPPROTO_IP, socket.IP_TTL, 77)
+    resolver.bind((sys.argv[1], 0))
+    resolver.sendto(bytes(20), (sys.argv[2], 53))
+    print("asked", flush=True)
+    time.sleep(0.5)
+"""
+
+
+@contextmanager
+def running(host, script, *arguments):
+    process = host.spawn([sys.executable, "-I", "-S", "-c", script, *map(str, arguments)], name=f"run-{monotonic()}")
+    try:
+        yield process
+    finally:
+        process.stop()
+
+
+def test_stream_that_began_on_the_backup_survives_the_return_to_a_one_way_policy(lab):
+    vps, a1 = lab["vps"], lab["a1"]
+    set_rules(lab, {"vps": [filter_rule()], "a1": [filter_rule(first=5180)]})
+    lab.cut_tailscale()
+    until_settled(lab, "backup")
+    with running(vps, STREAM, vps.service, 7110) as server:
+        until(lambda: "ready" in server.tail(), server.tail)
+        with running(a1, VIEWER, a1.service, vps.service, 7110) as viewer:
+            until(viewer.tail, "a frame arrives over the backup")
+            lab.restore_tailscale()
+            until_settled(lab, "overlay")
+            # The last frames on the backup have arrived a second later.
+            later = monotonic() + 1
+            until(lambda: float(viewer.log.read_text().split()[-1]) > later, "a frame arrives over Tailscale")
+        assert server.log.read_text().splitlines() == ["ready", f"{a1.service} 4"]
+
+
+def test_query_that_a_cut_has_lost_is_sent_again_and_needs_an_access_rule(lab):
+    vps, a1, c1 = lab["vps"], lab["a1"], lab["c1"]
+    set_rules(lab, {"vps": [filter_rule()], "a1": [filter_rule([vps.service], first=53), filter_rule(first=5180)]})
+    until(lambda: all(copies_match(copy_reports(lab), name, "a1", {}) for name in ("vps", "c1")), "copies are ready")
+    a1.run(["nft", "table ip originals { chain input { type filter hook input priority -30; ip ttl 77 drop; }; }"])
+    with (
+        running(a1, STREAM, a1.service, 53) as server,
+        running(vps, RESOLVER, vps.service, a1.service),
+        running(c1, RESOLVER, c1.service, a1.service),
+    ):
+        until(lambda: "ready" in server.tail(), server.tail)
+        lab.cut_tailscale()
+        until_settled(lab, "backup")
+        until(lambda: vps.service in server.log.read_text(), "a resent query arrives")
+        assert set(server.log.read_text().splitlines()) == {"ready", f"{vps.service} 20"}
+    a1.run(["nft", "delete table ip originals"])
+
+
+# This test comes last, because a1's Tailscale does not recover from it.
 def test_one_way_policy_and_shields_hold_through_a_failover_and_a_reboot_during_the_outage(lab):
     vps, a1, c1 = lab["vps"], lab["a1"], lab["c1"]
     lab.tailscale(c1, "set", "--shields-up")

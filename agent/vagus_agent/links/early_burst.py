@@ -45,6 +45,10 @@ class EarlyBurst:
         previous, self._reported_at = self._reported_at, now
         return now - previous >= _FIRST_REPORT_AFTER_S
 
+    def has_spare(self, now: float) -> bool:
+        """Return whether weak evidence may start a burst. Half of the allowance is kept for strong evidence."""
+        return self._allowance.level(now) >= _NEEDLESS / 2 + 1
+
     def start(self, probes: int, head_start: float, now: float) -> bool:
         """Start a burst if one is allowed, and return whether it was."""
         if self.running or self._allowance.level(now) < 1:

@@ -32,7 +32,7 @@ from vagus_agent.config import Address, Config
 from vagus_agent.links.prober import ProbeDatagram, Prober
 from vagus_agent.overlay.mtu import route_mtus
 from vagus_agent.overlay.peer_list import Listing
-from vagus_protocol.probe import MAX_WIDE, enclosed
+from vagus_protocol.probe import MAX_WIDE, ROUTE_NOTICE, enclosed
 
 log = logging.getLogger("vagus")
 
@@ -94,6 +94,8 @@ class ProbeSockets(Component):
         # A peer's agent can send a message inside a probe packet; see `enclose`. This callback receives the peer, the
         # path and the authenticated message.
         self.on_enclosed: Callable[[str, str, bytes], None] | None = None
+        # Called with the peer and the path that the peer's traffic now takes; see `announce_route`.
+        self.on_peer_route: Callable[[str, str], None] = lambda _peer, _path: None
         # Called with each JSON datagram (probes are never JSON). Returns True if the datagram was a redirect, in which
         # a controller tells this node which broker to use.
         self.on_redirect: Callable[[bytes], bool] = lambda _: False
@@ -252,6 +254,11 @@ class ProbeSockets(Component):
         for datagram in self._prober.enclose(peer, path, b""):
             self._transmit_unpinned(ProbeDatagram(peer, path, datagram.data, pinned=False, family=6))
 
+    def announce_route(self, peer: str, path: str) -> None:
+        """Show the peer which path this node's traffic takes, with a message that is routed like that traffic."""
+        for datagram in self._prober.enclose(peer, path, ROUTE_NOTICE):
+            self._transmit_unpinned(datagram)
+
     def send(self, datagrams: Sequence[ProbeDatagram]) -> None:
         """Send probes that do not monitor a link, so that a refusal changes no link's state."""
         for datagram in datagrams:
@@ -331,7 +338,9 @@ class ProbeSockets(Component):
             peer = self._peer_of.get(source[0])
             for reply in self._prober.on_datagram(data, peer, path, now - hold, now, hold):
                 self._transmit(reply)
-                if self.on_enclosed is not None and (message := enclosed(data)):
+                if (message := enclosed(data)) == ROUTE_NOTICE:
+                    self.on_peer_route(reply.peer, path)
+                elif message and self.on_enclosed is not None:
                     self.on_enclosed(reply.peer, path, message)
 
     def _send(self, datagrams: Sequence[ProbeDatagram]) -> None:

@@ -96,7 +96,7 @@ LAYERS = {
     AGENT: "config base collectors workloads usage upkeep overlay names links repair failover uplink diagnostics "
     "loop upgrade daemon __main__",
     f"{AGENT}.base": "component schedule settings kernel",
-    f"{AGENT}.failover": "wireguard routing netfilter access ports copies cluster unprotected selection",
+    f"{AGENT}.failover": "wireguard routing netfilter access ports copies resend cluster unprotected selection",
     f"{AGENT}.loop": "core shell",
     f"{AGENT}.loop.shell": "need news peers context collectors routes session tunnels link_reporter traffic_poller "
     "network monitored failover ping_sockets driver reporter doctor_socket",
@@ -411,6 +411,7 @@ PURE_MODULES = (
     *within(f"{AGENT}.failover.netfilter", "trace masquerade forwarding inbound"),
     *within(f"{AGENT}.failover.ports", "proof firewall findings"),
     *within(f"{AGENT}.failover.copies", "plan counts"),
+    f"{AGENT}.failover.resend.waiting",
     *within(f"{AGENT}.failover.cluster", "plan findings"),
     *within(f"{AGENT}.failover.unprotected", "peers findings"),
     *within(f"{AGENT}.repair", "attempts decision symptom"),

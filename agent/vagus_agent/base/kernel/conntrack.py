@@ -14,6 +14,7 @@ from typing import Final, NamedTuple
 from vagus_agent.base.kernel import netlink
 from vagus_agent.base.kernel.entries import NatEntry
 from vagus_agent.base.kernel.netlink import ACK, CREATE, DUMP, EXCLUSIVE, attribute, attributes, nested
+from vagus_agent.base.kernel.raw_packets import IpPacket
 
 
 class ConntrackError(Exception):
@@ -92,6 +93,17 @@ def with_source_nat(version: int, max_bytes: float = inf) -> Iterator[TrackedCon
             yield TrackedConnection(version, protocol, client, service, server, seen_as, fields)
 
 
+def before_nat(packet: IpPacket) -> IpPacket:
+    """Return an outgoing request with the addresses and ports that its program gave it. Its checksum is then wrong."""
+    client, server = _End(packet.source, packet.segment[:2]), _End(packet.destination, packet.segment[2:4])
+    key = _encode_tuple(packet.version, _REPLY, server, client, packet.protocol)
+    # Without an entry, or without conntrack, nothing was translated.
+    with suppress(OSError):
+        [reply] = netlink.request(netlink.NETFILTER, _message(packet.version, _GET, ACK, key))
+        _, client, server = _parse_tuple(packet.version, dict(attributes(reply[4:]))[_ORIGINAL])
+    return IpPacket(client.address, server.address, packet.protocol, client.port + server.port + packet.segment[4:])
+
+
 def recreate(connection: TrackedConnection) -> bool:
     """Replace an established TCP connection's entry with one that is not tied to an interface. Raises OSError.
 
@@ -100,7 +112,7 @@ def recreate(connection: TrackedConnection) -> bool:
     version, fields = connection.version, connection.fields
     flags = attribute(_TCP_FLAGS_ORIGINAL, _LIBERAL) + attribute(_TCP_FLAGS_REPLY, _LIBERAL)
     successor = (
-        _encode_tcp_tuple(version, _REPLY, connection.service, connection.client),
+        _encode_tuple(version, _REPLY, connection.service, connection.client, socket.IPPROTO_TCP),
         _encode_nat(version, _NAT_SOURCE, connection.seen_as),
         _encode_nat(version, _NAT_DESTINATION, connection.server) if connection.is_redirected else b"",
         attribute(_STATUS, _CONFIRMED_AND_ASSURED.to_bytes(4)),
@@ -166,14 +178,14 @@ def _parse_tuple(version: int, data: bytes) -> tuple[int, _End, _End]:
     )
 
 
-def _encode_tcp_tuple(version: int, kind: int, source: _End, destination: _End) -> bytes:
+def _encode_tuple(version: int, kind: int, source: _End, destination: _End, protocol: int) -> bytes:
     addresses = (
         attribute(_SOURCE_ADDRESS[version], source.address),
         attribute(_DESTINATION_ADDRESS[version], destination.address),
     )
     ports = attribute(_SOURCE_PORT, source.port), attribute(_DESTINATION_PORT, destination.port)
-    tcp = attribute(_PROTOCOL_NUMBER, bytes([socket.IPPROTO_TCP]))
-    return nested(kind, nested(_TUPLE_ADDRESSES, *addresses), nested(_TUPLE_PROTOCOL, tcp, *ports))
+    number = attribute(_PROTOCOL_NUMBER, bytes([protocol]))
+    return nested(kind, nested(_TUPLE_ADDRESSES, *addresses), nested(_TUPLE_PROTOCOL, number, *ports))
 
 
 def _encode_nat(version: int, kind: int, target: _End) -> bytes:

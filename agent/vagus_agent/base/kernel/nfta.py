@@ -80,6 +80,8 @@ LIST_ELEM: Final = 1
 
 LOG_GROUP: Final = 1
 LOG_PREFIX: Final = 2
+LOG_SNAPLEN: Final = 3
+LOG_QTHRESHOLD: Final = 4
 
 LOOKUP_SET: Final = 1
 LOOKUP_SREG: Final = 2
@@ -141,6 +143,7 @@ SET_USERDATA: Final = 13
 SET_ELEM_KEY: Final = 1
 SET_ELEM_DATA: Final = 2
 SET_ELEM_FLAGS: Final = 3
+SET_ELEM_EXPIRATION: Final = 5
 
 SET_ELEM_LIST_TABLE: Final = 1
 SET_ELEM_LIST_SET: Final = 2

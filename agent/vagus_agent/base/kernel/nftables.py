@@ -36,7 +36,7 @@ _INCREMENTAL: Final = 0
 _EQUAL, _NOT_EQUAL, AT_MOST, AT_LEAST = 0, 1, 3, 5
 
 _SUBSYSTEM, _BEGIN, _END = 10, 16, 17
-_GET_TABLE, _GET_CHAIN, _GET_RULE, _GET_GENERATION = 1, 4, 7, 16
+_GET_TABLE, _GET_CHAIN, _GET_RULE, _GET_SET_ELEMENTS, _GET_GENERATION = 1, 4, 7, 13, 16
 _DORMANT: Final = 1
 _FLAGS: Final = {DELETE_TABLE: 0, DELETE_CHAIN: 0, DELETE_RULE: 0, INSERT_RULE: CREATE}
 # These errors mean that the object does not exist, or that this kernel does not support it.
@@ -143,6 +143,13 @@ def dump(family: int, command: int, selector: bytes = b"", *, max_bytes: float =
             raise
         return []
     return [dict(attributes(reply[4:])) for reply in replies]
+
+
+def element_lists(family: int, table: str, name: str, max_bytes: int) -> list[bytes]:
+    """Return a set's elements, as lists of attributes. Reading stops after about `max_bytes`."""
+    selector = attribute(nfta.SET_ELEM_LIST_TABLE, table) + attribute(nfta.SET_ELEM_LIST_SET, name)
+    batches = dump(family, _GET_SET_ELEMENTS, selector, max_bytes=max_bytes)
+    return [batch.get(nfta.SET_ELEM_LIST_ELEMENTS, b"") for batch in batches]
 
 
 def generation() -> int:

@@ -17,12 +17,12 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
-from typing import Final
+from typing import Final, NamedTuple
 
 from vagus_agent.base.kernel import nft_matches as matches
 from vagus_agent.base.kernel import nft_sets, nfta
 from vagus_agent.base.kernel import nftables as nft
-from vagus_agent.base.kernel.netlink import attribute
+from vagus_agent.base.kernel.netlink import attribute, attributes
 from vagus_agent.base.kernel.nft_sets import Key, TimedSet
 from vagus_agent.base.kernel.nftables import BatchStep, ChainRules
 from vagus_agent.config import Network
@@ -41,6 +41,17 @@ _FLOW_MS: Final = 300_000
 _ICMP_REPLIES: Final = {(4, ICMP): (0, 3, 11, 12), (6, ICMPV6): (129, 1, 2, 3, 4)}
 _IPV6_FRAGMENT_HEADER: Final = 44
 _ACCEPT, _DROP = nft.verdict(nft.ACCEPT), nft.verdict(nft.DROP)
+# `read_flows` stops after about 30,000 flows.
+_MAX_FLOW_BYTES: Final = 2_000_000
+
+
+class Flow(NamedTuple):
+    # The flow that was used last has the most time left.
+    left_ms: int
+    local: bytes
+    remote: bytes
+    protocol: int
+    ports: bytes
 
 
 def install(plan: AccessPlan, *, keep_flows: bool = True) -> None:
@@ -66,6 +77,17 @@ def fingerprint() -> tuple[bytes, ...]:
     if not handle or nft.is_dormant(nft.INET, TABLE):
         return ()
     return (handle, *(rule.handle for rule in nft.rules(nft.INET, TABLE)))
+
+
+def read_flows() -> Iterator[Flow]:
+    """Yield the UDP and SCTP flows whose replies pass."""
+    for version, size in ((4, 4), (6, 16)):
+        for elements in nft.element_lists(nft.INET, TABLE, _flows(version).name, _MAX_FLOW_BYTES):
+            for fields in (dict(attributes(element)) for _, element in attributes(elements)):
+                [(_, key)] = attributes(fields[nfta.SET_ELEM_KEY])
+                # The protocol and each port are padded to four bytes.
+                ports, left_ms = key[-8:-6] + key[-4:-2], int.from_bytes(fields.get(nfta.SET_ELEM_EXPIRATION, b""))
+                yield Flow(left_ms, key[:size], key[size : 2 * size], key[-12], ports)
 
 
 def remove() -> None:

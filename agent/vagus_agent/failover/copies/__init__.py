@@ -7,5 +7,6 @@ The kernel decides which packets to copy, so copying works even if the agent get
 - `sampling` lets most packets of a fast flow skip those rules.
 - `table` installs the rules and reads their counters, and `counts` adds the counters up.
 - `notifications` lets the rules wake the agent, for example when a path does not answer.
+- `requests` wakes it when a new connection or a DNS query gets no answer, and hands it that packet.
 - `service` runs all of these modules inside the agent.
 """

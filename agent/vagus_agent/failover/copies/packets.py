@@ -90,11 +90,15 @@ class PacketFields:
         other_bits = bytes(byte ^ 0xFF for byte in self._shifted(_DSCP_BITS))
         return nft.payload(0, 2) + nft.masked(other_bits, self._shifted(value)) + self._write(0, 2)
 
-    def refuses_copy(self) -> bytes:
-        """Match an ICMP error that says that a copy could not be delivered."""
+    def is_unreachable(self) -> bytes:
+        """Match an ICMP error that says that a packet could not be delivered."""
         error = nft.payload(0, 1, nft.TRANSPORT_HEADER) + nft.equals(bytes([_UNREACHABLE[self.version]]))
+        return is_protocol(_ICMP[self.version]) + error
+
+    def refuses_copy(self) -> bytes:
+        """Match such an error about a copy."""
         quoted = nft.payload(_ICMP_HEADER_BYTES, 2, nft.TRANSPORT_HEADER) + nft.masked(self._shifted(_COPY_BITS))
-        return is_protocol(_ICMP[self.version]) + error + quoted + nft.equals(self._shifted(COPY))
+        return self.is_unreachable() + quoted + nft.equals(self._shifted(COPY))
 
     def has_usual_ttl(self) -> bytes:
         """Match a TTL that a system would choose by default. Other values have a meaning, as in traceroute."""

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Mapping, Sequence
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from vagus_agent.config import Config, Network
 from vagus_agent.links.link import LinkMonitor
@@ -15,6 +15,8 @@ from vagus_protocol.usability import Usability
 # The kernel's rules contain measured delays. A delay is updated only when the new measurement differs by more than
 # both of these limits. Otherwise jitter would rewrite the rules all the time.
 _TOLERANCE_MS, _TOLERANCE_SHARE = 25, 0.15
+# After this many requests without any answer from an address, as in a port scan, only one a second is reported.
+UNANSWERED_BURST: Final = 16
 
 
 class TableLayout(NamedTuple):
@@ -73,6 +75,20 @@ class PeerPlan(NamedTuple):
 
     state: CopyState
     routes: tuple[CopyRoute, ...] = ()
+
+
+class UnansweredRequest(NamedTuple):
+    """A SYN or a DNS query that the kernel has reported; see `requests.py`."""
+
+    peer: str
+    path: str
+    is_syn: bool
+    # The most seconds that have passed since it was sent.
+    age_s: float
+    # The IP packet after NAT, its firewall mark, and the index of the interface from which it was forwarded, or 0.
+    data: bytes = b""
+    mark: int = 0
+    in_index: int = 0
 
 
 def table_layout(config: Config) -> TableLayout:

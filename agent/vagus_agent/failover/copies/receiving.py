@@ -31,6 +31,7 @@ from vagus_agent.failover.copies import packets
 from vagus_agent.failover.copies.evidence import ANSWER_CHAIN, CONFIRM_CHAIN
 from vagus_agent.failover.copies.packets import PacketFields
 from vagus_agent.failover.copies.plan import CopyRoute, TableLayout
+from vagus_agent.failover.copies.requests import RequestRules
 from vagus_agent.failover.copies.sampling import SamplingRules
 
 ENTRY_CHAIN: Final = "receive"
@@ -164,6 +165,7 @@ class ReceivingRules:
         missing, source = self._fields.missing, (self._fields.source,)
         yield self._flowing.renew(source) + missing.has(source) + missing.remove(source)
         yield nft.verdict(nft.JUMP, ANSWER_CHAIN)
+        yield from RequestRules(self._layout, self._fields).note_answer()
         for interface, admitted in self._admitted.items():
             yield matches.arrived_on(interface) + nft.verdict(nft.GOTO, f"admit/{admitted.name}")
 

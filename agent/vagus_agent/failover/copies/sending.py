@@ -29,6 +29,7 @@ from vagus_agent.failover.copies.evidence import EvidenceRules
 from vagus_agent.failover.copies.notifications import DOUBT, IPV6_COPY, Notification
 from vagus_agent.failover.copies.packets import PacketFields
 from vagus_agent.failover.copies.plan import CopyRoute, TableLayout
+from vagus_agent.failover.copies.requests import RequestRules
 from vagus_agent.failover.copies.sampling import SamplingRules
 
 ENTRY_CHAIN: Final = "send"
@@ -55,10 +56,11 @@ class SendingRules:
         self._layout = layout
         self._fields = fields
         self._evidence = EvidenceRules(layout, fields)
+        self._requests = RequestRules(layout, fields)
         self._sampling = SamplingRules(fields)
         self._budget = TimedSet("budget", (fields.destination,), _BUDGET_KEPT_MS)
         self._announced = TimedSet("announced", fields.outgoing, _NOTIFY_IPV6_EVERY_MS)
-        self.sets = (*self._evidence.sets, self._budget, self._announced)
+        self.sets = (*self._evidence.sets, *self._requests.sets, self._budget, self._announced)
 
     def chains(self) -> Iterator[ChainRules]:
         """Yield all sending chains, in a state in which they copy nothing."""
@@ -78,10 +80,12 @@ class SendingRules:
                 fields.is_copy() + accept,
                 fields.refuses_copy() + drop,
                 matches.is_udp_to(self._layout.probe_port) + accept,
+                self._requests.note_request(),
                 *by_peer,
             ],
         )
         yield from self._evidence.answer_chains()
+        yield from self._requests.chains()
         for peer in self._layout.peers:
             yield from self.peer_chains(peer, ())
         # These four chains either accept a packet without copying it, or mark it and return to the peer's chain.
@@ -131,6 +135,7 @@ class SendingRules:
         ]
         yield peer_chain(peer), rules
         yield from self._evidence.peer_chains(peer, routes)
+        yield from self._requests.peer_chains(peer, routes)
 
     def _route_rules(self, peer: str, route: CopyRoute) -> Iterator[bytes]:
         fields, key = self._fields, self._fields.outgoing

@@ -22,7 +22,15 @@ from vagus_agent.config import Config
 from vagus_agent.failover.copies import table
 from vagus_agent.failover.copies.counts import CopyTotals
 from vagus_agent.failover.copies.notifications import ANSWER_MISSING, FIRST_PACKET, IPV6_COPY, NotificationSocket
-from vagus_agent.failover.copies.plan import PathDevice, PeerPlan, TableLayout, plan_peer, table_layout
+from vagus_agent.failover.copies.plan import (
+    PathDevice,
+    PeerPlan,
+    TableLayout,
+    UnansweredRequest,
+    plan_peer,
+    table_layout,
+)
+from vagus_agent.failover.copies.requests import RequestSocket
 from vagus_agent.links.prober import Prober
 from vagus_agent.links.table import LinkTable
 from vagus_protocol.messages import Copies, CopyState, CopySupport, Etcd, PeerCopies, Report
@@ -44,7 +52,7 @@ class CopyService(Component):
 
     `may_copy()` returns the peers for which the controller allows copies. `etcd()` returns the state of the local etcd
     member. `on_doubt(peer, path, needs_answer)` is called when traffic to a peer gets no answer, and
-    `on_first_packet(peer, path)` when traffic of a pair that may sleep begins.
+    `on_first_packet(peer, path)` when traffic of a pair that may sleep begins. `on_unanswered` gets lost requests.
     `ping_ipv6(peer, path)` sends the peer an IPv6 packet that is never copied. The service fills `protected` with
     the peers whose packets would be copied if their current path failed now.
     """
@@ -60,6 +68,7 @@ class CopyService(Component):
         etcd: Callable[[], Etcd | None],
         on_doubt: Callable[[str, str, bool], None],
         on_first_packet: Callable[[str, str], None],
+        on_unanswered: Callable[[UnansweredRequest], None],
         ping_ipv6: Callable[[str, str], None],
         warn: Callable[[str], object],
     ) -> None:
@@ -71,6 +80,7 @@ class CopyService(Component):
         self._etcd = etcd
         self._on_doubt = on_doubt
         self._on_first_packet = on_first_packet
+        self._on_unanswered = on_unanswered
         self._ping_ipv6 = ping_ipv6
         self._warn = warn
         # These three describe what is in the kernel. The layout is None while there is no table.
@@ -79,6 +89,7 @@ class CopyService(Component):
         self._always_ports: tuple[int, ...] = ()
         self._handles: list[bytes] = []
         self._notifications: NotificationSocket | None = None
+        self._requests: RequestSocket | None = None
         self._devices: dict[str, PathDevice] = {}
         self._totals: dict[str, CopyTotals] = {}
         self._etcd_ports = {_ETCD_PEER_PORT}
@@ -194,9 +205,11 @@ class CopyService(Component):
         check, self._check_table = self._check_table, False
         if layout == self._layout and (not check or await threads.run("copies", partial(self._is_intact, config))):
             return
-        if self._notifications is None:
-            self._notifications = NotificationSocket(layout.log_group)
-            asyncio.get_running_loop().add_reader(self._notifications, self._read_notifications, self._notifications)
+        # The groups of `_requests` depend on the layout.
+        self._close_notifications()
+        self._notifications, self._requests = NotificationSocket(layout.log_group), RequestSocket()
+        asyncio.get_running_loop().add_reader(self._notifications, self._read_notifications, self._notifications)
+        asyncio.get_running_loop().add_reader(self._requests, self._read_requests, self._requests)
         self._handles = await threads.run("copies", partial(table.install, layout))
         self._layout, self._always_ports, self._error = layout, (), ""
         self._set_plans({})
@@ -213,7 +226,7 @@ class CopyService(Component):
         if self._check_devices:
             self._check_devices = False
             self._devices = await threads.run("copies", partial(_read_devices, config))
-        if config is not self._config or self._layout is None:
+        if config is not self._config or self._layout is None or self._requests is None:
             # The settings changed in the meantime, so the links may not match the table. Another update is due.
             return
         allowed = self._may_copy()
@@ -233,6 +246,8 @@ class CopyService(Component):
         changed = {
             peer: plan.routes for peer, plan in plans.items() if plan.routes != self._plans.get(peer, _NO_PLAN).routes
         }
+        for peer, routes in changed.items():
+            self._requests.watch(self._layout, peer, routes)
         ports = self._wanted_ports(config)
         if changed or ports != self._always_ports:
             await threads.run("copies", partial(table.set_copying, self._layout, changed, ports))
@@ -264,8 +279,7 @@ class CopyService(Component):
 
     def _read_notifications(self, notifications: NotificationSocket) -> None:
         for kind, peer, path in notifications.read():
-            if not any(link.path == path for link in self._links.by_peer.get(peer, ())):
-                # The notification is older than a reload that removed the link.
+            if not self._has_link(peer, path):
                 continue
             if kind == FIRST_PACKET:
                 self._on_first_packet(peer, path)
@@ -276,11 +290,21 @@ class CopyService(Component):
                 # has begun to refuse. Its IPv6 rules cannot see the probes, which use IPv4.
                 self._ping_ipv6(peer, path)
 
+    def _read_requests(self, requests: RequestSocket) -> None:
+        for request in requests.read():
+            if self._has_link(request.peer, request.path):
+                self._on_unanswered(request)
+
+    def _has_link(self, peer: str, path: str) -> bool:
+        """Return False if a notification is older than a reload that removed the link."""
+        return any(link.path == path for link in self._links.by_peer.get(peer, ()))
+
     def _close_notifications(self) -> None:
-        if self._notifications is not None:
-            asyncio.get_running_loop().remove_reader(self._notifications)
-            self._notifications.close()
-            self._notifications = None
+        for receiver in (self._notifications, self._requests):
+            if receiver is not None:
+                asyncio.get_running_loop().remove_reader(receiver)
+                receiver.close()
+        self._notifications = self._requests = None
 
 
 def _read_devices(config: Config) -> dict[str, PathDevice]:

@@ -11,7 +11,7 @@ from typing import Final, NamedTuple
 
 from vagus_agent.base.kernel import nfta
 from vagus_agent.base.kernel import nftables as nft
-from vagus_agent.base.kernel.netlink import attribute, attributes
+from vagus_agent.base.kernel.netlink import attributes
 from vagus_agent.failover.netfilter.trace import (
     INTERFACE_NAME_BYTES,
     Action,
@@ -23,8 +23,8 @@ from vagus_agent.failover.netfilter.trace import (
     host_order,
 )
 
-_GET_CHAIN, _GET_SET_ELEMENTS = 4, 13
-_PREROUTING, _INPUT, _FORWARD, _POSTROUTING = 0, 1, 2, 4
+_GET_CHAIN: Final = 4
+_PREROUTING, _INPUT, _FORWARD, _OUTPUT, _POSTROUTING = range(5)
 _FAMILY_NAMES: Final = {nft.INET: "inet", nft.IPV4: "ip", nft.IPV6: "ip6"}
 # The maximum size of an nftables set that the agent reads. Larger sets are usually block lists, and reading one would
 # exceed the agent's memory limit. The contents of a larger set count as unknown.
@@ -109,6 +109,12 @@ def read_input(version: int) -> tuple[Hook, ...]:
     """Read the chains that filter packets to this host, skipping vagus's own tables."""
     before_routing, after_routing = _read_hooks(version, (_PREROUTING, b"filter\0"), (_INPUT, b"filter\0"))
     return before_routing + after_routing
+
+
+def read_outgoing(version: int, *, forwarded: bool) -> tuple[Hook, ...]:
+    """Read the chains that filter the packets that this host forwards, or else those that it sends."""
+    before, after = _read_hooks(version, (_FORWARD if forwarded else _OUTPUT, b"filter\0"), (_POSTROUTING, b"filter\0"))
+    return before + after
 
 
 def _read_hooks(version: int, *types: tuple[int, bytes]) -> list[tuple[Hook, ...]]:
@@ -258,9 +264,7 @@ class _TableDecoder:
         return entries
 
     def _elements(self, name: str) -> list[tuple[bytes, bool, bytes]] | None:
-        selector = attribute(nfta.SET_ELEM_LIST_TABLE, self._name) + attribute(nfta.SET_ELEM_LIST_SET, name)
-        batches = nft.dump(self._family, _GET_SET_ELEMENTS, selector, max_bytes=_MAX_SET_BYTES)
-        lists = [batch.get(nfta.SET_ELEM_LIST_ELEMENTS, b"") for batch in batches]
+        lists = nft.element_lists(self._family, self._name, name, _MAX_SET_BYTES)
         if sum(map(len, lists)) > _MAX_SET_BYTES // 2:
             return None
         elements = (dict(attributes(element)) for item in lists for _, element in attributes(item))

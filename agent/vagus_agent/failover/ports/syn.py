@@ -12,16 +12,16 @@ import errno
 import secrets
 import socket
 import struct
-from array import array
 from typing import Final
 
+from vagus_agent.base.kernel.raw_packets import IpPacket, attach_filter
 from vagus_agent.failover.ports.proof import PortTarget, SynOutcome
 
-_SO_ATTACH_FILTER: Final = 26
 _SYN, _RST, _ACK = 0x02, 0x04, 0x10
 # The TCP header: ports, sequence number, acknowledgement, header length, flags, window, checksum, urgent pointer.
 _TCP: Final = struct.Struct("!HHIIBBHHH")
-# The TCP maximum segment size option. Some firewalls drop a SYN without it.
+# The TCP maximum segment size option. Some firewalls drop a SYN without it. The rules in
+# `copies/requests.py` recognize a test by this being its only option.
 _MSS: Final = struct.pack("!BBH", 2, 4, 1220)
 
 
@@ -74,21 +74,14 @@ def _attach_port_filter(receiver: socket.socket, from_port: int, to_port: int) -
         (0x06, 0, 0, 128),  # accept the first 128 bytes
         (0x06, 0, 0, 0),
     )
-    program = array("B", b"".join(struct.pack("HBBI", *instruction) for instruction in instructions))
-    pointer = struct.pack("HP", len(instructions), program.buffer_info()[0])
-    receiver.setsockopt(socket.SOL_SOCKET, _SO_ATTACH_FILTER, pointer)
+    attach_filter(receiver, instructions)
 
 
 def _segment(family: int, target: PortTarget, own_port: int, sequence: int) -> bytes:
     length = _TCP.size + len(_MSS)
-
-    def packed(checksum: int) -> bytes:
-        return _TCP.pack(own_port, target.port, sequence, 0, length // 4 << 4, _SYN, 64240, checksum, 0) + _MSS
-
-    addresses = socket.inet_pton(family, target.source) + socket.inet_pton(family, target.address)
-    # The TCP checksum is based on the ones' complement sum of all 16-bit words. Reading the data as one large integer
-    # and taking it modulo 0xFFFF gives the same sum.
-    return packed(-(int.from_bytes(addresses + packed(0)) + socket.IPPROTO_TCP + length) % 0xFFFF)
+    segment = _TCP.pack(own_port, target.port, sequence, 0, length // 4 << 4, _SYN, 64240, 0, 0) + _MSS
+    source, destination = (socket.inet_pton(family, address) for address in (target.source, target.address))
+    return IpPacket(source, destination, socket.IPPROTO_TCP, segment).with_checksum().segment
 
 
 async def _wait_for_reply(receiver: socket.socket, sequence: int) -> SynOutcome:

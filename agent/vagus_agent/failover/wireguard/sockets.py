@@ -10,17 +10,17 @@ import asyncio
 import errno
 import socket
 import struct
-from array import array
 from collections.abc import Callable
 from contextlib import suppress
 from typing import Final
 
 from vagus_agent.base.kernel import netlink
+from vagus_agent.base.kernel.raw_packets import attach_filter
 from vagus_agent.base.kernel.sources import parse_address
 from vagus_agent.config import Address
 from vagus_protocol.discovery import MAGIC, MAX_PACKET, Endpoint
 
-_SO_ATTACH_FILTER, _IP_PKTINFO = 26, 8
+_IP_PKTINFO: Final = 8
 _UDP: Final = struct.Struct("!HHHH")
 _MAX_BYTES: Final = 60 + _UDP.size + MAX_PACKET
 # Maximum datagrams to read per event loop iteration, so that a flood cannot delay the link probes.
@@ -57,8 +57,7 @@ class PingSockets:
             (0x06, 0, 0, _MAX_BYTES),  # accept the packet
             (0x06, 0, 0, 0),  # drop the packet
         )
-        program = array("B", b"".join(struct.pack("HBBI", *step) for step in steps))
-        raw.setsockopt(socket.SOL_SOCKET, _SO_ATTACH_FILTER, struct.pack("HP", len(steps), program.buffer_info()[0]))
+        attach_filter(raw, steps)
         raw.setsockopt(socket.SOL_SOCKET, socket.SO_MARK, self.mark)
         if version == 6:
             raw.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_RECVPKTINFO, 1)

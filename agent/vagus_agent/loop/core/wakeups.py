@@ -14,7 +14,7 @@ TimedJob = Literal[
 # Jobs that an event starts without waiting for their period.
 Job = Literal[
     "obstacles", "urgent_obstacles", "access", "dns", "lent_address", "clone", "mtus", "interfaces", "restorer",
-    "cluster", "copies", "copy_conditions", "copy_interfaces", "membership", "tunnels",
+    "cluster", "copies", "copy_conditions", "copy_interfaces", "membership", "tunnels", "moves",
 ]  # fmt: skip
 
 
@@ -34,10 +34,10 @@ PACE_CHANGED: Final = Wakeups(("copy_conditions",))
 SLEEP_DISTURBED: Final = Wakeups(hurry=("tailscale",), seconds=0.0)
 PAIR_CHECKED: Final = Wakeups(hurry=("route_checks", "pod_pings"), seconds=0.0)
 DECISION_RECEIVED: Final = Wakeups(("copies",))
-LINK_CHANGED: Final = Wakeups(("copies",), (*TRAFFIC.hurry, "traffic", "obstacles", "pod_pings", "tunnels"))
+LINK_CHANGED: Final = Wakeups(("moves", "copies"), (*TRAFFIC.hurry, "traffic", "obstacles", "pod_pings", "tunnels"))
 DNS_IN_DOUBT: Final = Wakeups(hurry=("dns",), seconds=0.0)
-ROUTES_WRITTEN: Final = Wakeups(("obstacles", "copies"), LINK_CHANGED.hurry)
-ROUTES_FAILED: Final = Wakeups(("urgent_obstacles", "copies"), LINK_CHANGED.hurry)
+ROUTES_WRITTEN: Final = Wakeups(("moves", "obstacles", "copies"), LINK_CHANGED.hurry)
+ROUTES_FAILED: Final = Wakeups(("moves", "urgent_obstacles", "copies"), LINK_CHANGED.hurry)
 ROUTE_LOST: Final = Wakeups(hurry=("obstacles",))
 TAILSCALE_CHANGED: Final = Wakeups(("obstacles", "access", "dns", "lent_address", "clone"))
 NETWORK_CHANGED: Final = Wakeups(

@@ -17,6 +17,7 @@ from vagus_agent.failover.cluster.service import ClusterService
 from vagus_agent.failover.copies.service import CopyService
 from vagus_agent.failover.netfilter.watcher import watch_firewall
 from vagus_agent.failover.ports.service import PortService
+from vagus_agent.failover.resend.service import ResendService
 from vagus_agent.failover.routing.conntrack_flush import ConntrackFlush
 from vagus_agent.failover.routing.steering import Steering
 from vagus_agent.failover.selection.selector import PathSelector
@@ -86,6 +87,7 @@ class FailoverParts(Component):
         def warn(subject: str) -> Callable[[str], object]:
             return partial(agent.events.warn_rate_limited, subject, EventKind.STEERING)
 
+        self._resender = ResendService(config, links, sockets)
         self._copies = CopyService(
             config,
             prober=core.prober,
@@ -95,6 +97,7 @@ class FailoverParts(Component):
             etcd=collectors.etcd.latest,
             on_doubt=sockets.on_doubt,
             on_first_packet=sockets.on_first_packet,
+            on_unanswered=self._resender.on_unanswered,
             ping_ipv6=sockets.ping_ipv6,
             warn=warn("copies"),
         )
@@ -122,11 +125,19 @@ class FailoverParts(Component):
         self._flush = ConntrackFlush(config, partial(agent.events.publish, EventKind.STEERING), warn("conntrack"))
         lender = AddressLender(config)
 
-        self.components: list[Component] = [self._copies, self._ports, self._unprotected, self._flush, self]
+        self.components: list[Component] = [
+            self._resender,
+            self._copies,
+            self._ports,
+            self._unprotected,
+            self._flush,
+            self,
+        ]
         if config.tailscale is not None:
             self.components.append(lender)
         jobs: dict[wakeups.Job, Callable[[], None]] = {
             "lent_address": lender.timer.wake,
+            "moves": self._resender.follow_moves,
             "copies": self._copies.wake,
             "copy_conditions": self._copies.check_conditions,
             "copy_interfaces": self._copies.on_network_event,
