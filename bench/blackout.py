@@ -8,8 +8,8 @@ The overlay is cut for one pair at a time, by silently dropping packets. The pac
 delivered them, so that Tailscale's relay (DERP) cannot bypass the cut. A cut lasts until both ends have moved their
 route, and at least 1.8 s. Frozen agents move no route, so their cuts last 3 s.
 
-The rows `asleep` and `awake` use nine nodes without etcd instead. They cut an idle pair, and time its first TCP
-connection. The fleet needs about four minutes until its idle pairs sleep.
+The rows `request-*` time a request that begins within 0.2 s of the cut, in a fleet without etcd. `request-asleep` uses
+nine nodes, which need about four minutes until their idle pairs sleep.
 
 The baseline is FRR (BGP, BFD 100 ms × 3) on the same tunnels. The first run builds Tailscale, which needs Go.
 
@@ -30,15 +30,16 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, ExitStack, contextmanager, nullcontext
 from dataclasses import replace
 from functools import partial
+from itertools import combinations
 from pathlib import Path
 from typing import Any, Final, Literal, NamedTuple
 
-import first_connection
 import frr
+import short_requests
 import table
-from first_connection import FirstConnection
 from priority import unit_priority
 from route_watch import watch_routes
+from short_requests import AddedWaits
 from vagus_lab.copies import copies_match, copy_reports, count_datagrams, reload_copy_settings
 from vagus_lab.fleet import SHARED_KERNEL, fleet, pair, until
 from vagus_lab.harness import Lab, LabError, LabHost, TcpStream, UdpStream
@@ -49,7 +50,10 @@ from vagus_lab.tailscale.reference import HOMES, K3S_TIMERS, ReferenceLab
 SENDER: Final = "a1"
 # Maps each peer to its round-trip time from the sender, in milliseconds.
 PEERS: Final = {"a2": 0, "vps": 40, "b1": 160, "c1": 280}
-_HOMES: Final = {**HOMES, "b": replace(HOMES["b"], delay_s=0.065), "c": replace(HOMES["c"], delay_s=0.125)}
+# Home d is as close as home a, so that more of the nine nodes' pairs have one of these round trips.
+_DELAYS_S: Final = {"a": 0.015, "b": 0.065, "c": 0.125, "d": 0.015}
+_HOMES: Final = {site: replace(HOMES[site], delay_s=delay_s) for site, delay_s in _DELAYS_S.items()}
+_VPS_DELAY_S: Final = 0.005
 # Shorten the wait before traffic returns to the overlay, and disable flap damping, so that a run takes only minutes.
 # Other timers keep their defaults.
 _HOLD_S: Final = 2.0
@@ -171,6 +175,40 @@ def measure_busy_pairs(
     return measured
 
 
+def measure_requests(names: Sequence[str], options: argparse.Namespace, rng: random.Random) -> dict[str, AddedWaits]:
+    round_trips, measured = options.rtt or PEERS.values(), {}
+    if awake := {name: short_requests.ROWS[name] for name in names if name != short_requests.ASLEEP}:
+        pairs = {(SENDER, peer): rtt_ms for peer, rtt_ms in PEERS.items() if rtt_ms in round_trips}
+        with request_fleet(5, options.warm_up) as lab:
+            contender = ROWS["vagus"]
+            for name, row in awake.items():
+                if row.is_frr and contender is not ROWS["frr"]:
+                    contender = ROWS["frr"]
+                    switch_contender(lab, None)
+                wait = partial(wait_until_ready, lab, contender)
+                measured[name] = short_requests.measure_awake(lab, row, pairs, options.cuts, rng, wait)
+    if short_requests.ASLEEP in names:
+        with request_fleet(short_requests.SLEEPING_NODES, 0.0) as lab:
+            pairs = {ends: ms for ends in combinations(sorted(lab.hosts), 2) if (ms := _rtt_ms(*ends)) in round_trips}
+            measured[short_requests.ASLEEP] = short_requests.measure_asleep(lab, pairs, options.cuts, rng)
+    return measured
+
+
+@contextmanager
+def request_fleet(size: int, warm_up_s: float) -> Iterator[BlackoutLab]:
+    with BlackoutLab((), size=size, etcd=False) as lab:
+        short_requests.start_servers(lab)
+        lab.hide_pressure()
+        lab.start()
+        time.sleep(warm_up_s)
+        yield lab
+
+
+def _rtt_ms(a: str, b: str) -> int:
+    """Return the round trip between two nodes. A Pi's name begins with that of its home."""
+    return 0 if a[0] == b[0] else round(2000 * sum(_DELAYS_S.get(name[0], _VPS_DELAY_S) for name in (a, b)))
+
+
 def switch_contender(lab: Lab, copies: Settings | None) -> None:
     """Apply vagus's `[copies]` settings, or replace vagus with FRR if they are None."""
     wait_until_protected(lab)
@@ -208,7 +246,7 @@ def measure_row(lab: Lab, row: Row, peers: Sequence[str], cuts: int, rng: random
 
 def measure_cut(lab: Lab, row: Row, peer: str, rng: random.Random) -> CutResult:
     for _ in range(_ATTEMPTS):
-        until(partial(is_ready, lab, row, peer), partial(describe_unready, lab, row, peer), _SETTLE_S, every_s=0.3)
+        wait_until_ready(lab, row, peer)
         if (result := _try_cut(lab, row, peer, rng)) is not None:
             return result
     raise LabError(f"{SENDER} and {peer} keep leaving the overlay before it is cut; is this machine overloaded?")
@@ -278,6 +316,10 @@ def wait_until_protected(lab: Lab) -> None:
     until(all_protected, "every pair to be on the overlay, with both paths proven", _SETTLE_S, every_s=0.4)
 
 
+def wait_until_ready(lab: Lab, row: Row, peer: str) -> None:
+    until(partial(is_ready, lab, row, peer), partial(describe_unready, lab, row, peer), _SETTLE_S, every_s=0.3)
+
+
 def is_ready(lab: Lab, row: Row, peer: str) -> bool:
     if row.copies is None:
         return frr.is_ready(lab, SENDER, peer)
@@ -337,15 +379,6 @@ def show(measured: Mapping[str, RowResults], etcd_timers: str) -> None:
     show_table(f"etcd elections in all cuts, with {etcd_timers} timers", _elections)
 
 
-def show_first_connections(measured: Mapping[str, Sequence[FirstConnection]]) -> None:
-    rows = []
-    for name, cuts in measured.items():
-        seconds = [cut.connected_s for cut in cuts if cut.connected_s is not None]
-        cells = [_times(seconds) if seconds else "-", len(cuts), len(cuts) - len(seconds)]
-        rows.append([first_connection.ROWS[name], *cells])
-    table.show("first connection right after a cut", ["", "median (worst)", "cuts", "timed out"], rows)
-
-
 def _times(seconds: Sequence[float]) -> str:
     return f"{table.milliseconds(statistics.median(seconds))} ({table.milliseconds(max(seconds))})"
 
@@ -384,10 +417,8 @@ def main() -> None:
     parser = argparse.ArgumentParser(
         prog="bench/blackout", description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )
-    names = [*ROWS, *first_connection.ROWS]
-    parser.add_argument(
-        "--cuts", type=int, default=10, help="cuts per pair; half as many with a second fault, and of idle pairs"
-    )
+    names = [*ROWS, *short_requests.ROWS]
+    parser.add_argument("--cuts", type=int, default=10, help="cuts per pair; half as many with a second fault")
     parser.add_argument("--seed", type=int, default=None, help="seed for the timing of the cuts; random by default")
     parser.add_argument(
         "--only", choices=names, action="extend", nargs="+", metavar="ROW", help=f"measure only: {', '.join(names)}"
@@ -423,11 +454,10 @@ def main() -> None:
         for name, results in measured.items():
             figures[name] = {peer: [cut._asdict() for cut in cuts] for peer, cuts in results.items()}
         table.write(options.json, figures)
-    if idle_rows := [name for name in first_connection.ROWS if name in chosen]:
-        with BlackoutLab((), size=first_connection.NODES, etcd=False) as lab:
-            connections = first_connection.measure(lab, idle_rows, (options.cuts + 1) // 2, rng)
-        show_first_connections(connections)
-        figures |= {name: [cut._asdict() for cut in cuts] for name, cuts in connections.items()}
+    if request_rows := [name for name in short_requests.ROWS if name in chosen]:
+        waits = measure_requests(request_rows, options, rng)
+        short_requests.show(waits)
+        figures |= waits
         table.write(options.json, figures)
 
 

@@ -5,9 +5,8 @@ from __future__ import annotations
 import pytest
 
 import blackout
-import first_connection
+import short_requests
 from blackout import CutResult
-from first_connection import FirstConnection
 from unit.bench.printed_tables import cells
 
 
@@ -31,9 +30,8 @@ def test_tables_show_unmoved_routes_and_compare_with_frr_at_the_same_load(capsys
     assert cells(output, "etcd elections", load) == ["1"]
 
 
-def test_first_connections_that_time_out_are_counted(capsys: pytest.CaptureFixture[str]) -> None:
-    asleep = [FirstConnection(("a1", peer), seconds) for peer, seconds in {"b1": 1.0, "c1": 3.0, "d1": None}.items()]
-    blackout.show_first_connections({"asleep": asleep, "awake": [FirstConnection(("a2", "b2"), None)]})
+def test_request_rows_show_the_number_of_cuts_at_each_round_trip(capsys: pytest.CaptureFixture[str]) -> None:
+    short_requests.show({"request-idle": {0: [0.2, 0.3, 1.0], 40: [0.4]}, "request-asleep": {0: [0.5], 40: []}})
     output = capsys.readouterr().out
-    assert cells(output, "first connection", first_connection.ROWS["asleep"]) == ["2000 ms (3000 ms)", "3", "1"]
-    assert cells(output, "first connection", first_connection.ROWS["awake"]) == ["-", "1", "1"]
+    assert cells(output, "wait that", "vagus, idle pair") == ["300 ms (1000 ms), 3", "400 ms (400 ms), 1"]
+    assert cells(output, "wait that", "vagus, sleeping pair") == ["500 ms (500 ms), 1", "-"]
