@@ -23,8 +23,9 @@ from typing import Final
 
 # Seconds on top of two round trips until the peer is asked. An earlier handshake of the peer would cross this end's.
 _ASK_S: Final = 0.1
-# Seconds from then until the link is overdue. Traffic has then usually moved when TCP repeats its SYN after 1 s.
-_OVERDUE_S: Final = 0.4
+# Seconds from then until the link is overdue. A distant link gets less, so that it is overdue `_LATEST_S` after the
+# traffic began. A new connection then usually works before TCP repeats its SYN after 1 s.
+_OVERDUE_S, _LATEST_S = 0.4, 0.75
 # A link on which the peer's probes arrive gets this many more seconds. Its handshake has probably just finished.
 HEARD_S: Final = 1.5
 # The request is repeated at these delays until the peer offers a move, because the backup can lose packets too.
@@ -62,13 +63,14 @@ class TrafficWait:
     _steps: list[tuple[float, WaitStep]] = field(default_factory=list)
 
     def plan(self, rtt_s: float) -> None:
-        """Schedule the steps so that the link becomes overdue at both ends at the same time."""
+        """Schedule the steps. The end that was asked moves first, so that the other end hears of that in time."""
+        patience_s = min(max(_LATEST_S - _ASK_S - 2 * rtt_s, 0.0), _OVERDUE_S)
         if self.is_asked:
             asks_at = searches_at = self.since
-            overdue_at = self.since + max(_OVERDUE_S - rtt_s / 2, 0.0)
+            overdue_at = self.since + max(patience_s - rtt_s, 0.0)
         else:
             asks_at = self.since + _ASK_S + 2 * rtt_s
-            searches_at, overdue_at = asks_at + rtt_s + _SEARCH_LEAD_S, asks_at + _OVERDUE_S
+            searches_at, overdue_at = asks_at + rtt_s + _SEARCH_LEAD_S, asks_at + patience_s
         steps = [(asks_at, WaitStep.PROBE_WITNESSES), (asks_at, WaitStep.NOTIFY_PEER)]
         steps += [(searches_at, WaitStep.SEARCH), (overdue_at, WaitStep.OVERDUE_IF_UNHEARD)]
         steps += [(overdue_at + HEARD_S, WaitStep.OVERDUE)]

@@ -205,11 +205,10 @@ class CopyService(Component):
         check, self._check_table = self._check_table, False
         if layout == self._layout and (not check or await threads.run("copies", partial(self._is_intact, config))):
             return
-        # The groups of `_requests` depend on the layout.
-        self._close_notifications()
-        self._notifications, self._requests = NotificationSocket(layout.log_group), RequestSocket()
-        asyncio.get_running_loop().add_reader(self._notifications, self._read_notifications, self._notifications)
-        asyncio.get_running_loop().add_reader(self._requests, self._read_requests, self._requests)
+        if self._notifications is None:
+            self._notifications, self._requests = NotificationSocket(layout.log_group), RequestSocket()
+            asyncio.get_running_loop().add_reader(self._notifications, self._read_notifications, self._notifications)
+            asyncio.get_running_loop().add_reader(self._requests, self._read_requests, self._requests)
         self._handles = await threads.run("copies", partial(table.install, layout))
         self._layout, self._always_ports, self._error = layout, (), ""
         self._set_plans({})
