@@ -6,13 +6,26 @@ import json
 from importlib.resources import files
 from typing import Final
 
+from vagus_install import docker
+
 # The modules are ordered so that each imports only earlier ones.
 MODULES: Final = (
     *(f"vagus_runtime.{name}" for name in ("durable", "service_user", "text")),
     *(
         f"vagus_install.{name}"
         for name in (
-            *("machine", "toml_text", "settings", "monitoring", "plans", "system", "record", "apply", "survey"),
+            *(
+                "docker",
+                "machine",
+                "toml_text",
+                "settings",
+                "monitoring",
+                "plans",
+                "system",
+                "record",
+                "apply",
+                "survey",
+            ),
             *(
                 "systemd_unit",
                 "k3s",
@@ -59,4 +72,6 @@ def build_script(entry: str, parameters: object) -> str:
         for name in MODULES
     ]
     call = f"sys.exit(sys.modules['vagus_install.{entry}'].main(json.loads({json.dumps(parameters)!r})))"
+    # The script's advice names commands for the controller, and the node cannot know how that runs.
+    sources = [(name, docker.adapt(source)) for name, source in sources]
     return f"SOURCES = {sources!a}\n{_LOADER}{call}\n"

@@ -12,6 +12,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any, Final
 
+from vagus_install import docker
 from vagus_install.machine import CURRENT, InstallError, ShippedFiles
 from vagus_runtime import text
 
@@ -88,12 +89,19 @@ class LocalSystem:
             return None
 
     def ids(self, user: str, group: str) -> tuple[int, int] | None:
+        if docker.is_inside():
+            return os.geteuid(), os.getegid()
         try:
             return pwd.getpwnam(user).pw_uid, grp.getgrnam(group).gr_gid
         except KeyError:
             return None
 
     def require_root_and_systemd(self) -> None:
+        if docker.is_inside():
+            # The image's only user owns all files. Its systemctl reaches only the services of its own container.
+            if not self.path("/run/services").is_dir():
+                raise InstallError(f"nothing was changed: start the container, and run this with `{docker.EXEC}`")
+            return
         if os.geteuid() != 0:
             raise InstallError("nothing was changed: root is required: run this with sudo")
         if not self.path("/run/systemd/system").is_dir():

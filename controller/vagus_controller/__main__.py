@@ -25,6 +25,7 @@ try:
     from vagus_controller.maintenance import commands as maintenance
     from vagus_controller.models.records import Refused
     from vagus_controller.settings.loader import ConfigError, check_contents, load, load_fleet_key, read_fleet_key
+    from vagus_install import docker
     from vagus_install.machine import InstallError
 except ModuleNotFoundError as error:
     extras.exit_missing("vagus-controller", "controller", error)
@@ -56,6 +57,8 @@ def main(arguments: Sequence[str] | None = None) -> int:
                 provision(load(options.config), options.out, options.addresses, echo)
             return 0
         if options.command == "uninstall":
+            if docker.is_inside():
+                raise Refused("to delete the container with all keys and history, run `docker compose down --volumes`")
             from vagus_install import commands, remove
 
             commands.uninstall(remove.ROLES, echo, check=options.check, yes=options.yes, keep_addresses=False)
@@ -269,12 +272,16 @@ def _set_up(options: argparse.Namespace) -> int:
         auto=auto,
         yes=options.yes,
     )
-    setup_command.run(answers, options.broker, options.release.absolute(), options.config, echo)
+    setup_command.run(answers, options.broker, options.release.absolute(), options.config, _advise)
     return 0
 
 
+def _advise(text: str) -> None:
+    echo(docker.adapt(text))
+
+
 def _fail(text: str, code: int) -> int:
-    sys.stderr.write("".join(f"vagus-controller: {line}\n" for line in text.splitlines()))
+    sys.stderr.write("".join(f"vagus-controller: {line}\n" for line in docker.adapt(text).splitlines()))
     return code
 
 

@@ -16,6 +16,8 @@ from contextvars import ContextVar
 from pathlib import Path
 from typing import Final
 
+from vagus_install import docker
+
 DEFAULT_URL: Final = "http://127.0.0.1:8118"
 DEFAULT_TOKEN_FILE: Final = Path("/var/lib/vagus-controller/token")
 
@@ -45,4 +47,4 @@ def invoked_with(url: str, token_file: Path | None) -> Iterator[None]:
 
 
 def adapt_hints(message: str) -> str:
-    return _HINT.sub(lambda _: _program.get(), message)
+    return _HINT.sub(lambda _: _program.get(), docker.adapt(message))

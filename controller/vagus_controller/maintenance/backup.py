@@ -32,8 +32,8 @@ from vagus_controller.recovery.catalog import all_files
 from vagus_controller.settings.files import URLS_DIRECTORY
 from vagus_controller.settings.loader import load, load_fleet_key
 from vagus_controller.storage.state_file import DamagedFile
-from vagus_install import record
-from vagus_install.machine import BROKER, CONTROLLER, UNITS
+from vagus_install import docker, record
+from vagus_install.machine import BROKER, CONTROLLER, ETC, UNITS
 from vagus_protocol import __version__
 from vagus_runtime.durable import replacing
 
@@ -213,4 +213,7 @@ def _manifest_item(path: Path) -> ManifestItem:
     with suppress(KeyError):
         user = pwd.getpwuid(info.st_uid).pw_name
         group = grp.getgrgid(info.st_gid).gr_name
+    if docker.is_inside() and path.is_relative_to(ETC):
+        # In Docker, one user owns everything. Record the owners that a restore without Docker needs.
+        user, group = "root", BROKER if path.is_relative_to(f"{ETC}/broker") else CONTROLLER
     return ManifestItem(path=str(path), mode=stat.S_IMODE(info.st_mode) & 0o777, user=user, group=group)

@@ -10,6 +10,7 @@ from vagus_controller.config import Config, HttpConfig
 from vagus_controller.joining.provision import Printer
 from vagus_controller.settings.files import URLS_DIRECTORY
 from vagus_controller.settings.loader import ConfigError, load
+from vagus_install import docker
 from vagus_runtime import bug_report
 
 
@@ -28,5 +29,7 @@ def collect(settings: Path, target: Path, echo: Printer) -> None:
         ["df", "-h", str(http.accounts)],
     ]
     secrets = [Path(http.token_file), *(http.accounts / URLS_DIRECTORY).glob("*")]
-    units = ("vagus-controller", "vagus-broker", "vagus-provision")
+    if docker.is_inside():
+        echo("The report cannot include the log. Get that with `docker compose logs`, and read it before you send it.")
+    units = () if docker.is_inside() else ("vagus-controller", "vagus-broker", "vagus-provision")
     bug_report.write(target, settings, Config, commands, units, secrets, echo)

@@ -11,6 +11,8 @@ import sys
 from pathlib import Path
 from typing import Any, Final
 
+from vagus_install import docker
+
 NAMES: Final = ("backup", "restore", "rotate-keys", "standby", "report", "bug-report")
 _REPORT_KEYS: Final = ("interval_s", "mounts", "processes")
 
@@ -115,7 +117,7 @@ def _report_changes(options: argparse.Namespace) -> dict[str, object]:
 
 def _echo(text: str) -> None:
     try:
-        sys.stdout.write(text + "\n")
+        sys.stdout.write(docker.adapt(text) + "\n")
         sys.stdout.flush()
     except OSError:
         # The programs that a command starts later would fail on this output too.

@@ -18,7 +18,7 @@ from vagus_controller.joining import endpoints
 from vagus_controller.joining.provision import Printer
 from vagus_controller.models.records import Refused
 from vagus_controller.settings.loader import ConfigError, load
-from vagus_install import authority, names
+from vagus_install import authority, docker, names
 from vagus_install.machine import MAINTENANCE_LOCK
 from vagus_install.system import LocalSystem
 from vagus_runtime import durable
@@ -33,7 +33,9 @@ def maintenance_lock() -> Iterator[None]:
 
     Without the lock, for example, a backup made during a key rotation could contain keys that no node has.
     """
-    if os.geteuid() != 0:
+    if docker.is_inside():
+        LocalSystem().require_root_and_systemd()
+    elif os.geteuid() != 0:
         raise Refused("this needs root: run it with sudo")
     with os.fdopen(os.open(MAINTENANCE_LOCK, os.O_RDWR | os.O_CREAT, 0o600)) as lock:
         try:

@@ -12,7 +12,7 @@ from vagus_controller.accounts.passwords import verify_password
 from vagus_controller.config import Config, HttpConfig
 from vagus_controller.maintenance import machine, own_address
 from vagus_controller.settings.loader import ConfigError, load
-from vagus_install import consent, survey, toml_text
+from vagus_install import consent, docker, survey, toml_text
 from vagus_install.apply import InstallChange, InstallRun
 from vagus_install.system import LocalSystem
 from vagus_protocol.tailscale import needs_tailscale
@@ -58,6 +58,9 @@ def update_lan_address(run: InstallRun, config: Config, settings: Path, confirm:
     http = config.http
     if not http.is_local_only or any(http.lan_address in own for own in survey.addresses(run.system).values()):
         return config
+    if docker.is_inside() and not run.system.json("ip", "-4", "-json", "route", "show", "default"):
+        # Setup runs at each start of the container, which can come before DHCP has answered.
+        return config
     address = own_address.home_address(run.system)
     if address and not confirm(
         f"While Tailscale is down, a phone could open http://{address}:{http.port}.\n"
@@ -79,7 +82,7 @@ def instructions(system: LocalSystem, config: Config) -> str:
     """Return the text with which setup ends: the page's link, how to sign in, and the SSH tunnel."""
     http = config.http
     host = config.join.address if config.join is not None else os.uname().nodename
-    login = f"{os.environ.get('SUDO_USER') or 'root'}@{host}"
+    login = f"{os.environ.get('SUDO_USER') or ('USER' if docker.is_inside() else 'root')}@{host}"
     tunnel = f"  ssh -L {http.port}:{urlsplit(http.local_url).netloc} {login}"
     tunnel_url = f"http://127.0.0.1:{http.port}"
     if http.url:
@@ -90,6 +93,8 @@ def instructions(system: LocalSystem, config: Config) -> str:
         ]
         if not (needs_tailscale(host) or http.lan_url):
             blocks.append(f"If Tailscale is down, run this on your computer and open {tunnel_url}:\n{tunnel}")
+    elif http.lan_url and not tailscale_address(system):
+        blocks = [f"Open the web page on any device in this LAN:\n  {http.lan_url}", _sign_in_text(http)]
     else:
         blocks = [
             f"To open the web page, run this on your computer and go to {tunnel_url}:\n{tunnel}",
@@ -97,7 +102,7 @@ def instructions(system: LocalSystem, config: Config) -> str:
         ]
         if http.is_local_only and tailscale_address(system):
             blocks.append("To open it from your phone, run this and answer yes:\n  sudo vagus-controller setup")
-    if http.lan_url:
+    if http.lan_url and http.lan_url not in blocks[0]:
         blocks.append(f"On this LAN, the page also opens while Tailscale is down:\n  {http.lan_url}")
     if config.join is not None:
         blocks.append('To add a node, choose "Add node" on the page, or run:\n  sudo vagusctl nodes add NAME')
@@ -119,6 +124,9 @@ def _sign_in_text(http: HttpConfig) -> str:
         return "To sign in, create a user:\n  sudo vagus-controller users add NAME --role operator"
     user = operators.get(FIRST_USER) or next(iter(operators.values()))
     password = _first_password(accounts.first_password_path, user.password)
+    if password and docker.is_inside():
+        # This text goes to Docker's log, which is often copied to other machines.
+        return f"Sign in as {user.name}. To see the password:\n  {docker.EXEC} cat {accounts.first_password_path}"
     return (
         f"Sign in as {user.name} with {f'the password {password}' if password else 'your password.'}\n"
         f"To set a new password:\n  sudo vagus-controller users set-password {user.name}"

@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import Final
 
 from vagus_controller.models.records import Refused
+from vagus_install import docker
 
 # Timeout for one command, in seconds. It leaves the user enough time to type an ssh password.
 _COMMAND_TIMEOUT_S: Final = 120.0
@@ -41,7 +42,8 @@ class RootShell:
             except subprocess.TimeoutExpired:
                 raise Refused(f"no answer within {_COMMAND_TIMEOUT_S:g} s") from None
             except FileNotFoundError:
-                raise Refused("ssh is not installed: sudo apt-get install openssh-client") from None
+                remedy = "use --no-ssh" if docker.is_inside() else "sudo apt-get install openssh-client"
+                raise Refused(f"ssh is not installed: {remedy}") from None
             if result.returncode == 0:
                 self._hosts = [host] if host else []
                 return result.stdout

@@ -31,7 +31,7 @@ from vagus_controller.recovery.catalog import TABLES, all_files
 from vagus_controller.settings.files import URLS_DIRECTORY
 from vagus_controller.settings.loader import ConfigError, load, read_fleet_key
 from vagus_controller.storage.tables import Restoring
-from vagus_install import apparmor, authority, consent, plans, record, survey
+from vagus_install import apparmor, authority, consent, docker, plans, record, survey
 from vagus_install.apply import InstallRun
 from vagus_install.machine import BROKER, CONTROLLER, BrokerSpec, ControllerSpec, HostFacts
 from vagus_install.system import LocalSystem
@@ -280,6 +280,7 @@ def with_newer_state(plan: RestorePlan, echo: Printer, *, foreign: bool) -> Rest
 def _with_own_files(plan: RestorePlan, echo: Printer, *, foreign: bool) -> RestorePlan:
     files, name, is_standby = plan.files, plan.manifest.settings, plan.manifest.standby
     is_own, kept = bool(plan.unused_settings) or not foreign, set[str]()
+    sudo = "docker compose exec -T vagus" if docker.is_inside() else "sudo"
     if own_files.has_other_keys(files):
         # The next run would keep any of these that an interruption has left.
         _delete(*_in_settings_folder(plan, own_files.key_files(files)))
@@ -291,15 +292,15 @@ def _with_own_files(plan: RestorePlan, echo: Printer, *, foreign: bool) -> Resto
         echo(f"     Newer than the backup, and kept: {', '.join(changed)}. To get the backup's:")
         members = {path: old for old, path in plan.moved.items()}
         for path in changed:
-            extract = shlex.join(["sudo", "tar", "-xOf", str(plan.file.absolute()), members.get(path, path)[1:]])
-            echo(f"       {extract} | sudo tee {shlex.quote(path)} >/dev/null")
+            extract = shlex.join(["tar", "-xOf", str(plan.file.absolute()), members.get(path, path)[1:]])
+            echo(f"       {sudo} {extract} | {sudo} tee {shlex.quote(path)} >/dev/null")
     if not plan.unused_settings:
         if is_own and not is_standby:
             echo(f"     {name} was unreadable, and is now as in the backup: repeat any later change")
     elif plan.unused_settings != (present := plan.settings.read_bytes()):
         durable.write(copy := Path(f"{name}.from-backup"), plan.unused_settings, owner=(0, 0))
         echo(f"     {name} is newer than the backup, and kept. To get the backup's:")
-        echo(f"       sudo cp {shlex.join([str(copy), name])} && sudo systemctl restart {CONTROLLER}")
+        echo(f"       {sudo} cp {shlex.join([str(copy), name])} && sudo systemctl restart {CONTROLLER}")
         kept |= {name} if present == plan.contents[name] else set()
     # Nothing merges a table that these settings do not use.
     unused = (table.file(plan.config.http.accounts).path for table in TABLES if not table.is_used(plan.config))
@@ -445,7 +446,9 @@ def _rejoin(plan: RestorePlan, echo: Printer) -> None:
     if plan.config.join is None or (plan.settings.parent / "agent.toml").exists():
         return
     for entry in registry_file.read(plan.config.http.accounts).nodes:
-        if entry.here:
+        if entry.here and docker.is_inside():
+            echo(f"     If this host is new, add it as a node: `sudo vagusctl nodes add {entry.name} --again`")
+        elif entry.here:
             echo(f"     The old machine was node {entry.name} too: this one takes its place")
             old, new = (f"{machine.url_host(address)}:" for address in (plan.former_address, plan.address))
             endpoint = (

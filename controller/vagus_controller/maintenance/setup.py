@@ -62,7 +62,7 @@ def set_up(
     config = page_access.update_url(run, load(settings), settings, confirm_tailnet)
     config = page_access.update_lan_address(run, config, settings, confirm_lan)
     join = config.join
-    if join is not None and (release / "SHA256SUMS").exists():
+    if join is not None and (release / "SHA256SUMS").exists() and release != Path(join.release):
         _offer_release(release, Path(join.release))
     for user in (BROKER, CONTROLLER):
         run.add_user(user)

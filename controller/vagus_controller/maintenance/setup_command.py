@@ -14,7 +14,7 @@ from vagus_controller.joining.settings import INTERFACE
 from vagus_controller.maintenance import first_node, live, machine, own_address, page_access, setup, setup_text
 from vagus_controller.maintenance.fleet_settings import FleetOptions, changed_settings, needs_new_nodes, new_settings
 from vagus_controller.settings.loader import load
-from vagus_install import apparmor, consent, survey
+from vagus_install import apparmor, consent, docker, survey
 from vagus_install.apply import InstallRun
 from vagus_install.machine import AGENT_TOML, InstallError
 from vagus_install.system import LocalSystem
@@ -70,6 +70,11 @@ def run(answers: SetupAnswers, brokers: Sequence[str], release: Path, settings: 
         is_default = is_new and (answers.auto or (sys.stdout.isatty() and not answers.yes))
         return (answers.yes and answers.auto) or ask(question, is_default)
 
+    def confirm_lan(question: str) -> bool:
+        # Docker cannot ask at its start. Without Tailscale, its page goes to the LAN address that the user has given.
+        is_only_way = is_new and docker.is_inside() and not page_access.tailscale_address(system)
+        return ask(question, is_only_way and answers.address == own_address.home_address(system))
+
     brokers = brokers or _certificate_hosts(plan)
     setup.set_up(
         brokers,
@@ -78,7 +83,7 @@ def run(answers: SetupAnswers, brokers: Sequence[str], release: Path, settings: 
         echo,
         consent.make_confirm(yes=answers.yes),
         confirm_tailnet,
-        lambda question: ask(question, False),
+        confirm_lan,
     )
     config = load(settings)
     live.wait_until_started(config)
@@ -93,7 +98,8 @@ def run(answers: SetupAnswers, brokers: Sequence[str], release: Path, settings: 
     echo("")
     if config.join is not None:
         is_behind_nat = own_address.is_behind_nat(system, config.join.address)
-        own, is_node = first_node.own_entry(config), system.path(AGENT_TOML).exists()
+        own = first_node.own_entry(config)
+        is_node = own is not None if docker.is_inside() else system.path(AGENT_TOML).exists()
         echo(setup_text.summary(config.fleet, config.join, own, is_node=is_node, is_behind_nat=is_behind_nat))
     echo(setup_text.NODES_FOLLOW if answers.enable_failover else page_access.instructions(system, config))
     if not is_new:
@@ -106,8 +112,11 @@ def make_plan(
     """Decide what to do, without changing anything. Raises `InstallError` and `ConfigError`."""
     name = first_node.node_name(answers.node, host_name)
     if settings.exists() or answers.enable_failover or not (answers.auto or answers.fleet):
-        return _plan_update(system, answers, settings, host_name, ask)
-    if answers.auto:
+        plan = _plan_update(system, answers, settings, host_name, ask)
+        return plan._replace(node="", stale_node="") if docker.is_inside() else plan
+    # A container cannot install an agent on its host.
+    becomes_node = answers.auto and not docker.is_inside()
+    if becomes_node:
         _tailscale_address(system)
     fleet = FleetOptions(
         answers.fleet or _FLEET,
@@ -117,7 +126,7 @@ def make_plan(
         answers.monitor_only,
     )
     text = new_settings(fleet, survey.networks(system, [INTERFACE]), survey.ports(system, "tcp"), name)
-    return SetupPlan(None, _parse(text, settings), text, name if answers.auto else "")
+    return SetupPlan(None, _parse(text, settings), text, name if becomes_node else "")
 
 
 def _plan_update(

@@ -9,7 +9,7 @@ from vagus_controller.config import Config, JoinConfig, is_private_address
 from vagus_controller.core.fleet.mesh import MAX_FAILOVER_NODES
 from vagus_controller.joining.registry import RegistryEntry
 from vagus_controller.joining.settings import TUNNEL_PORT
-from vagus_install import line_text
+from vagus_install import docker, line_text
 from vagus_install.monitoring import ENABLE_COMMAND
 from vagus_protocol.tailscale import needs_tailscale
 
@@ -66,6 +66,8 @@ def summary(fleet: str, join: JoinConfig, own: RegistryEntry | None, *, is_node:
         lines.append(f"To do: {join.address} is not one of this machine's addresses. Forward {listed} to it.")
     elif is_private_address(join.address):
         lines.append("Only nodes on this network can join. Reserve the address in your router.")
+    if docker.is_inside():
+        lines.append("If this machine has a firewall, allow these ports, and the web page's from your own network.")
     if join.monitor_only:
         lines += ["vagus only monitors. To turn failover on later:", f"  {ENABLE_COMMAND}"]
     lines += ["To save the fleet's keys and history:", "  sudo vagus-controller backup FILE"]

@@ -16,6 +16,7 @@ from vagus_controller.maintenance import live, machine
 from vagus_controller.maintenance.backup import back_up
 from vagus_controller.models.records import Refused
 from vagus_controller.settings.loader import load
+from vagus_install import docker
 from vagus_install.machine import CONTROLLER
 from vagus_install.toml_text import set_values
 from vagus_runtime.settings import read_text
@@ -36,8 +37,11 @@ def add(settings: Path, address: str, file: Path, echo: Printer) -> None:
     back_up(settings, file, echo, standby_settings=standby_settings)
     _apply(settings, own_settings, echo)
     echo(f"Nodes now also know the broker at {address}. To start the standby,")
-    echo("copy the file there, install the release, and run in the release's folder:")
-    echo(f"  sudo vagus-controller restore {file}")
+    if docker.is_inside():
+        echo("restore the file there with --force: see docs/recipes/docker.md#restore")
+    else:
+        echo("copy the file there, install the release, and run in the release's folder:")
+        echo(f"  sudo vagus-controller restore {file}")
     _mention_other_controllers(join, address, "add", echo)
 
 

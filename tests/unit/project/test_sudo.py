@@ -60,7 +60,7 @@ NOT_ADVICE = {
 }
 # Code in the manual that needs no sudo.
 NOT_PASTED = re.compile(
-    r"ssh root@.*|sed -i .* inventory/.*"
+    r"docker compose exec .*|ssh root@.*|sed -i .* inventory/.*"
     # These describe what the owner, a firewall or vagus may have run.
     r"|^(?:tailscale (?:up|down|set|debug netmap)|nft (?:flush|list) ruleset)$"
     r"|^systemctl (?:reload|restart|stop nftables)$"

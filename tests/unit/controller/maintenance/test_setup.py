@@ -327,3 +327,25 @@ def test_instructions_omit_a_password_that_was_changed(vps: Vps, started: Config
 
 def test_new_fleet_lets_heavy_loss_move_pairs(settings: Path) -> None:
     assert load(settings).failover.quality.heavy_loss == 0.1
+
+
+def test_docker_needs_no_tailscale_and_adds_no_node(vps, settings, tmp_path, monkeypatch):
+    monkeypatch.setenv("VAGUS_IN_DOCKER", "1")
+    del vps.interfaces["tailscale0"]
+    new = plan(vps, tmp_path / "new.toml", address=PUBLIC)
+    assert (new.after.join.keep_addresses, new.node, plan(vps, settings, address=PUBLIC).node) == (True, "", "")
+
+
+def test_docker_keeps_the_page_on_the_lan_if_it_starts_before_the_network(vps, settings, monkeypatch):
+    monkeypatch.setenv("VAGUS_IN_DOCKER", "1")
+    monkeypatch.setattr(vps, "json", lambda *_: [])
+    settings.write_text(f'{settings.read_text()}lan_address = "{LAN}"\n')
+    page_access.update_lan_address(InstallRun(vps), load(settings), settings, lambda _: False)
+    assert load(settings).http.lan_address == LAN
+
+
+def test_docker_keeps_the_password_out_of_its_log(vps, started, monkeypatch):
+    monkeypatch.setenv("VAGUS_IN_DOCKER", "1")
+    file, text = started.http.accounts / "first-password", page_access.instructions(vps, started)
+    assert file.read_text().strip() not in text
+    assert f"cat {file}" in text
