@@ -82,7 +82,7 @@ def write(
         raise
     echo(f"Wrote {target}, without keys, passwords, tokens or URLs.")
     echo("It has names and addresses: read it before you send it.")
-    if os.geteuid() != 0:
+    if units and os.geteuid() != 0:
         echo("Run this with sudo for a complete report.")
 
 
