@@ -67,8 +67,9 @@ from vagus_install.system import LocalSystem
 PARAMETERS: dict[str, Any] = {}
 
 INTERFACE = "wg-vagus"
-# Every node gets the etcd client, so that an etcd installed later can be monitored.
-PARTS = ("agent", "etcd")
+IS_ARMV6 = os.uname().machine == "armv6l"
+# Every node gets the etcd client, so that an etcd installed later can be monitored. It does not run on ARMv6.
+PARTS = ("agent",) if IS_ARMV6 else ("agent", "etcd")
 WAIT_TIMEOUT_S = 120
 # A download waits up to `_QUEUE_S` seconds for its turn. If it breaks, it is tried again after each of these pauses.
 _QUEUE_S = 2 * 3600
@@ -156,6 +157,8 @@ def main(parameters: Mapping[str, Any]) -> int:
     )
     for text in line_text.problems(state) if "--quiet" in options else ("", *summary):
         echo(text)
+    if IS_ARMV6 and not PARAMETERS["monitor_only"]:
+        echo(line_text.slow_board(PARAMETERS["node"]))
     return 0
 
 

@@ -67,6 +67,13 @@ def problems(state: Mapping[str, Any]) -> Iterator[str]:
         yield f"  {missing} of the other nodes have not connected yet: see `sudo vagusctl nodes` on the controller."
 
 
+def slow_board(node: str) -> str:
+    return (
+        "This Pi has one slow core. If no other node depends on it, only monitor it: run "
+        f"`sudo vagusctl nodes failover off {node}` on the controller. Add other such Pis with --monitor."
+    )
+
+
 def missing_platform(platform: str) -> str:
     label = "32-bit ARM (armv7l)" if platform == "armv7l" else platform
     return (

@@ -30,9 +30,10 @@ import lock_development
 import lock_release
 import source_version
 from build_cache import locked
-from compile_armv7l import compile_all
+from compile_armv7l import CrossCompiler, require_armv6
 from install_release import PARTS, Refused, Requirement
 from wheelhouse import (
+    LOCKS,
     PLATFORMS,
     PYTHONS,
     BuildTarget,
@@ -48,14 +49,14 @@ from wheelhouse import (
 SOURCE: Final = Path(__file__).parents[2]
 
 
-def build(wheelhouse: Wheelhouse, source: Path, out: Path, wanted: Sequence[BuildTarget], *, may_compile: bool) -> Path:
+def build(wheelhouse: Wheelhouse, source: Path, out: Path, wanted: Sequence[BuildTarget]) -> Path:
     """Build the release and return its directory. An existing directory is replaced only after the build succeeds."""
     out.mkdir(parents=True, exist_ok=True)
     with locked(out), wheelhouse.in_use():
-        return _build(wheelhouse, source, out, wanted, may_compile)
+        return _build(wheelhouse, source, out, wanted)
 
 
-def _build(wheelhouse: Wheelhouse, source: Path, out: Path, wanted: Sequence[BuildTarget], may_compile: bool) -> Path:
+def _build(wheelhouse: Wheelhouse, source: Path, out: Path, wanted: Sequence[BuildTarget]) -> Path:
     epoch, release_version = source_epoch(source), source_version.release_version(source)
     # Process the oldest Python first, because abi3 wheels compiled for it also work on newer ones.
     locks = {
@@ -64,10 +65,9 @@ def _build(wheelhouse: Wheelhouse, source: Path, out: Path, wanted: Sequence[Bui
     }
     wheelhouse.prefetch(requirement for lock in locks.values() for requirement in lock)
     files = {target: wheelhouse.fetch(target, lock) for target, lock in locks.items()}
-    wheels = {
-        target: _collect_wheels(wheelhouse, target, target_files, may_compile=may_compile)
-        for target, target_files in files.items()
-    }
+    with wheelhouse.scratch() as scratch:
+        compiler = CrossCompiler(wheelhouse, scratch)
+        wheels = {target: _collect_wheels(wheelhouse, compiler, target, found) for target, found in files.items()}
     wheelhouse.echo(f"building vagus {release_version}")
     with wheelhouse.scratch() as scratch:
         vagus_wheel = wheelhouse.build(source_version.stamped_source(source, release_version, scratch), epoch)
@@ -81,7 +81,7 @@ def _build(wheelhouse: Wheelhouse, source: Path, out: Path, wanted: Sequence[Bui
         "version": version,
         "commit": source_version.commit(source),
         "targets": {
-            str(target): {"glibc": needed_glibc((path.name for path in target_files.values()), target.python)}
+            str(target): {"glibc": needed_glibc(path.name for path in target_files.values())}
             for target, target_files in wheels.items()
         },
     }
@@ -99,31 +99,30 @@ def _build(wheelhouse: Wheelhouse, source: Path, out: Path, wanted: Sequence[Bui
 
 
 def _collect_wheels(
-    wheelhouse: Wheelhouse, target: BuildTarget, files: dict[Requirement, Path], *, may_compile: bool
+    wheelhouse: Wheelhouse, compiler: CrossCompiler, target: BuildTarget, files: dict[Requirement, Path]
 ) -> dict[Requirement, Path]:
     """Return the wheel for each requirement, building those that are available only as source."""
-    compiled = {requirement: path for requirement, path in files.items() if requirement.build == "compile"}
-    missing = [requirement for requirement in compiled if compiled_wheel(wheelhouse, requirement, target) is None]
-    if missing and not (may_compile and target.platform == "armv7l"):
-        names = ", ".join(f"{requirement.name} {requirement.version}" for requirement in missing)
-        raise Refused(
-            f"{target}: no published wheels for {names}. Compile them with --compile-armv7l (needs root, mmdebstrap "
-            "and qemu-user-static; takes a few minutes the first time), or skip the platform: --platform x86_64 "
-            "--platform aarch64"
-        )
-    if missing:
-        compile_all(wheelhouse, target, {requirement: compiled[requirement] for requirement in missing})
     wheels = {}
     for requirement, path in files.items():
         if requirement.build == "pure":
             wheels[requirement] = wheelhouse.pure_wheel(requirement, path)
         elif requirement.build == "compile":
+            if compiled_wheel(wheelhouse, requirement, target) is None:
+                wheelhouse.record_build(build_name(requirement, target), compiler.compile(target, requirement, path))
             wheel = compiled_wheel(wheelhouse, requirement, target)
             assert wheel is not None
             wheels[requirement] = wheel
         else:
             wheels[requirement] = path
+    if target.platform == "armv7l":
+        require_armv6(path for requirement, path in wheels.items() if "agent" in requirement.parts)
     return wheels
+
+
+def build_name(requirement: Requirement, target: BuildTarget) -> str:
+    """Return the name of a compiled wheel in the cache, which changes with the source, the compiler and its options."""
+    inputs = (LOCKS / "compile.txt", Path(__file__).with_name("compile_armv7l.py"))
+    return "-".join((requirement.sha256, str(target), *(sha256_of(file)[:16] for file in inputs)))
 
 
 def compiled_wheel(wheelhouse: Wheelhouse, requirement: Requirement, target: BuildTarget) -> Path | None:
@@ -133,7 +132,7 @@ def compiled_wheel(wheelhouse: Wheelhouse, requirement: Requirement, target: Bui
     file name, and a release can hold only one of the two.
     """
     for python in PYTHONS[: PYTHONS.index(target.python) + 1]:
-        wheel = wheelhouse.built_wheel(f"{requirement.sha256}-{target._replace(python=python)}")
+        wheel = wheelhouse.built_wheel(build_name(requirement, target._replace(python=python)))
         if wheel is not None and (python == target.python or "-abi3-" in wheel.name):
             return wheel
     return None
@@ -174,16 +173,12 @@ def format_contents(wheelhouse: Wheelhouse, wanted: Sequence[BuildTarget]) -> st
     lines = []
     for target in wanted:
         lock = read_lock_file(target.lock)
-        glibc = needed_glibc((requirement.file for requirement in lock if requirement.build != "pure"), target.python)
+        glibc = needed_glibc(requirement.file for requirement in lock if requirement.build != "pure")
         lines.append(f"{target}: {len(lock)} packages, glibc 2.{glibc[1]} or newer")
         for requirement in lock:
             remark = ""
             if requirement.build == "compile":
-                remark = (
-                    "compiled"
-                    if compiled_wheel(wheelhouse, requirement, target)
-                    else "TO BE COMPILED: --compile-armv7l"
-                )
+                remark = "compiled" if compiled_wheel(wheelhouse, requirement, target) else "to be compiled"
             elif requirement.build == "pure":
                 remark = "built here, platform-independent"
             lines.append(
@@ -194,7 +189,7 @@ def format_contents(wheelhouse: Wheelhouse, wanted: Sequence[BuildTarget]) -> st
 
 def main(arguments: Sequence[str] | None = None) -> int:
     options = _parser().parse_args(arguments)
-    # Exit cleanly on SIGTERM, so that the binfmt_misc registration for qemu is removed.
+    # Exit cleanly on SIGTERM, so that the compiler and other temporary files are deleted.
     signal.signal(signal.SIGTERM, lambda number, _: sys.exit(128 + number))
     wanted = targets(options.platform or PLATFORMS, options.python or PYTHONS)
     wheelhouse = Wheelhouse(options.cache, _echo)
@@ -210,7 +205,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
         elif options.list:
             sys.stdout.write(format_contents(wheelhouse, wanted) + "\n")
         else:
-            release = build(wheelhouse, options.source, options.out, wanted, may_compile=options.compile_armv7l)
+            release = build(wheelhouse, options.source, options.out, wanted)
             if options.prune_cache:
                 wheelhouse.prune()
             _echo(f"{', '.join(map(str, wanted))}; digest for install-release --digest:")
@@ -237,7 +232,7 @@ def _parser() -> argparse.ArgumentParser:
     parser.add_argument("--source", type=Path, default=SOURCE, metavar="DIR", help="build another vagus source tree")
     parser.add_argument("--cache", type=Path, default=default_cache(), metavar="DIR", help=str(default_cache()))
     parser.add_argument(
-        "--compile-armv7l", action="store_true", help="compile packages without armv7l wheels under qemu"
+        "--compile-armv7l", action="store_true", help="has no effect: armv7l is compiled whenever it is needed"
     )
     parser.add_argument(
         "--prune-cache", action="store_true", help="delete the cached files that this build did not use"

@@ -148,11 +148,14 @@ def platform_of(machine: str, bits: int) -> str:
     """
     if bits == 64 and machine in ("x86_64", "aarch64"):
         return machine
-    if bits == 32 and machine in ("armv7l", "armv8l", "aarch64"):
+    if bits == 32 and machine in ("armv6l", "armv7l", "armv8l", "aarch64"):
         return "armv7l"
-    if machine == "armv6l":
-        raise Refused("this is an ARMv6 processor (Pi 1, Pi Zero): vagus needs ARMv7 or newer")
-    raise Refused(f"{machine} ({bits}-bit) is not supported: vagus runs on x86_64, aarch64 and armv7l")
+    raise Refused(f"{machine} ({bits}-bit) is not supported: vagus runs on x86_64, aarch64, armv7l and armv6l")
+
+
+def is_armv6() -> bool:
+    """Return whether this is a Pi 1 or Zero. Of the armv7l build, it can run only the part `agent`."""
+    return os.uname().machine == "armv6l"
 
 
 def _dotted(version: Sequence[int]) -> str:
@@ -257,8 +260,8 @@ class Release:
     def check_node(self, node: NodePlatform) -> None:
         if node.target not in self.targets:
             platforms = sorted({node.platform, *(target.partition("-")[0] for target in self.targets)})
-            options = [f"--platform {name}" for name in platforms] + ["--compile-armv7l"] * ("armv7l" in platforms)
-            remedy = f"Build it with `{'sudo ' * ('armv7l' in platforms)}scripts/build-release {' '.join(options)}`"
+            options = [f"--platform {name}" for name in platforms]
+            remedy = f"Build it with `scripts/build-release {' '.join(options)}`"
             if any(target.startswith(f"{node.platform}-") for target in self.targets):
                 remedy += ", or run the installer with one of those Python versions"
             raise Refused(
@@ -380,6 +383,9 @@ class Tree:
 
         A part counts as installed if `version` or the active release has it.
         """
+        if is_armv6():
+            # The card may have been set up in a newer Pi.
+            return ["agent"]
         wanted = {"agent", *requested}
         for record in (self.record(version), self.record(self.active or "")):
             wanted.update(record["parts"] if record is not None else ())
@@ -1164,6 +1170,11 @@ def execute(options: argparse.Namespace) -> dict[str, Any]:
     release = Release(Path(os.path.abspath(options.release)), options.digest) if options.release else None
     if release is not None and options.activate not in (None, True, release.version):
         raise Refused(f"{release.folder} is release {release.version}, not {options.activate}")
+    if is_armv6() and set(options.parts) - {"agent"}:
+        raise Refused(
+            "this is an ARMv6 processor (Pi 1, Zero or Zero W), and the controller and etcd monitoring need ARMv7 or "
+            "newer. Install only the agent here, with --parts agent"
+        )
     if options.restart and not (root == Path(DEFAULT_ROOT) and Path(SYSTEMD).is_dir()):
         raise Refused(f"--upgrade and --restart need systemd, and vagus in {DEFAULT_ROOT}")
     echo = _echo if options.restart else lambda _: None
@@ -1222,7 +1233,7 @@ def _parse_options(arguments: Sequence[str] | None) -> argparse.Namespace:
     if options.upgrade:
         options.activate, options.restart, options.keep = options.activate or True, True, options.keep or _DEFAULT_KEEP
     if options.parts is None:
-        options.parts = [] if options.upgrade else list(PARTS)
+        options.parts = [] if options.upgrade or is_armv6() else list(PARTS)
     if options.restart and not (options.activate or options.rollback):
         parser.error("--restart goes with --activate or --rollback")
     if options.activate is True and not options.release:

@@ -6,6 +6,7 @@ that it needs. It has no hashes, because 32-bit Raspberry Pi OS takes its wheels
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Iterable
 from pathlib import Path
 from typing import Final
@@ -25,7 +26,10 @@ def write(wheelhouse: Wheelhouse, source: Path, released: Iterable[BuildTarget],
     Packages that a release contains get the release's version, so that the tests run what the nodes run.
     """
     wheelhouse.echo("resolving the development environment with uv")
-    shipped = {f"{item.name}=={item.version}\n" for target in released for item in read_lock_file(target.lock)}
+    pins = {(item.name, item.version) for target in released for item in read_lock_file(target.lock)}
+    # Where the platforms have different versions, pyproject.toml chooses them.
+    counts = Counter(name for name, _ in pins)
+    shipped = {f"{name}=={version}\n" for name, version in pins if counts[name] == 1}
     with wheelhouse.scratch() as folder:
         constraints, output = folder / "shipped.txt", folder / "output.txt"
         constraints.write_text("".join(sorted(shipped)))

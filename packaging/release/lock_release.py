@@ -13,9 +13,7 @@ from __future__ import annotations
 
 import re
 import sys
-import tarfile
-import tomllib
-from collections.abc import Iterable, Sequence
+from collections.abc import Sequence
 from pathlib import Path
 from typing import Final, NamedTuple
 
@@ -23,8 +21,7 @@ from install_release import PARTS, TOOL, Refused, Requirement
 from wheelhouse import LOCKS, PYTHONS, BuildTarget, Wheelhouse, run
 
 BUILD_TOOLS: Final = ("pip", "hatchling>=1.27", "setuptools", "wheel")
-# Extra requirements that a build backend requests only during the build, if the machine lacks those tools.
-_DYNAMIC_BUILD_REQUIRES: Final = {"scikit_build_core.build": ("cmake", "ninja")}
+COMPILER: Final = "ziglang"
 # Packages whose pure Python wheel is used on all targets. SQLAlchemy's compiled wheels would add 80 MB to a
 # controller's disk, because there is one for each platform and Python version. etcd3 cannot use protobuf's compiled
 # part.
@@ -100,6 +97,8 @@ def write(wheelhouse: Wheelhouse, source: Path, wanted: Sequence[BuildTarget]) -
         tools = folder / "tools.in"
         tools.write_text("\n".join(BUILD_TOOLS) + "\n")
         (LOCKS / "build.txt").write_text(resolve(tools))
+        tools.write_text(f"{COMPILER}\n")
+        (LOCKS / "compile.txt").write_text(resolve(tools))
         project = source / "pyproject.toml"
         everything = folder / "everything.txt"
         everything.write_text(resolve(project, *(f"--extra={part}" for part in PARTS if part != "agent")))
@@ -119,35 +118,6 @@ def write(wheelhouse: Wheelhouse, source: Path, wanted: Sequence[BuildTarget]) -
     locks = {target: [_mark_pure(requirement, pure) for requirement in sorted(lock)] for target, lock in locks.items()}
     for target, lock in locks.items():
         target.lock.write_text("\n".join([_HEADER, *map(format_line, lock)]) + "\n")
-    write_compile(
-        wheelhouse, {requirement for lock in locks.values() for requirement in lock if requirement.build == "compile"}
-    )
-
-
-def write_compile(wheelhouse: Wheelhouse, sources: Iterable[Requirement]) -> None:
-    """Write locks/compile.txt, which pins the build requirements of the packages that we compile."""
-    with wheelhouse.scratch() as folder:
-        input_file = folder / "compile.in"
-        input_file.write_text(
-            "\n".join(["pip", *(spec for requirement in sources for spec in build_requires(wheelhouse, requirement))])
-            + "\n"
-        )
-        (LOCKS / "compile.txt").write_text(resolve(input_file))
-
-
-def build_requires(wheelhouse: Wheelhouse, source: Requirement) -> list[str]:
-    """Return the build requirements of a source package."""
-    path = wheelhouse.path(source.sha256)
-    assert path is not None
-    with tarfile.open(path) as archive:
-        try:
-            member = archive.extractfile(f"{path.name.removesuffix('.tar.gz')}/pyproject.toml")
-        except KeyError:
-            member = None
-        project = tomllib.loads(member.read().decode()) if member is not None else {}
-    system = project.get("build-system", {})
-    requires: list[str] = system.get("requires", ["setuptools", "wheel"])
-    return [*requires, *_DYNAMIC_BUILD_REQUIRES.get(system.get("build-backend", ""), ())]
 
 
 def _extra(part: str) -> list[str]:

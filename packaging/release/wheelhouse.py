@@ -30,11 +30,10 @@ PYTHONS: Final = ("3.11", "3.12", "3.13", "3.14", "3.15")
 MAX_GLIBC: Final = 36
 _MIN_GLIBC: Final = {"x86_64": 5, "aarch64": 17, "armv7l": 17}
 _MANYLINUX: Final = re.compile(r"manylinux(?:_2_(\d+)|(2014|2010|1))_")
-# For each Python version, the glibc minor version of the Debian release that ships that Python. A wheel that we compile
-# on such a Debian release requires this glibc version.
-_GLIBC_BY_PYTHON: Final = {"3.11": 36, "3.13": 41}
+# The Debian release that ships each Python version.
+SUITES: Final = {"3.11": "bookworm", "3.13": "trixie"}
 _LEGACY: Final = {"2014": 17, "2010": 12, "1": 5}
-_ZIP_EPOCH: Final = 315532800
+ZIP_EPOCH: Final = 315532800
 # pip's own cache would hold a second copy of every file.
 _PIP_OPTIONS: Final = ("--disable-pip-version-check", "--no-input", "--no-cache-dir")
 _FILES_PER_PROGRESS_LINE: Final = 20
@@ -65,23 +64,23 @@ class BuildTarget(NamedTuple):
 def targets(platforms: Iterable[str], pythons: Iterable[str]) -> list[BuildTarget]:
     """Return all supported combinations of platform and Python.
 
-    armv7l wheels are compiled inside Debian, so that platform supports only the Pythons of Debian releases.
+    armv7l wheels are compiled with Debian's headers, so that platform supports only the Pythons of Debian releases.
     """
     candidates = (BuildTarget(platform, python) for platform in platforms for python in pythons)
-    return [target for target in candidates if target.platform != "armv7l" or target.python in _GLIBC_BY_PYTHON]
+    return [target for target in candidates if target.platform != "armv7l" or target.python in SUITES]
 
 
-def needed_glibc(wheels: Iterable[str], python: str) -> tuple[int, int]:
-    """Return the oldest glibc version that can load all these wheels for the given Python."""
-    return (2, max((_glibc(wheel, python) for wheel in wheels), default=0))
+def needed_glibc(wheels: Iterable[str]) -> tuple[int, int]:
+    """Return the oldest glibc version that can load all these wheels."""
+    return (2, max((_glibc(wheel) for wheel in wheels), default=0))
 
 
-def _glibc(wheel: str, python: str) -> int:
+def _glibc(wheel: str) -> int:
     tags = wheel.removesuffix(".whl").rsplit("-", 1)[1]
     if tags == "any":
         return 0
     versions = [int(new) if new else _LEGACY[old] for new, old in _MANYLINUX.findall(tags)]
-    return min(versions) if versions else _GLIBC_BY_PYTHON[python]
+    return min(versions) if versions else MAX_GLIBC
 
 
 def read_lock_file(path: Path) -> list[Requirement]:
@@ -259,7 +258,7 @@ class Wheelhouse:
         wheel = self.built_wheel(name)
         if wheel is None:
             self.echo(f"building {requirement.name} {requirement.version}")
-            wheel = self.build(source, _ZIP_EPOCH)
+            wheel = self.build(source, ZIP_EPOCH)
             if not wheel.name.endswith("-none-any.whl"):
                 raise Refused(f"{wheel.name} is platform-specific, but the lock marks {requirement.name} as pure")
             self.record_build(name, wheel)
@@ -288,7 +287,6 @@ class Wheelhouse:
                 *(folder for folder in self.cache.glob("files/*") if folder.name not in needed),
                 *(path for path in self.cache.glob("tools-*") if path / "bin/python" != self._tools),
                 *self.cache.glob("scratch-*"),
-                *self.cache.glob("userland-*"),
             ]
             for path in unused:
                 if path.is_dir():
@@ -324,8 +322,8 @@ def source_epoch(source: Path) -> int:
     if value:
         if not value.isdigit():
             raise Refused(f"SOURCE_DATE_EPOCH is {value!r}: expected a Unix timestamp in seconds")
-        return max(int(value), _ZIP_EPOCH)
+        return max(int(value), ZIP_EPOCH)
     try:
         return int(run(["git", "-C", source, "log", "-1", "--format=%ct"], "git log"))
     except (Refused, OSError, ValueError):
-        return _ZIP_EPOCH
+        return ZIP_EPOCH

@@ -98,7 +98,7 @@ def fleet(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFacto
     }
     with booted(*placements, placements=placements, homes={"tokyo": RouterSpec()}) as hosts:
         fleet = BoardFleet(hosts)
-        fleet.send(apt_downloads("curl", "mosquitto", "openssl", "mmdebstrap", "qemu-user-static"), "var")
+        fleet.send(apt_downloads("curl", "mosquitto", "openssl"), "var")
         fleet.run_on("austin", "cp -a var /")
         fleet.send_build_cache(folder / "dist", "x86_64", "aarch64")
         fleet.send_clone(folder)

@@ -11,10 +11,24 @@ from pathlib import Path
 
 import pytest
 
+from arm64.userland import run_in
 from arm64.userlands import ARCHITECTURE, build_arm_release, installed
 from install_release import PARTS
-from userland import SUITES, run_in
-from wheelhouse import BuildTarget
+from wheelhouse import SUITES, BuildTarget
+
+# Calls into each package that the 32-bit build compiles. The hash is the test vector of Argon2's README.
+USE_EXTENSIONS = """
+import argon2, cffi, msgspec, psutil, yaml
+assert msgspec.json.decode(msgspec.json.encode([2.5, -2**40, "ü"])) == [2.5, -2**40, "ü"]
+assert psutil.swap_memory().total >= 0 and psutil.Process().nice() >= 0 and psutil.disk_partitions(all=True)
+assert yaml.safe_load("a: 1") == {"a": 1}
+ffi = cffi.FFI()
+ffi.cdef("double pow(double, double);")
+assert ffi.dlopen("libm.so.6").pow(1.5, 2) == 2.25
+hashed = argon2.low_level.hash_secret(b"password", b"somesalt", 2, 65536, 4, 24, argon2.Type.I)
+assert hashed.endswith(b"RdescudvJCsgt3ub+b+dWRWJTmaaJObG")
+print("ok")
+"""
 
 
 @pytest.fixture(scope="module", params=ARCHITECTURE)
@@ -34,3 +48,4 @@ def test_every_component_of_a_release_installs_and_starts_on_arm(release: Path, 
         for program in ("vagus-agent", "vagus-controller", "vagusctl"):
             output = run_in(root, arch, [f"/opt/vagus/current/bin/{program}", "--help"], program)
             assert "usage" in output.lower()
+        assert run_in(root, arch, ["/opt/vagus/current/bin/python", "-c", USE_EXTENSIONS], "the extensions") == "ok\n"

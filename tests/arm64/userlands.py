@@ -8,9 +8,9 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
+from arm64.userland import check_machine, emulated, run_in, unpack
 from build_release import build
-from userland import SUITES, check_machine, emulated, run_in, unpack
-from wheelhouse import BuildTarget, Wheelhouse, default_cache
+from wheelhouse import SUITES, BuildTarget, Wheelhouse, default_cache
 
 REPOSITORY = Path(__file__).parents[2]
 INSIDE = Path(__file__).parent / "inside"
@@ -21,21 +21,17 @@ PACKAGES = ("python3", "coreutils", "dash", "libstdc++6", "zlib1g")
 
 
 def build_arm_release(platform: str, folder: Path) -> Path:
-    """Build a release for `platform` and every supported Python.
-
-    Dependencies without published wheels are compiled once, which takes minutes.
-    """
-    check_machine()
+    """Build a release for `platform` and every supported Python."""
     wheelhouse = Wheelhouse(default_cache(), print)
-    return build(wheelhouse, REPOSITORY, folder, [BuildTarget(platform, python) for python in SUITES], may_compile=True)
+    return build(wheelhouse, REPOSITORY, folder, [BuildTarget(platform, python) for python in SUITES])
 
 
 @contextmanager
-def installed(release: Path, target: BuildTarget, parts: str, folder: Path) -> Iterator[Path]:
+def installed(release: Path, target: BuildTarget, parts: str, folder: Path, arch: str = "") -> Iterator[Path]:
     """Install the release in an ARM root and yield its path. Its programs can run until the context exits."""
     check_machine()
-    arch = ARCHITECTURE[target.platform]
-    unpack(arch, SUITES[target.python], PACKAGES, default_cache(), folder)
+    arch = arch or ARCHITECTURE[target.platform]
+    unpack(arch, SUITES[target.python], PACKAGES, folder)
     shutil.copytree(release, folder / "release")
     shutil.copytree(INSIDE, folder / INSIDE.name)
     with emulated(arch):

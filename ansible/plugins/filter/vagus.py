@@ -55,6 +55,7 @@ class FilterModule:
             "vagus_facts_command": hosts.facts_command,
             "vagus_active": lambda result: hosts.parse_facts(result).get("active", ""),
             "vagus_target": lambda result: hosts.target(hosts.parse_facts(result)),
+            "vagus_parts": lambda result, parts: hosts.runnable_parts(hosts.parse_facts(result), parts),
             "vagus_has_parts": hosts.has_parts,
             "vagus_has_wireguard": lambda result: hosts.parse_facts(result).get("wireguard") == "yes",
             "vagus_needs_restart": reload.needs_restart,

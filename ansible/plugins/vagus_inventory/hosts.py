@@ -91,10 +91,16 @@ def check_hosts(
         elif platform(host_facts) not in PLATFORMS:
             yield f"{name}: its processor is {platform(host_facts)}; releases are for {', '.join(PLATFORMS)}"
         elif targets and target(host_facts) not in targets:
+            needed = {*(each.partition("-")[0] for each in targets), *map(platform, facts_by_host.values())}
+            options = [f"--platform {each}" for each in PLATFORMS if each in needed]
             yield (
                 f"{name}: is {target(host_facts)}, but the release is for {', '.join(targets)}: build one with "
-                "scripts/build-release --platform and --python"
-                + (", as root and with --compile-armv7l" if platform(host_facts) == "armv7l" else "")
+                f"`scripts/build-release {' '.join(options)}`"
+            )
+        if host_facts.get("machine") == "armv6l" and (name in fleet.controllers or "etcd" in host["agent_settings"]):
+            yield (
+                f"{name}: is an ARMv6 board (Pi 1, Zero or Zero W), and the controller and etcd monitoring need ARMv7 "
+                "or newer: move them to another host"
             )
         if host_facts.get("systemd") != "yes":
             yield f"{name}: does not run systemd"
@@ -121,15 +127,20 @@ def hosts_with_release(facts_by_host: Mapping[str, Mapping[str, str]]) -> list[s
 def platform(host_facts: Mapping[str, str]) -> str:
     """Return the host's platform, as one of the names in `PLATFORMS` if the platform is supported.
 
-    A 32-bit system on a 64-bit ARM kernel counts as armv7l.
+    The armv7l build also serves ARMv6, and a 32-bit system on a 64-bit ARM kernel.
     """
     machine = host_facts.get("machine", "")
-    return "armv7l" if host_facts.get("bits") == "32" and machine in ("aarch64", "armv8l") else machine
+    return "armv7l" if host_facts.get("bits") == "32" and machine in ("aarch64", "armv8l", "armv6l") else machine
 
 
 def target(host_facts: Mapping[str, str]) -> str:
     """Return the host's platform and Python version, such as `aarch64-cp311`. This selects the wheels to install."""
     return f"{platform(host_facts)}-cp{host_facts.get('python', '').replace('.', '')}"
+
+
+def runnable_parts(host_facts: Mapping[str, str], parts: Sequence[str]) -> list[str]:
+    """Return those of `parts` that the host can run. The etcd client, which nodes get by default, needs ARMv7."""
+    return [part for part in parts if part == "agent" or host_facts.get("machine") != "armv6l"]
 
 
 def has_parts(slurped: Mapping[str, Any], parts: Sequence[str]) -> bool:

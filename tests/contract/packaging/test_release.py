@@ -59,7 +59,7 @@ def releases(tmp_path_factory: pytest.TempPathFactory) -> dict[str, Path]:
     built = {}
     for version in ("1.0", "2.0", "3.0"):
         source = copy_source_tree(folder / f"source-{version}", version, broken=version == "3.0")
-        built[version] = build(make_wheelhouse(), source, folder, [TARGET], may_compile=False)
+        built[version] = build(make_wheelhouse(), source, folder, [TARGET])
     return built
 
 
@@ -327,7 +327,7 @@ def test_installer_refuses_to_replace_the_active_version_with_different_files(
 ) -> None:
     source = copy_source_tree(tmp_path / "source", "1.0")
     (source / "agent/vagus_agent/extra.py").write_text("CHANGED = True\n")
-    other = build(make_wheelhouse(), source, tmp_path, [TARGET], may_compile=False)
+    other = build(make_wheelhouse(), source, tmp_path, [TARGET])
     assert "installed from different files (vagus)" in expect_refusal(root, other, *AGENT)
     # After 2.0 has been activated, version 1.0 is no longer in use. The modified build of 1.0 may then replace it.
     install(root, releases["2.0"], *AGENT, "--activate")
@@ -349,9 +349,7 @@ def test_virtual_environment_is_rebuilt_when_its_python_is_gone(releases: dict[s
 def test_installation_includes_packages_for_newer_python_versions(root: Path, tmp_path: Path) -> None:
     """This only checks that the packages are there. tests/ansible/test_system_upgrade.py also runs them."""
     wanted = targets([NODE.platform], PYTHONS[PYTHONS.index(NODE.python) :])
-    release = build(
-        make_wheelhouse(), copy_source_tree(tmp_path / "source", "1.0"), tmp_path, wanted, may_compile=False
-    )
+    release = build(make_wheelhouse(), copy_source_tree(tmp_path / "source", "1.0"), tmp_path, wanted)
     # Like a node, fetch only the files that the installer asks for.
     fetched, missing = tmp_path / "fetched", ["SHA256SUMS", "install-release", "release.json"]
     while missing:
@@ -379,7 +377,7 @@ def test_release_build_is_byte_for_byte_reproducible(releases: dict[str, Path], 
     old = os.umask(0o077)
     try:
         source = copy_source_tree(tmp_path / "elsewhere", "1.0")
-        rebuilt = build(make_wheelhouse(), source, tmp_path, [TARGET], may_compile=False)
+        rebuilt = build(make_wheelhouse(), source, tmp_path, [TARGET])
     finally:
         os.umask(old)
     assert (rebuilt / "SHA256SUMS").read_bytes() == (releases["1.0"] / "SHA256SUMS").read_bytes()
@@ -395,7 +393,7 @@ def test_each_commit_of_a_clone_can_be_installed_over_another_and_rolled_back(ro
     for message in ("First", "Second"):
         git(clone, "commit", "--allow-empty", "-m", message)
         versions.append(f"1.0+g{git(clone, 'rev-parse', 'HEAD')[:7]}")
-        release = build(make_wheelhouse(), clone, tmp_path / "dist", [TARGET], may_compile=False)
+        release = build(make_wheelhouse(), clone, tmp_path / "dist", [TARGET])
         install(root, release, *AGENT, "--activate")
         assert active_version(root) == versions[-1]
     assert [folder.name for folder in (tmp_path / "dist").iterdir()] == ["vagus-1.0"]

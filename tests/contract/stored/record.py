@@ -326,7 +326,7 @@ def record_release(folder: Path) -> None:
     with tempfile.TemporaryDirectory() as name:
         target = BuildTarget(node.platform, node.python)
         wheelhouse = Wheelhouse(default_cache(), lambda text: None)
-        release_dir = build(wheelhouse, SOURCE, Path(name), [target], may_compile=False)
+        release_dir = build(wheelhouse, SOURCE, Path(name), [target])
         (folder / "locks").mkdir(parents=True)
         for file_name in ("release.json", "SHA256SUMS", f"locks/{target}.txt"):
             shutil.copy(release_dir / file_name, folder / file_name)

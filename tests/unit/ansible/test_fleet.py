@@ -353,7 +353,7 @@ def test_supported_host_passes_preflight() -> None:
         ("venv=yes", "venv=", "tokyo: Python has no venv module: sudo apt-get install python3-venv"),
         ("python=3.11", "python=3.16", "tokyo: Python 3.16 is not supported (releases are built for 3.11, 3.12, "),
         ("machine=aarch64", "machine=riscv64", "tokyo: its processor is riscv64; releases are for x86_64, aarch64,"),
-        ("machine=aarch64", "machine=armv6l", "tokyo: its processor is armv6l; releases are for"),
+        ("machine=aarch64\nbits=64", "machine=armv6l\nbits=32", ""),
         ("python=3.11", "python=3.13", "tokyo: is aarch64-cp313, but the release is for aarch64-cp311, armv7l-cp311"),
         ("bits=64", "bits=32", ""),
         ("user=0", "user=1000", "tokyo: Ansible is not root there"),
@@ -366,6 +366,17 @@ def test_supported_host_passes_preflight() -> None:
 def test_unsupported_host_is_reported_with_the_reason(old: str, new: str, expected: str) -> None:
     problems = _problems(SUPPORTED_HOST_FACTS.replace(old, new, 1))
     assert [problem[: len(expected)] for problem in problems] == ([expected] if expected else [])
+
+
+def test_pi_zero_gets_the_32_bit_agent_and_cannot_be_the_controller() -> None:
+    zero = hosts.parse_facts({"stdout": SUPPORTED_HOST_FACTS}) | {"machine": "armv6l", "bits": "32"}
+    fleet = valid_fleet()
+    assert hosts.runnable_parts(zero, ["agent", "etcd"]) == ["agent"]
+    assert hosts.runnable_parts(zero | {"machine": "armv7l"}, ["agent", "etcd"]) == ["agent", "etcd"]
+    [problem] = hosts.check_hosts({"tokyo": zero}, fleet, "0.11.0", ["x86_64-cp311"])
+    assert problem.endswith("`scripts/build-release --platform x86_64 --platform armv7l`")
+    [problem] = hosts.check_hosts({next(iter(fleet.controllers)): zero}, fleet, "0.11.0", ["armv7l-cp311"])
+    assert "the controller and etcd monitoring need ARMv7" in problem
 
 
 def test_playbook_accepts_exactly_the_platforms_that_releases_are_built_for() -> None:

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import io
-import tarfile
 import tomllib
 from hashlib import sha256
 from pathlib import Path
@@ -12,12 +10,12 @@ import pytest
 from packaging.requirements import Requirement as PackageRequirement
 from packaging.utils import canonicalize_name
 
-from build_release import compiled_wheel, main
+from build_release import build_name, compiled_wheel, main
+from compile_armv7l import EXTENSIONS
 from install_release import PARTS, TOOL, Refused, Requirement, read_lock
-from lock_release import PURE_WHEELS, Pin, build_requires, environment, format_line, read_pins
+from lock_release import PURE_WHEELS, Pin, environment, format_line, read_pins
 from support.sources import REPOSITORY
-from userland import SUITES
-from wheelhouse import LOCKS, PLATFORMS, PYTHONS, BuildTarget, Wheelhouse, needed_glibc, read_lock_file, targets
+from wheelhouse import PLATFORMS, PYTHONS, SUITES, BuildTarget, Wheelhouse, needed_glibc, read_lock_file, targets
 
 ALL_TARGETS = targets(PLATFORMS, PYTHONS)
 SHA = "ab" * 32
@@ -43,6 +41,8 @@ def test_each_lock_satisfies_the_requirements_in_pyproject(target: BuildTarget, 
     """If this fails after a change to pyproject.toml, run `scripts/build-release --lock`."""
     pins = {canonicalize_name(locked.name): locked for locked in read_lock_file(target.lock) if part in locked.parts}
     for requirement in declared_requirements(part):
+        if requirement.marker and not requirement.marker.evaluate(environment(target)):
+            continue
         pin = pins.get(canonicalize_name(requirement.name))
         assert pin is not None, f"{target}: no {requirement.name}; run scripts/build-release --lock"
         assert requirement.specifier.contains(pin.version), (
@@ -61,7 +61,8 @@ def test_all_targets_lock_the_same_version_of_each_package() -> None:
     for target in ALL_TARGETS:
         for locked in read_lock_file(target.lock):
             versions.setdefault(locked.name, set()).add(locked.version)
-    assert not {name: package_versions for name, package_versions in versions.items() if len(package_versions) > 1}
+    # The newest w3lib needs a Rust library that has no wheel for ARMv6.
+    assert {name for name, package_versions in versions.items() if len(package_versions) > 1} == {"w3lib"}
 
 
 @pytest.mark.parametrize("target", ALL_TARGETS, ids=str)
@@ -150,18 +151,13 @@ def test_environment_markers_describe_the_target_not_the_build_machine() -> None
         # A wheel with several manylinux tags works from the oldest glibc version among them.
         (["a-1-cp311-cp311-manylinux_2_27_x86_64.manylinux_2_28_x86_64.whl"], (2, 27)),
         (["a-1-cp36-abi3-manylinux2010_x86_64.whl", "b-1-cp39-abi3-manylinux_2_34_x86_64.whl"], (2, 34)),
-        # A wheel that we compile ourselves has no glibc version in its name. It needs the glibc of the Debian release
-        # that ships the target's Python (here 3.11: glibc 2.36), whatever its ABI tag says.
+        # A wheel that we compile ourselves has no glibc version in its name. It is built for Debian 12's.
         (["a-1-cp311-cp311-linux_armv7l.whl"], (2, 36)),
         (["a-1-cp36-abi3-linux_armv7l.whl"], (2, 36)),
     ],
 )
 def test_required_glibc_is_derived_from_wheel_tags(wheels: list[str], glibc: tuple[int, int]) -> None:
-    assert needed_glibc(wheels, "3.11") == glibc
-
-
-def test_compiled_wheel_needs_the_glibc_of_its_debian_release() -> None:
-    assert needed_glibc(["a-1-cp36-abi3-linux_armv7l.whl"], "3.13") == (2, 41)
+    assert needed_glibc(wheels) == glibc
 
 
 def test_abi3_wheel_compiled_for_older_python_is_reused_for_newer(tmp_path: Path) -> None:
@@ -175,7 +171,7 @@ def test_abi3_wheel_compiled_for_older_python_is_reused_for_newer(tmp_path: Path
     def compiled(name: str, target: BuildTarget, wheel: str) -> tuple[Requirement, Path]:
         source = Requirement(name, "1", sha256(name.encode()).hexdigest(), ("agent",), f"{name}-1.tar.gz", "compile")
         (tmp_path / wheel).write_text(f"{name} {target}")
-        wheelhouse.record_build(f"{source.sha256}-{target}", tmp_path / wheel)
+        wheelhouse.record_build(build_name(source, target), tmp_path / wheel)
         return source, tmp_path / wheel
 
     psutil, _ = compiled("psutil", new, "psutil-1-cp36-abi3-linux_armv7l.whl")
@@ -193,24 +189,16 @@ def test_abi3_wheel_compiled_for_older_python_is_reused_for_newer(tmp_path: Path
     assert compiled_wheel(wheelhouse, msgspec, new) is None
 
 
-def test_build_requirements_include_the_tools_that_the_build_backend_needs(tmp_path: Path) -> None:
-    """Tools such as cmake must be in the lock file, because nothing is downloaded during compilation."""
-    wheelhouse = Wheelhouse(tmp_path / "cache", lambda text: None)
-    for backend, extra_tools in (("scikit_build_core.build", ["cmake", "ninja"]), ("setuptools.build_meta", [])):
-        project = f'[build-system]\nrequires = ["wanted"]\nbuild-backend = "{backend}"\n'
-        with tarfile.open(tmp_path / "a-1.tar.gz", "w:gz") as archive:
-            member = tarfile.TarInfo("a-1/pyproject.toml")
-            member.size = len(project)
-            archive.addfile(member, io.BytesIO(project.encode()))
-        source = Requirement("a", "1", wheelhouse.store(tmp_path / "a-1.tar.gz"), ("agent",), "a-1.tar.gz", "compile")
-        assert build_requires(wheelhouse, source) == ["wanted", *extra_tools]
+def test_exactly_the_packages_without_a_wheel_have_a_recipe() -> None:
+    locks = (locked for target in ALL_TARGETS for locked in read_lock_file(target.lock))
+    assert {locked.name for locked in locks if locked.build == "compile"} == set(EXTENSIONS)
 
 
-def test_build_tools_are_locked_for_every_target_that_compiles() -> None:
-    pins = read_pins((LOCKS / "compile.txt").read_text())
-    for target in ALL_TARGETS:
-        if any(locked.build == "compile" for locked in read_lock_file(target.lock)):
-            assert {"pip", "setuptools", "cmake", "ninja"} <= {pin.name for pin in pins if pin.applies_to(target)}
+@pytest.mark.parametrize("target", targets(["armv7l"], PYTHONS), ids=str)
+def test_32_bit_agent_needs_no_published_armv7_wheel(target: BuildTarget) -> None:
+    """A Pi Zero could not run one."""
+    agent = [locked for locked in read_lock_file(target.lock) if "agent" in locked.parts]
+    assert [locked.file for locked in agent if not locked.build and not locked.file.endswith("-any.whl")] == []
 
 
 def test_pip_is_not_asked_for_wheels_that_debian_12_cannot_load() -> None:

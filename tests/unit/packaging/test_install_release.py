@@ -58,6 +58,7 @@ def test_old_python_is_refused_with_the_required_version(
         ("x86_64", 64, "x86_64"),
         ("aarch64", 64, "aarch64"),
         ("armv7l", 32, "armv7l"),
+        ("armv6l", 32, "armv7l"),
         # 32-bit Raspberry Pi OS boots a 64-bit kernel by default.
         ("aarch64", 32, "armv7l"),
         ("armv8l", 32, "armv7l"),
@@ -67,9 +68,9 @@ def test_platform_is_chosen_by_userland_rather_than_kernel(machine: str, bits: i
     assert platform_of(machine, bits) == platform
 
 
-@pytest.mark.parametrize(("machine", "bits"), [("armv6l", 32), ("x86_64", 32), ("i686", 32), ("riscv64", 64)])
+@pytest.mark.parametrize(("machine", "bits"), [("armv5tel", 32), ("x86_64", 32), ("i686", 32), ("riscv64", 64)])
 def test_unsupported_cpu_architectures_are_refused(machine: str, bits: int) -> None:
-    with pytest.raises(Refused, match=r"ARMv7|armv7l"):
+    with pytest.raises(Refused, match="armv7l and armv6l"):
         platform_of(machine, bits)
 
 

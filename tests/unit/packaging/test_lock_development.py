@@ -14,7 +14,7 @@ from packaging.requirements import Requirement
 from packaging.utils import canonicalize_name
 
 from lock_development import LOCK
-from lock_release import read_pins
+from lock_release import environment, read_pins
 from support.sources import REPOSITORY
 from wheelhouse import LOCKS, PLATFORMS, PYTHONS, BuildTarget, read_lock_file, targets
 
@@ -45,7 +45,8 @@ def test_lock_satisfies_every_requirement_in_pyproject(target: BuildTarget) -> N
     versions = locked_versions(target)
     lines = [*PROJECT["dependencies"], *(line for extra in PROJECT["optional-dependencies"].values() for line in extra)]
     for requirement in map(Requirement, lines):
-        if requirement.name != "vagus":
+        applies = not requirement.marker or requirement.marker.evaluate(environment(target))
+        if applies and requirement.name != "vagus":
             assert versions[canonicalize_name(requirement.name)] in requirement.specifier, requirement
 
 
@@ -74,8 +75,3 @@ def test_only_the_tested_version_of_paho_is_allowed() -> None:
 
 def test_no_lock_names_an_index_or_a_local_path() -> None:
     assert [lock.name for lock in LOCKS.iterdir() if re.search(r"://|^-| /", lock.read_text(), re.MULTILINE)] == []
-
-
-def test_compiling_for_armv7l_needs_no_library_to_evaluate_markers() -> None:
-    """scripts/set-up-controller builds with the standard library alone, and `Pin.applies_to` would need `packaging`."""
-    assert {pin.marker for pin in read_pins((LOCKS / "compile.txt").read_text())} == {""}

@@ -44,7 +44,6 @@ NOT_ADVICE = {
     "controller/vagus_controller/maintenance/keys.py": ("systemctl restart vagus-agent", "systemctl start"),
     "common/vagus_install/node.py": ("^vagus-agent routes clear$",),
     "common/vagus_install/remove.py": ("^vagus-agent routes clear$", "`vagus-agent routes clear` failed"),
-    "packaging/release/userland.py": ("mount -t proc", "mount --rbind"),
     # These name a command that has already run, or is running.
     "agent/vagus_agent/diagnostics/checks/tailscale.py": (r"stopped \(tailscale down\)",),
     "common/vagus_install/repair.py": ("never after `tailscale down`",),

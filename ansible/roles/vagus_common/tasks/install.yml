@@ -4,6 +4,7 @@
   ansible.builtin.set_fact:
     _vagus_common_version: "{{ _vagus_common_plan.version }}"
     _vagus_common_target: "{{ _vagus_common_facts | vagus_target }}"
+    _vagus_common_parts: "{{ _vagus_common_facts | vagus_parts(_vagus_common_plan.parts) }}"
 
 - name: Read the release's installation record
   ansible.builtin.slurp:
@@ -17,12 +18,12 @@
   changed_when: true
   when:
     - ansible_check_mode
-    - not _vagus_common_record | vagus_has_parts(_vagus_common_plan.parts)
+    - not _vagus_common_record | vagus_has_parts(_vagus_common_parts)
 
 - name: The release is copied to the host
   when:
     - not ansible_check_mode
-    - not _vagus_common_record | vagus_has_parts(_vagus_common_plan.parts)
+    - not _vagus_common_record | vagus_has_parts(_vagus_common_parts)
   block:
     - name: Create a temporary directory for packing
       ansible.builtin.tempfile:
@@ -76,7 +77,7 @@
           - "{{ _vagus_common_plan.vars.vagus_python }}"
           - /opt/vagus/incoming/install-release
           - --release=/opt/vagus/incoming
-          - --parts={{ (['agent'] + _vagus_common_plan.parts) | unique | join(',') }}
+          - --parts={{ (['agent'] + _vagus_common_parts) | unique | join(',') }}
       register: _vagus_common_installed
       changed_when: (_vagus_common_installed.stdout | from_json).changed
 

@@ -11,11 +11,11 @@ import hashlib
 import os
 import shutil
 from collections.abc import Iterator, Sequence
-from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from build_cache import cached
+from build_cache import cached, user_cache
 from install_release import Refused, this_node
 from wheelhouse import run
 
@@ -31,10 +31,12 @@ class Processor(NamedTuple):
     core: str
 
 
-# The CPUs of a Pi 4 and a Pi 2, by Debian architecture name.
-PROCESSORS: Final = {"arm64": Processor("aarch64", "cortex-a72"), "armhf": Processor("arm", "cortex-a7")}
-# The Debian release that ships each Python version.
-SUITES: Final = {"3.11": "bookworm", "3.13": "trixie"}
+# The CPUs of a Pi 4, a Pi 2 and a Pi Zero, by Debian architecture name.
+PROCESSORS: Final = {
+    "arm64": Processor("aarch64", "cortex-a72"),
+    "armhf": Processor("arm", "cortex-a7"),
+    "armel": Processor("arm", "arm1176"),
+}
 # The binfmt_misc rule for 32-bit ARM programs, which matches their ELF header. Debian leaves it out on ARM machines,
 # although some of them cannot run such programs.
 _ARM_RULE: Final = ":".join(
@@ -47,7 +49,7 @@ _ARM_RULE: Final = ":".join(
 )
 _RULES: Final = Path("/usr/lib/binfmt.d")
 _BINFMT: Final = Path("/proc/sys/fs/binfmt_misc")
-# Use only Debian's main package repository, without the update repositories. This system is used only for building, and
+# Use only Debian's main package repository, without the update repositories. This system is used only for tests, and
 # each extra repository is one more download that can fail.
 _MIRROR: Final = "http://deb.debian.org/debian"
 # On Debian 13, base-files provides the top-level symlinks such as /lib.
@@ -74,7 +76,7 @@ def check_machine() -> None:
         raise Refused(f"missing packages{other}: sudo apt-get install --no-install-recommends {' '.join(missing)}")
 
 
-def unpack(arch: str, suite: str, packages: Sequence[str], cache: Path, folder: Path) -> None:
+def unpack(arch: str, suite: str, packages: Sequence[str], folder: Path) -> None:
     """Extract a Debian root file system with `packages` into `folder`.
 
     The packages are unpacked but not configured, so there are no services and no linker cache.
@@ -91,7 +93,7 @@ def unpack(arch: str, suite: str, packages: Sequence[str], cache: Path, folder: 
     description = f"creating a Debian {suite} root file system for {arch}"
     # mmdebstrap builds the tree in TMPDIR. Keep it out of /tmp, which is a small RAM disk on Debian 13.
     tar = cached(
-        cache / f"userland-{arch}-{suite}-{key}.tar",
+        user_cache("vagus-tests") / f"userland-{arch}-{suite}-{key}.tar",
         lambda file: run(["mmdebstrap", *options, suite, file, _MIRROR], description, TMPDIR=str(file.parent)),
     )
     run(["tar", "-xf", tar, "-C", folder], f"unpacking {tar.name}")
@@ -127,20 +129,11 @@ def emulated(arch: str) -> Iterator[None]:
                 run(["umount", _BINFMT], "unmounting binfmt_misc")
 
 
-def runnable(root: Path, arch: str) -> AbstractContextManager[None]:
-    """Let the programs in `root` run for the duration of the block. Most ARM machines need no emulation for that."""
-    if this_node().platform != "x86_64":
-        with suppress(Refused):
-            run_in(root, arch, ["python3", "-c", "import ctypes, ssl, zlib"], f"trying an {arch} program")
-            return nullcontext()
-    return emulated(arch)
-
-
 def binfmt_rule(processor: str, own_platform: str, folder: Path = _RULES) -> str:
     """Return the binfmt_misc rule that hands the programs of `processor` to qemu."""
     if (processor, own_platform) in (("arm", "armv7l"), ("aarch64", "aarch64")):
         # The rule would match every program of this machine, including qemu.
-        raise Refused(f"cannot emulate {own_platform} on an {own_platform} machine: build the release on another one")
+        raise Refused(f"cannot emulate {own_platform} on an {own_platform} machine: run these tests on another one")
     file = folder / f"qemu-{processor}.conf"
     rules = [row for row in file.read_text().splitlines() if row.startswith(":")] if file.exists() else []
     if not rules and processor != "arm":
@@ -164,11 +157,15 @@ def _unregister(name: str) -> None:
 
 
 def run_in(root: Path, arch: str, command: Sequence[object], description: str) -> str:
-    """Run `command` in a chroot at `root` and return its output. /proc, /sys and /dev are mounted temporarily."""
+    """Run `command` in a chroot at `root` and return its output."""
+    return run([*chroot(root, arch), *command], description)
+
+
+def chroot(root: Path, arch: str) -> list[str]:
+    """Return the prefix that runs a command in `root`. /proc, /sys and /dev are mounted temporarily."""
     core = f"QEMU_CPU={PROCESSORS[arch].core}"
     script = (
         'mount -t proc proc "$0/proc" && mount --rbind /sys "$0/sys" && mount --rbind /dev "$0/dev" && '
         'exec chroot "$0" /usr/bin/env -i PATH=/usr/sbin:/usr/bin:/sbin:/bin LC_ALL=C.UTF-8 HOME=/root TMPDIR=/tmp "$@"'
     )
-    inside = ["unshare", "--mount", "--pid", "--fork", "--kill-child", "sh", "-c", script, root, core]
-    return run([*inside, *command], description)
+    return ["unshare", "--mount", "--pid", "--fork", "--kill-child", "sh", "-c", script, str(root), core]
