@@ -42,6 +42,8 @@ def find(system: LocalSystem, *, controller: bool, everything: bool) -> list[str
     if everything:
         if packages := sorted(set((system.read(f"{ETC}/packages") or "").split())):
             found.append(f"the packages that were installed for vagus: sudo apt-get purge {' '.join(packages)}")
+        if "mosquitto" not in packages and system.path(f"{ETC}/broker").exists() and system.has("mosquitto"):
+            found.append("the broker's package; unless another program uses it: sudo apt-get purge mosquitto")
         if system.path("/root/.cache/vagus-release").exists():
             found.append("/root/.cache/vagus-release, the cache of scripts/build-release")
         found.append("the log in the journal, and any clone, release folder or bug report that you put here")

@@ -208,7 +208,7 @@ class Release:
         _check_version(self.version)
 
     def wheels(self, target: str, parts: Sequence[str]) -> dict[Requirement, Path]:
-        """Return the verified wheel for each requirement of `parts` on `target`, and for pip itself."""
+        """Return the wheel for each requirement of `parts` on `target`, and for pip itself. Call `verify` next."""
         name = f"locks/{target}.txt"
         paths_by_hash = {sha256: path for path, sha256 in self.sums.items() if path.endswith(".whl")}
         files = {}
@@ -219,9 +219,12 @@ class Release:
                     raise Refused(
                         f"{name} requires {requirement.name} {requirement.version}, which SHA256SUMS does not list"
                     )
-                self._verify(path)
                 files[requirement] = self.folder / path
         return files
+
+    def verify(self, wheels: Iterable[Path]) -> None:
+        for path in wheels:
+            self._verify(str(path.relative_to(self.folder)))
 
     def newer_pythons(self, node: NodePlatform) -> dict[str, str]:
         """Map each Python version that an OS upgrade may bring to `node`, and that this release has, to its target."""
@@ -565,7 +568,7 @@ def install_wheels(tree: Tree, version: str, wheels: dict[Requirement, Path], pa
         install += ["--no-compile", "-r", str(temporary / "lock.txt")]
         result = _run([*pip, *install], folder, TMPDIR=str(temporary))
         if result.returncode == 0:
-            _compile_missing(folder, temporary / "sources.txt")
+            _compile_missing(folder, temporary / "sources.txt", parts)
     except subprocess.TimeoutExpired:
         raise Refused(f"pip did not finish within 30 minutes; run this again to finish installing {version}") from None
     finally:
@@ -578,12 +581,14 @@ def install_wheels(tree: Tree, version: str, wheels: dict[Requirement, Path], pa
         raise Refused(f"release {version} does not start on this node: {problem}")
 
 
-def _compile_missing(venv: Path, listing: Path) -> None:
-    """Write bytecode for the modules that have none for this Python. `listing` is a temporary file.
+def _compile_missing(venv: Path, listing: Path, parts: Sequence[str]) -> None:
+    """Write bytecode for the modules of `parts` that have none for this Python. `listing` is a temporary file.
 
     The bytecode contains neither a timestamp nor the release's path, so that releases can share it.
     """
     files = _files_in(_site_packages(venv, _dotted(sys.version_info[:2])))
+    unused = {"vagus_demo"} if "controller" in parts else {"vagus_demo", "vagus_controller"}
+    files = [file for file in files if unused.isdisjoint(file.relative_to(venv).parts)]
     sources = [file for file in files if file.suffix == ".py" and not os.path.exists(cache_from_source(file))]
     if not sources:
         # Given an empty list, compileall would compile everything on sys.path.
@@ -1009,6 +1014,7 @@ class Installer:
         complete = wanted.items() <= before["wheels"].items() and prepared.items() <= was_prepared.items()
         if reusable and complete and not python_upgraded:
             return
+        release.verify(path for each in (wheels, *newer.values()) for path in each.values())
         self.changed = True
         if self.check:
             return
@@ -1187,6 +1193,10 @@ def execute(options: argparse.Namespace) -> dict[str, Any]:
         if release is not None and options.missing:
             release.check_node(this_node())
             needed = release.missing(this_node(), tree.parts(release.version, options.parts))
+            # A dry run succeeds without any wheel if the release is still installed, as after a rollback.
+            with contextlib.suppress(Refused):
+                Installer(tree, check=True).install(release, options.parts)
+                needed = []
             return {"missing": needed if offer is None else [name for name in release.sums if not release.has(name)]}
         installer = Installer(tree, check=options.check, settings=settings, echo=echo)
         version, previously_active = options.remove, tree.active

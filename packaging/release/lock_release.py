@@ -26,6 +26,8 @@ COMPILER: Final = "ziglang"
 # controller's disk, because there is one for each platform and Python version. etcd3 cannot use protobuf's compiled
 # part.
 PURE_WHEELS: Final = frozenset({"protobuf", "sqlalchemy"})
+# Litestar requires these, but imports them only to invent examples for the OpenAPI document. They take 30 MB.
+UNUSED: Final = frozenset({"faker", "polyfactory"})
 _HEADER: Final = (
     "# Written by scripts/build-release --lock: requirement, hash, parts: file (how a wheel is made of a source)."
 )
@@ -110,7 +112,7 @@ def write(wheelhouse: Wheelhouse, source: Path, wanted: Sequence[BuildTarget]) -
         parts: dict[Pin, tuple[str, ...]] = {}
         for part, pins in chosen.items():
             for pin in pins:
-                if pin.applies_to(target):
+                if pin.applies_to(target) and pin.name not in UNUSED:
                     parts[pin] = (*parts.get(pin, ()), part)
         needs[target] = _merge_pins(parts, target)
     locks = {target: _select_files(wheelhouse, target, parts) for target, parts in needs.items()}

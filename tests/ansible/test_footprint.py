@@ -72,4 +72,5 @@ def test_uninstall_removes_the_cache_and_names_the_backup_that_stays(vps: Joined
     backups = vps.run_on("austin", "ls /root/vagus-backup.tar.gz /var/backups/vagus-*").split()
     assert len(backups) == 2
     assert [file for file in backups if file not in left] == []
+    assert "sudo apt-get purge mosquitto" in left
     vps.run_on("austin", "test ! -e /opt/vagus; test ! -e /etc/vagus; rmdir /root/.cache")

@@ -156,6 +156,20 @@ def test_two_versions_can_be_installed_activated_and_rolled_back(releases: dict[
 
 
 @pytest.mark.usefixtures("installed")
+def test_upgrade_after_a_rollback_needs_no_wheel(releases: dict[str, Path], root: Path, tmp_path: Path) -> None:
+    bare = shutil.copytree(releases["2.0"], tmp_path / "bare", ignore=shutil.ignore_patterns("*.whl"))
+    assert install(root, bare, *AGENT, "--missing")["missing"]
+    install(root, releases["2.0"], *AGENT, "--activate")
+    install(root, None, "--rollback")
+
+    assert install(root, bare, *AGENT, "--missing")["missing"] == []
+    assert install(root, bare, *AGENT, "--activate")["active"] == active_version(root) == "2.0"
+    assert install(root, bare, "--parts", "etcd", "--missing")["missing"]
+    shutil.rmtree(root / f"releases/2.0/lib/python{NODE.python}/site-packages/msgspec")
+    assert install(root, bare, *AGENT, "--missing")["missing"], "a damaged release must be downloaded again"
+
+
+@pytest.mark.usefixtures("installed")
 def test_installed_files_are_world_readable_and_byte_compiled(root: Path) -> None:
     """The agent's user cannot write bytecode itself. The test installs with the strict umask 077."""
     venv = root / "releases/1.0"
@@ -237,9 +251,11 @@ def test_controller_can_be_added_later_to_an_installation_of_only_the_agent(
     assert {"msgspec", "psutil", "paho", "pyroute2"} <= {path.name for path in packages.iterdir()}
     assert not (packages / "litestar").exists()
     assert not (packages / "grpc").exists()
+    assert not list(packages.glob("vagus_controller/**/*.pyc"))
     before = (packages / "msgspec/__init__.py").stat().st_ino
     assert install(root, releases["1.0"])["changed"] is True
     assert (packages / "msgspec/__init__.py").stat().st_ino == before, "the running agent's files must not change"
+    assert list(packages.glob("vagus_controller/__pycache__/daemon.*.pyc"))
     (listed,) = install(root, None, "--list")["releases"]
     assert listed == {"version": "1.0", "whole": True, "parts": ["agent", "etcd", "controller", "oidc"]}
     for program in ("vagus-controller", "vagusctl"):

@@ -57,6 +57,14 @@ def test_uninstall_names_exactly_the_key_files_that_remain_before_and_after(mach
     assert SECRET not in left
 
 
+def test_mosquitto_is_listed_although_no_record_says_who_installed_it(machine: FakeSystem) -> None:
+    machine.put("/etc/vagus/packages", "")
+    machine.programs.add("mosquitto")
+    assert "mosquitto" not in uninstall(check=True).partition("It would leave:")[2]
+    machine.put("/etc/vagus/broker/mosquitto.conf", "")
+    assert "sudo apt-get purge mosquitto" in uninstall(check=False).partition("Left on this machine:")[2]
+
+
 def test_files_of_other_programs_are_not_listed(machine: FakeSystem) -> None:
     machine.put(AGENT_TOML, '[etcd]\nkey_file = "/srv/fleet.key"\n[[paths]]\ntunnel.key_file = "/srv/phone.url"\n')
     machine.put("/etc/wireguard/wg-vagus.conf", "# My own tunnel\n")

@@ -681,7 +681,10 @@ def test_release_offered_to_nodes_changes_with_upgrade_and_rollback(tmp_path: Pa
     ]
     for version in ("1.0", "2.0"):
         assert offer.switch_to(version)
-        assert Release(offer.folder).wheels(TARGET, ["agent"])
+        offered = Release(offer.folder)
+        wheels = offered.wheels(TARGET, ["agent"])
+        assert wheels
+        offered.verify(wheels.values())
         assert Release(offer.folder).version == version
 
 
