@@ -1,7 +1,7 @@
 """Installs and runs the agent on an emulated ARM1176, the CPU of the Pi 1 and Zero.
 
 Raspberry Pi OS is the only system with hard floats for this CPU, and it is not among Debian's packages. These tests use
-Debian's armel instead, with wheels that differ from the release's only in how they pass floats.
+Debian 12's armel instead, with wheels that differ from the release's only in how they pass floats.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ from arm64.userlands import PYTHONPATH, build_arm_release, installed
 from install_release import Refused
 from vagus_lab.harness.namespaces import Namespace
 from vagus_lab.polling import until
-from wheelhouse import SUITES, BuildTarget
+from wheelhouse import BuildTarget
 
 BIN = "/opt/vagus/current/bin"
 BROKER = 'fleet = "home"\nmqtt = { brokers = [{ host = "127.0.0.1", port = 1883, tls = false }] }\n'
@@ -52,10 +52,10 @@ def release(tmp_path_factory: pytest.TempPathFactory) -> Path:
         return build_arm_release("armv7l", tmp_path_factory.mktemp("dist"))
 
 
-@pytest.fixture(scope="module", params=SUITES)
-def root(release: Path, request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
+@pytest.fixture(scope="module")
+def root(release: Path, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
     folder = tmp_path_factory.mktemp("zero")
-    with installed(release, BuildTarget("armv7l", request.param), "agent", folder, "armel"):
+    with installed(release, BuildTarget("armv7l", "3.11"), "agent", folder, "armel"):
         assert run_in(folder, "armel", ["uname", "-m"], "uname") == "armv6l\n"
         yield folder
 
