@@ -127,7 +127,8 @@ def test_upgraded_fleet_keeps_its_data_and_still_fails_over(fleet: JoinedFleet, 
     [step] = doc_commands.steps("recipes/releases.md", "Upgrade from a release", ("on the controller",))
     assert "sudo vagusctl upgrade --steps" in fleet.run_on("austin", step.commands)
     assert_running(fleet, austin=NEW, tokyo=OLD)
-    wait_for_steps(fleet, {"upgrade-nodes": ["tokyo"]})
+    wait_for_steps(fleet, {"upgrade-nodes": ["tokyo"], "count-updates": ["austin"]})
+    fleet.run_on("austin", "vagusctl upgrade --dismiss count-updates")
     # scripts/set-up-controller ends with this command.
     assert "sudo vagus-agent upgrade" in fleet.run_on("austin", "vagus-controller setup")
     fleet.run_on("tokyo", "vagus-agent upgrade")
