@@ -38,6 +38,8 @@ _PER_S: Final = 100
 _KEPT_MS: Final = 1000 * UNANSWERED_BURST
 _MAX_BYTES: Final = 600
 _DNS_PORT: Final = (53).to_bytes(2)
+# The numbers of questions and answers in a query.
+_ONE_QUESTION: Final = b"\0\1\0\0"
 # The length of a TCP header with one option. vagus's tests of ports use it, and must stay on their path.
 _TEST_HEADER: Final = bytes([6 << 4])
 # For each IP version inside vxlan: its Ethernet type, and the positions of its protocol and its transport header.
@@ -156,8 +158,9 @@ def _requests() -> Iterator[tuple[str, bytes]]:
         is_test = _field(start + 12, _TEST_HEADER, b"\xf0", negated=True)
         yield "syn", is_tcp + _field(start + 13, bytes([matches.TCP_SYN]), b"\x17") + is_test
     for is_udp, start in _headers(socket.IPPROTO_UDP):
-        # Only a standard query may arrive twice. An update may not.
-        yield "dns", is_udp + _field(start + 2, _DNS_PORT) + _field(start + 10, b"\0", b"\xf8")
+        # Only a standard query may arrive twice, unlike an update or another protocol on this port.
+        is_query = _field(start + 10, b"\0", b"\xf8") + _field(start + 12, _ONE_QUESTION) + _field(start + 16, bytes(2))
+        yield "dns", is_udp + _field(start + 2, _DNS_PORT) + is_query
 
 
 def _answers() -> Iterator[tuple[str, bytes]]:

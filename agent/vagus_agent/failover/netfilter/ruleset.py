@@ -113,8 +113,10 @@ def read_input(version: int) -> tuple[Hook, ...]:
 
 def read_outgoing(version: int, *, forwarded: bool) -> tuple[Hook, ...]:
     """Read the chains that filter the packets that this host forwards, or else those that it sends."""
-    before, after = _read_hooks(version, (_FORWARD if forwarded else _OUTPUT, b"filter\0"), (_POSTROUTING, b"filter\0"))
-    return before + after
+    forwarding = (_PREROUTING, b"filter\0"), (_FORWARD, b"filter\0")
+    sending = (_OUTPUT, b"route\0"), (_OUTPUT, b"filter\0")
+    found = _read_hooks(version, *(forwarding if forwarded else sending), (_POSTROUTING, b"filter\0"))
+    return tuple(hook for hooks in found for hook in hooks)
 
 
 def _read_hooks(version: int, *types: tuple[int, bytes]) -> list[tuple[Hook, ...]]:

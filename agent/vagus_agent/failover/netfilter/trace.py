@@ -109,6 +109,8 @@ class TracedPacket(NamedTuple):
     is_reply: bool = False
     # The source and destination port of a connection's first packet, or None for any packet.
     ports: tuple[int, int] | None = None
+    # False if the packet may have any mark, at every rule.
+    is_unmarked: bool = True
 
 
 class FirewallVerdict(NamedTuple):
@@ -167,8 +169,9 @@ class _Tracer:
             Field.FAMILY: _FAMILIES[packet.version],
             Field.PROTOCOL: packet.protocol,
             Field.STATE: host_order(_ESTABLISHED if packet.is_reply else _NEW),
-            Field.MARK: 0,
         }
+        if packet.is_unmarked:
+            exact[Field.MARK] = 0
         if packet.in_interface is not None:
             exact[Field.IN_INTERFACE] = _name_value(packet.in_interface.name)
             exact[Field.IN_INDEX] = host_order(packet.in_interface.number)
@@ -189,7 +192,7 @@ class _Tracer:
                 self._add_exception(hook, chain, rule)
             if not matches:
                 continue
-            if rule.set_mark is not None and certain:
+            if rule.set_mark is not None and certain and Field.MARK in self._values:
                 mark = self._values[Field.MARK][0] & rule.set_mark[0] ^ rule.set_mark[1]
                 self._values[Field.MARK] = mark, mark
             if rule.action in (Action.JUMP, Action.GOTO):

@@ -2,14 +2,14 @@
 
 The packet gets back the addresses that it had before NAT, and then passes the host's routes, NAT and outgoing rules.
 But the kernel takes it for the agent's packet, and skips the rules for forwarded packets and for the program's user.
-So those rules are evaluated here, and a request is left to its program if they may drop it on the new path.
+So the firewall is also evaluated here, and a request is left to its program unless it certainly passes.
 """
 
 from __future__ import annotations
 
 import logging
 import socket
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from functools import cache
 from typing import Final
 
@@ -18,7 +18,7 @@ from vagus_agent.base.kernel.nft_matches import VXLAN_PORTS
 from vagus_agent.base.kernel.raw_packets import IpPacket
 from vagus_agent.failover.copies.plan import UnansweredRequest
 from vagus_agent.failover.netfilter import host, ruleset
-from vagus_agent.failover.netfilter.trace import Action, FirewallInterface, Hook, TracedPacket, trace
+from vagus_agent.failover.netfilter.trace import Action, FirewallInterface, TracedPacket, trace
 
 log = logging.getLogger("vagus")
 
@@ -26,46 +26,31 @@ log = logging.getLogger("vagus")
 _VXLAN_BYTES: Final = 30
 
 
-def send_again(requests: Sequence[UnansweredRequest], interfaces: Mapping[str, str], new_path: str) -> None:
-    """`interfaces` maps each path to its interface."""
+def send_again(requests: Sequence[UnansweredRequest], interface: str) -> None:
+    """`interface` is that of the new path."""
     read_rules = cache(ruleset.read_outgoing)
-    for request in requests:
+    for request in () if host.uses_legacy_iptables() else requests:
         try:
             sent = _parse(request.data)
             packet = _completed(conntrack.before_nat(sent))
             # A pod's packet is forwarded to the vxlan interface, which no move changes.
             forwarded = bool(request.in_index) and not _is_vxlan(sent)
-            if forwarded and host.uses_legacy_iptables():
-                continue
-            arrived_on = _interface(socket.if_indextoname(request.in_index)) if forwarded else None
             source, destination = int.from_bytes(packet.source), int.from_bytes(sent.destination)
-            ports = int.from_bytes(packet.segment[:2]), int.from_bytes(sent.segment[2:4])
-            old, new = (
-                TracedPacket(
-                    (source, source),
-                    (destination, destination),
-                    sent.version,
-                    arrived_on,
-                    _interface(name),
-                    sent.protocol,
-                    ports=ports,
-                )
-                for name in (interfaces[request.path], interfaces[new_path])
+            retry = TracedPacket(
+                (source, source),
+                (destination, destination),
+                sent.version,
+                _interface(socket.if_indextoname(request.in_index)) if forwarded else None,
+                _interface(interface),
+                sent.protocol,
+                ports=(int.from_bytes(packet.segment[:2]), int.from_bytes(sent.segment[2:4])),
+                is_unmarked=False,
             )
-            if _passes(read_rules(sent.version, forwarded=forwarded), old, new):
+            result = trace(read_rules(sent.version, forwarded=forwarded), retry)
+            if all(rule.action is Action.ACCEPT for rule in (result.verdict, *result.exceptions)):
                 raw_packets.send(packet, mark=request.mark)
         except (OSError, ValueError) as error:
             log.debug("a request to %s was not sent again: %s", request.peer, error)
-
-
-def _passes(hooks: tuple[Hook, ...], old: TracedPacket, new: TracedPacket) -> bool:
-    """Return whether the firewall lets `new` pass, given that it has let `old` pass.
-
-    A rule that cannot be evaluated has the same effect on both packets, unless only one of them reaches it.
-    """
-    before, after = trace(hooks, old), trace(hooks, new)
-    has_new_drop = any(rule.action is Action.DROP and rule not in before.exceptions for rule in after.exceptions)
-    return before == after or (after.verdict.action is Action.ACCEPT and not has_new_drop)
 
 
 def _interface(name: str) -> FirewallInterface:

@@ -76,11 +76,10 @@ class ResendService(Component):
             self._send_due(waiting)
 
     def _send_due(self, waiting: WaitingRequests) -> None:
-        interfaces = {path.name: path.interface for path in self._config.paths}
-        # The kernel may use none of the paths, and a reload may have removed one.
-        due = [request for request in waiting.pop_due(monotonic()) if request.path in interfaces]
-        if due and waiting.path in interfaces:
-            self._batches.put_nowait(partial(repeat.send_again, due, interfaces, waiting.path))
+        # The kernel may use none of the paths.
+        interface = next((path.interface for path in self._config.paths if path.name == waiting.path), "")
+        if (due := waiting.pop_due(monotonic())) and interface:
+            self._batches.put_nowait(partial(repeat.send_again, due, interface))
 
     async def _send_requests(self) -> None:
         while True:

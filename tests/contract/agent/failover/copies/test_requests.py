@@ -21,7 +21,8 @@ from vagus_lab.polling import DEFAULT_TIMEOUT_S
 QUERY = b"\x12\x34\x01\x00\x00\x01" + bytes(6) + b"\x04hosts\0\0\x01\0\x01"
 UPDATE = QUERY[:2] + b"\x28" + QUERY[3:]
 CLIENT_TTL = 77
-NO_RETRY = f"""table inet retries {{
+# The agent does not read a table with this prefix, and so does not take the rule for the owner's.
+NO_RETRY = f"""table inet vagus-retries {{
   chain output {{
     type filter hook output priority 0
     ip ttl {CLIENT_TTL} tcp flags == syn drop
@@ -87,7 +88,7 @@ def move_and_resend(a, b, requests, client_netns=None):
             node.netns, *(f"route del {each} metric 1" for each in (*node.peer.addresses.values(), node.peer.lan))
         )
     with a.netns.inside():
-        send_again(requests, {"first": "primary", "second": "standby"}, "second")
+        send_again(requests, "standby")
 
 
 def add_container(node):
@@ -154,7 +155,8 @@ def test_of_all_datagrams_only_a_dns_query_is_sent_again(nodes, reports, version
     resolver, server = a.udp(53, version), b.udp(53, version)
     b.lose_incoming()
     a.udp(PORT, version).send(QUERY)
-    resolver.send(UPDATE)
+    for other in (UPDATE, b"ab\0", b"\x04\0\0\0" + bytes(range(1, 29))):
+        resolver.send(other)
     resolver.send(QUERY)
     [request] = next_reports(reports)
     move_and_resend(a, b, [request])
@@ -198,6 +200,15 @@ def test_connection_inside_vxlan_is_completed(nodes, reports, addresses):
     [
         ("container", f"add rule ip docker user oifname standby tcp dport {PORT} drop"),
         ("container", "add rule ip docker user oifname standby meta length 1-2000 drop"),
+        ("container", 'add rule ip docker user iifname . oifname { "docker0" . "standby" } drop'),
+        ("container", "add rule ip docker user rt ip nexthop 10.2.0.2 drop"),
+        ("container", "add rule inet host cut iifname docker0 fib daddr oifname standby drop"),
+        ("sender", f"add rule inet host mangle oifname standby ip ttl {CLIENT_TTL} drop"),
+        (
+            "sender",
+            f"add rule inet host mangle oifname standby ip ttl {CLIENT_TTL} mark set 5\n"
+            "add rule inet host output mark 5 drop",
+        ),
         ("sender", "add rule inet host output oifname standby ct state new drop"),
         ("sender", f"add rule inet host output oifname standby ip ttl {CLIENT_TTL} drop"),
         ("receiver", "add rule inet host input iifname standby tcp flags == syn drop"),
@@ -207,6 +218,7 @@ def test_resent_syn_passes_no_rule_that_stops_the_programs_own_retry(nodes, repo
     a, b = nodes
     netns = add_container(a) if where == "container" else None
     a.netns.run("nft", "add chain inet host output { type filter hook output priority 0; }")
+    a.netns.run("nft", "add chain inet host mangle { type route hook output priority -150; }")
     (b if where == "receiver" else a).netns.run("nft", rule)
     b.netns.run("nft", f"add rule inet host input iifname standby tcp dport {PORT} counter")
     listen(b, b.addresses[4])
