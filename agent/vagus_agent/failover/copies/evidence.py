@@ -8,7 +8,7 @@ interface only if one of these is true:
 - The destination is silent, and the agent has lost a probe on the path.
 
 The rules also tell the agent about any traffic that gets no answer. That causes a probe, but no copies. If the pair
-may sleep, they report the very first packet, because a new connection sends its third one only after seconds.
+may sleep, they report the very first packet, so that Tailscale's handshake is watched from its start.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from vagus_agent.base.kernel import nft_matches as matches
 from vagus_agent.base.kernel import nftables as nft
 from vagus_agent.base.kernel.nft_sets import TimedSet
 from vagus_agent.base.kernel.nftables import ChainRules
-from vagus_agent.failover.copies import packets
+from vagus_agent.failover.copies import packets, requests
 from vagus_agent.failover.copies.notifications import ANSWER_MISSING, DOUBT, FIRST_PACKET, Notification
 from vagus_agent.failover.copies.packets import PacketFields
 from vagus_agent.failover.copies.plan import CopyRoute, TableLayout
@@ -147,6 +147,8 @@ class EvidenceRules:
             first = Notification(FIRST_PACKET, peer, route.path)
             yield self._called.lacks(key) + self._called.add(key) + packets.notify(self._layout.log_group, first)
             yield self._called.renew(key)
+        # A SYN has its own timer. A report now would come before any answer can, and would prevent an early burst.
+        yield requests.is_syn() + nft.verdict(nft.RETURN)
         # On a distant link, the first notification comes before any answer can have arrived.
         too_early = route.round_trip_ms >= _NOTIFY_AFTER_MS
         missing = self._waiting.has(key) + (self._not_due.lacks(key) if too_early else b"")

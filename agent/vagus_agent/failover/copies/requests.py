@@ -153,10 +153,15 @@ def _over_limit() -> bytes:
     return nft.expression("limit", rate, nft.u32(nfta.LIMIT_FLAGS, nft.INVERTED))
 
 
+def is_syn() -> bytes:
+    """Match a SYN that these rules watch, outside vxlan."""
+    return next(_requests())[1]
+
+
 def _requests() -> Iterator[tuple[str, bytes]]:
     for is_tcp, start in _headers(socket.IPPROTO_TCP):
-        is_test = _field(start + 12, _TEST_HEADER, b"\xf0", negated=True)
-        yield "syn", is_tcp + _field(start + 13, bytes([matches.TCP_SYN]), b"\x17") + is_test
+        is_no_test = _field(start + 12, _TEST_HEADER, b"\xf0", negated=True)
+        yield "syn", is_tcp + _field(start + 13, bytes([matches.TCP_SYN]), b"\x17") + is_no_test
     for is_udp, start in _headers(socket.IPPROTO_UDP):
         # Only a standard query may arrive twice, unlike an update or another protocol on this port.
         is_query = _field(start + 10, b"\0", b"\xf8") + _field(start + 12, _ONE_QUESTION) + _field(start + 16, bytes(2))

@@ -11,8 +11,9 @@ from contextlib import closing
 
 import pytest
 
-from contract.agent.failover.copies.pair import FAMILIES, PORT, both_versions, configure, received
+from contract.agent.failover.copies.pair import FAMILIES, PORT, PROBE_PORT, both_versions, configure, received
 from contract.netns import Netns
+from vagus_agent.failover.copies.notifications import NotificationSocket
 from vagus_agent.failover.copies.plan import UNANSWERED_BURST, CopyRoute
 from vagus_agent.failover.copies.requests import RequestSocket
 from vagus_agent.failover.resend.repeat import send_again
@@ -135,6 +136,21 @@ def test_answered_and_refused_requests_never_reach_the_agent(nodes, reports, ver
     resolver.send(QUERY + b"last")
     [request] = next_reports(reports)
     assert request.data.endswith(b"last")
+
+
+def test_healthy_connection_after_unanswered_datagrams_causes_no_notification(nodes, reports):
+    a, b = nodes
+    listen(b, b.addresses[4])
+    sender, _ = a.udp(PORT), b.udp(PORT)
+    sender.send(b"one")
+    sender.send(b"two")
+    # Wait for a report that takes longer than the pause before the rules notify. It concerns IPv6, not this address.
+    b.udp(53, 6)
+    a.udp(53, 6).send(QUERY)
+    next_reports(reports)
+    with a.netns.inside(), closing(NotificationSocket(PROBE_PORT)) as notifications:
+        assert is_connected(dial(a, b.addresses[4]))
+        assert list(notifications.read()) == []
 
 
 def test_port_scan_gets_few_reports(nodes, reports):
