@@ -1,4 +1,4 @@
-# The controller and its broker. See docs/recipes/docker.md.
+# The controller and its broker. See docs/reference/docker.md.
 FROM debian:13-slim AS base
 RUN apt-get update \
  && apt-get install -y --no-install-recommends ca-certificates iproute2 mosquitto nano python3 runit tzdata \

@@ -1,4 +1,4 @@
-# The controller and its broker. See docs/recipes/docker.md.
+# The controller and its broker. See docs/reference/docker.md.
 name: vagus
 
 services:

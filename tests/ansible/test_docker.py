@@ -1,4 +1,4 @@
-"""Follows docs/recipes/docker.md with real Docker, in a home with two Pis and a NAS that has no Tailscale.
+"""Follows docs/reference/docker.md with real Docker, in a home with two Pis and a NAS that has no Tailscale.
 
 The tests share the hosts and must run in order.
 """
@@ -34,7 +34,7 @@ class DockerHome(JoinedFleet):
         return self.run_on(NAS, f"cd {FOLDER}\n{command}", fails=fails)
 
     def documented(self, title: str) -> str:
-        [step] = doc_commands.steps("recipes/docker.md", title, ("host",))
+        [step] = doc_commands.steps("reference/docker.md", title, ("host",))
         return step.commands.replace("192.168.1.10", self.hosts[NAS].underlay)
 
     def ctl_json(self, command: str):

@@ -38,7 +38,7 @@ def add(settings: Path, address: str, file: Path, echo: Printer) -> None:
     _apply(settings, own_settings, echo)
     echo(f"Nodes now also know the broker at {address}. To start the standby,")
     if docker.is_inside():
-        echo("restore the file there with --force: see docs/recipes/docker.md#restore")
+        echo("restore the file there with --force: see docs/reference/docker.md#restore")
     else:
         echo("copy the file there, install the release, and run in the release's folder:")
         echo(f"  sudo vagus-controller restore {file}")
