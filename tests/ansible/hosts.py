@@ -190,16 +190,6 @@ class BootedHost(LabHost):
         if result.stdout.strip() not in ("running", "degraded"):
             raise LabError(f"{self.name} is {result.stdout.strip() or result.stderr.strip()} after its boot")
 
-    def slow_down(self, factor: int) -> None:
-        """Limit the host to one part in `factor` of a core, until it is powered off."""
-        period_us = 1000 * factor
-        limits = {"cpu.max": f"1000 {period_us}", "cpu.cfs_period_us": str(period_us), "cpu.cfs_quota_us": "1000"}
-        files = [cgroup / name for cgroup in self._cgroups for name in limits if (cgroup / name).exists()]
-        if not files:
-            raise LabError(f"{self.name} has no cgroup with a CPU controller")
-        for file in files:
-            file.write_text(limits[file.name])
-
     def reboot(self) -> None:
         """Reboot with `systemctl reboot`, and return when the host is up again with fresh kernel state."""
         machine = self.processes["machine"]

@@ -16,7 +16,6 @@ _SEARCHES = ("startswith", "endswith", "count", "wait_for", "until_notified", "a
 # Matches the parts of a phrase that the source code need not contain: host names, paths, numbers and punctuation.
 _VARIABLE = re.compile(r"\b(?:austin|tokyo|berlin|vps|pi|systemd)\b|\S*[^\sa-zA-Z,:;]\S*|[,:;]")
 FROM_OTHER_PROGRAMS = {
-    "Failed with result",
     "Unable to locate package",
     "Unable to open config file",
     *("command not found", "has been hidden", "mark set", "table inet host", "kubectl create clusterrole"),
