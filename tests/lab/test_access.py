@@ -176,7 +176,7 @@ while True:
     resolver = socket.socket(type=socket.SOCK_DGRAM)
     resolver.setsockopt(socket.IPPROTO_IP, socket.IP_TTL, 77)
     resolver.bind((sys.argv[1], 0))
-    resolver.sendto(bytes(20), (sys.argv[2], 53))
+    resolver.sendto(bytes(5) + bytes([1]) + bytes(14), (sys.argv[2], 53))
     print("asked", flush=True)
     time.sleep(0.5)
 """

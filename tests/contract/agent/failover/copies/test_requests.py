@@ -126,7 +126,8 @@ def test_answered_and_refused_requests_never_reach_the_agent(nodes, reports, ver
     address = b.addresses[version]
     listen(b, address)
     b.netns.run("nft", f"add rule inet host input tcp dport {PORT + 2} reject with icmpx admin-prohibited")
-    dial(a, address, PORT + 2)
+    # TCP would retry after this refusal, and a later one would count as an answer to the last query.
+    dial(a, address, PORT + 2).close()
     dial(a, address, PORT + 1)
     assert all(is_connected(dial(a, address)) for _ in range(300))
     resolver, server = a.udp(53, version), b.udp(53, version)
