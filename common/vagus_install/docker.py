@@ -7,7 +7,7 @@ import re
 from typing import Final
 
 EXEC: Final = "docker compose exec vagus"
-# Patterns of the commands that are meant for the controller, each with its replacement. Those for nodes stay.
+# Patterns of the controller's commands, each with its replacement. Commands for nodes are not changed.
 REWRITES: Final = (
     (r"(?:sudo journalctl -u|systemctl status) vagus-(?:controller|broker)", "docker compose logs"),
     (r"sudo (?=vagusctl |vagus-controller |systemctl \w+ vagus-(?:controller|broker))", f"{EXEC} "),

@@ -154,7 +154,7 @@ def platform_of(machine: str, bits: int) -> str:
 
 
 def is_armv6() -> bool:
-    """Return whether this is a Pi 1 or Zero. Of the armv7l build, it can run only the part `agent`."""
+    """Return whether this is a Pi 1 or Zero. Such a board can run only the agent."""
     return os.uname().machine == "armv6l"
 
 

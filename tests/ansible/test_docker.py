@@ -79,7 +79,7 @@ def home(booted: Callable[..., Hosts], tmp_path_factory: pytest.TempPathFactory)
     return home
 
 
-def test_compose_without_an_address_says_where_to_write_it(home: DockerHome) -> None:
+def test_compose_without_an_address_names_the_env_file(home: DockerHome) -> None:
     assert "into .env" in home.on_nas("docker compose up -d", fails=True)
 
 

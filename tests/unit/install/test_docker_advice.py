@@ -27,7 +27,7 @@ def test_only_commands_for_a_controller_in_docker_change(usual, in_docker, monke
     assert docker.adapt(usual) == in_docker
 
 
-def test_join_line_says_how_docker_adds_a_missing_platform(monkeypatch):
+def test_join_line_gives_the_docker_command_for_a_missing_platform(monkeypatch):
     monkeypatch.setenv("VAGUS_IN_DOCKER", "1")
     sources = dict(ast.literal_eval(bundle.build_script("line", {}).partition("\n")[0].removeprefix("SOURCES = ")))
     for name, source in sources.items():

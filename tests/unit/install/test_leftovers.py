@@ -57,7 +57,7 @@ def test_uninstall_names_exactly_the_key_files_that_remain_before_and_after(mach
     assert SECRET not in left
 
 
-def test_mosquitto_is_listed_although_no_record_says_who_installed_it(machine: FakeSystem) -> None:
+def test_mosquitto_is_listed_without_an_installation_record(machine: FakeSystem) -> None:
     machine.put("/etc/vagus/packages", "")
     machine.programs.add("mosquitto")
     assert "mosquitto" not in uninstall(check=True).partition("It would leave:")[2]

@@ -147,7 +147,7 @@ class EvidenceRules:
             first = Notification(FIRST_PACKET, peer, route.path)
             yield self._called.lacks(key) + self._called.add(key) + packets.notify(self._layout.log_group, first)
             yield self._called.renew(key)
-        # A SYN has its own timer. A report now would come before any answer can, and would prevent an early burst.
+        # `requests.py` reports a SYN once its answer is overdue. Reporting it here would delay distant moves.
         yield requests.is_syn() + nft.verdict(nft.RETURN)
         # On a distant link, the first notification comes before any answer can have arrived.
         too_early = route.round_trip_ms >= _NOTIFY_AFTER_MS

@@ -21,7 +21,7 @@ _SYN, _RST, _ACK = 0x02, 0x04, 0x10
 # The TCP header: ports, sequence number, acknowledgement, header length, flags, window, checksum, urgent pointer.
 _TCP: Final = struct.Struct("!HHIIBBHHH")
 # The TCP maximum segment size option. Some firewalls drop a SYN without it. The rules in
-# `copies/requests.py` recognize a test by this being its only option.
+# `copies/requests.py` ignore a SYN that has only this option, so that no port test is sent again.
 _MSS: Final = struct.pack("!BBH", 2, 4, 1220)
 
 

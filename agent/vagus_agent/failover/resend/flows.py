@@ -18,7 +18,7 @@ from vagus_agent.base.kernel.raw_packets import IpPacket
 from vagus_agent.config import Network
 from vagus_agent.failover.access import table
 
-# Tailscale remembers 512 flows, and must keep those of the other peers.
+# Tailscale remembers only 512 flows. Use at most half, so that the flows to other peers are not pushed out.
 _MAX_FLOWS: Final = 256
 # What follows the ports. It is as long as an SCTP header, whose checksum it gets wrong.
 _INVALID_HEADER: Final = b"\xff\xff" + bytes(6)
