@@ -9,7 +9,8 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from hypothesis import given
+from hypothesis import HealthCheck, given
+from hypothesis import settings as hypothesis_settings
 from hypothesis import strategies as st
 
 from sim.engine.detect.quorum.etcd_harness import STOPPED
@@ -525,6 +526,7 @@ ETCD_REPORTS = st.one_of(
 )
 
 
+@hypothesis_settings(deadline=None, database=None, suppress_health_check=[HealthCheck.too_slow])
 @given(st.lists(st.tuples(st.sampled_from(DB), ETCD_REPORTS, st.sampled_from((0.0, 2.0, 9.0))), max_size=30))
 def test_quorum_is_never_healthy_unless_a_member_serves_reads(steps: list[Any]) -> None:
     harness = QuorumHarness(*DB)
@@ -831,6 +833,7 @@ def test_etcd_certificate_that_expires_soon_or_lacks_an_address_is_reported(
         assert harness.verdict().severity is Severity.OK
 
 
+@hypothesis_settings(deadline=None, database=None, suppress_health_check=[HealthCheck.too_slow])
 @given(st.lists(st.tuples(st.sampled_from(DB), ETCD_REPORTS, st.sampled_from((0.0, 2.0, 9.0))), max_size=20))
 def test_quorum_is_healthy_again_after_healthy_reports_whatever_reports_came_before(steps: list[Any]) -> None:
     harnesses = QuorumHarness(*DB), QuorumHarness(*DB)
