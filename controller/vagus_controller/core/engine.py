@@ -216,9 +216,7 @@ class Engine:
             self._thresholds,
             lambda name: self._silences.cover(name, self._wall),
             self.machines,
-            lambda check, at: (
-                check in self._silences.checks_in_window(self._wall and self._wall - self._last_call_at + at)
-            ),
+            lambda at, name: self._silences.is_in_window(name, self._wall and self._wall - self._last_call_at + at),
         )
         notification_policy = NotificationPolicy(
             config.notify,

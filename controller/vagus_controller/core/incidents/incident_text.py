@@ -334,6 +334,8 @@ def ending(cause: IncidentCause, causes: list[Trouble]) -> str:
         ignored = (machine_fault(trouble) for trouble in causes if trouble.ending is Ending.IGNORED)
         return f"no longer watched: {join_limited(ignored)}"
     if any(trouble.ending is Ending.PLANNED for trouble in causes):
+        if not all(as_fault(each.key[1]).name.startswith(CHECK_PREFIX) for each in causes):
+            return "a maintenance window now covers these times"
         checks = (named(as_fault(each.key[1]).name).removeprefix(CHECK_PREFIX) for each in causes)
         return f"a maintenance window now covers the stops of {join_limited(checks)}"
     if eased := [trouble for trouble in causes if trouble.ending is Ending.EASED]:

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable, Iterable
+from functools import partial
 from typing import Final
 
 from vagus_controller.core.absence.findings import booted_at
@@ -53,7 +54,7 @@ class Recurrences:
     """Connects the incidents to the `memory`.
 
     `in_maintenance(name)` tells whether the faults of a node, or of a check with that subject, are expected now.
-    `was_in_window(subject, at)` tells whether one of a check's windows covers a monotonic time.
+    `was_in_window(at, name)` tells whether one of their maintenance windows covers a monotonic time.
     """
 
     def __init__(
@@ -62,7 +63,7 @@ class Recurrences:
         thresholds: Thresholds,
         machines: MachineDetector,
         in_maintenance: Callable[[str], bool],
-        was_in_window: Callable[[str, float], bool],
+        was_in_window: Callable[[float, str], bool],
     ) -> None:
         self.memory = Occurrences()
         # The time of this controller's first tick.
@@ -79,7 +80,7 @@ class Recurrences:
         if active := [trouble for trouble in causes if trouble.ended_at is None]:
             began = min(map(self._began, active))
             if incident.occurrence is None and active[0].verdict is not None:
-                incident.is_planned = self._is_planned(incident.cause, without_witnesses(active))
+                incident.is_planned = _is_planned(incident.cause, without_witnesses(active), self._in_maintenance)
                 incident.record.crashed = incident.record.kept_running = ()
             incident.extend_occurrence(began, now)
             self._identify(incident, active)
@@ -103,7 +104,7 @@ class Recurrences:
         The event may be minutes old, because its detector first waits for an explanation.
         """
         [trouble] = incident.troubles.values()
-        incident.is_planned = self._is_planned(incident.cause, [trouble])
+        incident.is_planned = _is_planned(incident.cause, [trouble], self._in_maintenance)
         self._identify(incident, [trouble])
         if incident.record.series:
             occurrence = Occurrence(trouble.active_since, trouble.active_since, trouble.severity, is_brief=True)
@@ -114,15 +115,6 @@ class Recurrences:
         """End the incident's series, because its fault is not watched any more."""
         self.memory.forget(incident.record.series)
         incident.record.series, incident.record.recurring, incident.has_occurred = "", False, False
-
-    def _is_planned(self, cause: IncidentCause, troubles: list[Trouble]) -> bool:
-        """Return whether each problem involves a node in maintenance. A peer's maintenance excuses no whole node."""
-        names = [as_fault(each.key[1]).name for each in troubles]
-        if names and all(name.startswith(CHECK_PREFIX) and self._in_maintenance(name) for name in names):
-            return True
-        if cause.scope == "node":
-            return self._in_maintenance(cause.target)
-        return all(any(map(self._in_maintenance, nodes_of(each.key) or ("",))) for each in troubles)
 
     def _identify(self, incident: Incident, active: list[Trouble]) -> None:
         """Choose the series that the incident continues."""
@@ -240,8 +232,8 @@ class Recurrences:
         if any(self._machines.ignores(each.subject, as_fault(each.key[1]).name, each.variant) for each in faults):
             return Ending.IGNORED
         # Otherwise the nightly stops, which a new window covers, would make an outage at noon pass as a known repeat.
-        names, latest = [as_fault(each.key[1]).name for each in causes], incident.series.latest[-RECURRING:]
-        if names and latest and all(self._was_in_window(name, each.began) for name in names for each in latest):
+        windows = [partial(self._was_in_window, each.began) for each in incident.series.latest[-RECURRING:]]
+        if causes and windows and all(_is_planned(incident.cause, causes, covers) for covers in windows):
             return Ending.PLANNED
         if not knows_all_nodes:
             return None
@@ -262,7 +254,7 @@ class Recurrences:
             is_hidden = cause.key[0] == "machine" and self._machines.is_hidden(cause.subject, cause.state, name)
             if is_back or is_hidden or any(each.can_be_blip for each in silences):
                 return False
-        return not self._is_planned(incident.cause, incident.roots())
+        return not _is_planned(incident.cause, incident.roots(), self._in_maintenance)
 
     # --- relapses ----------------------------------------------------------------------------------------------------
 
@@ -287,6 +279,16 @@ def has_open_cause(incident: Incident, others: Iterable[Incident]) -> bool:
     if incident.record.called == "churning":
         return any(state == "slow-etcd-disk" for state, _ in faults)
     return incident.series.keeps_rebooting and ("undervoltage", incident.cause.target) in faults
+
+
+def _is_planned(cause: IncidentCause, troubles: list[Trouble], in_maintenance: Callable[[str], bool]) -> bool:
+    """Return whether each problem involves a node in maintenance. A peer's maintenance excuses no whole node."""
+    names = [as_fault(each.key[1]).name for each in troubles]
+    if names and all(name.startswith(CHECK_PREFIX) and in_maintenance(name) for name in names):
+        return True
+    if cause.scope == "node":
+        return in_maintenance(cause.target)
+    return all(any(map(in_maintenance, nodes_of(each.key) or ("",))) for each in troubles)
 
 
 def _may_return(trouble: Trouble, incident: Incident) -> bool:

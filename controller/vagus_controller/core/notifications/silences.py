@@ -65,6 +65,12 @@ class Silences:
         mutes = without_checks(self.active_mutes(wall))
         return bool(self.windows.covering(name, site, wall)) or is_muted(mutes, name, site)
 
+    def is_in_window(self, name: str, wall: float | None) -> bool:
+        """Return whether a window covers `name`, as in `cover`."""
+        if name.startswith(CHECK_PREFIX):
+            return name in self.checks_in_window(wall)
+        return bool(self.windows.covering(name, self._site_of(name) if name else "", wall))
+
     def reason(self, channel: Channel, view: IncidentReport, now: float, wall: float | None) -> HoldReason | None:
         if self._in_maintenance(channel, view, now, wall):
             return HoldReason.MAINTENANCE
