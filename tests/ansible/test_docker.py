@@ -83,6 +83,17 @@ def test_compose_without_an_address_names_the_env_file(home: DockerHome) -> None
     assert "into .env" in home.on_nas("docker compose up -d", fails=True)
 
 
+def test_start_works_with_a_taken_port_and_a_corrected_address(home: DockerHome) -> None:
+    address = home.hosts[NAS].underlay
+    home.on_nas("systemd-run --unit other-program systemd-socket-activate --accept --listen 8118 true")
+    for given in ("192.168.77.1", address):
+        home.on_nas(f"VAGUS_ADDRESS={given} docker compose up -d --wait")
+    compose = f"VAGUS_ADDRESS={address} docker compose"
+    home.until(lambda: f"http://{address}:8120" in home.hosts[NAS].ssh(f"cd {FOLDER}; {compose} logs").stdout)
+    home.run_on("pi2", f"curl -fsS http://{address}:8120/login")
+    home.on_nas(f"{compose} exec -T vagus vagusctl nodes; {compose} down --volumes; systemctl stop other-program")
+
+
 def test_one_address_starts_a_healthy_controller_whose_log_has_the_link_but_no_password(home: DockerHome) -> None:
     home.run_on(NAS, f"cd vagus\n{home.documented('Start')}")
     home.until(lambda: "nodes add NAME" in home.hosts[NAS].ssh(f"cd {FOLDER}; docker compose logs").stdout)
@@ -195,6 +206,7 @@ def test_page_is_not_served_on_a_public_address(home: DockerHome) -> None:
 
 def test_backup_restores_into_a_new_volume(home: DockerHome) -> None:
     assert "all 2 nodes report" in home.on_nas(f"{home.documented('Restore').strip()} --force")
+    home.on_nas(home.documented("Sign in"), fails=True)
 
 
 def test_backup_moves_the_controller_out_of_docker_and_back(home: DockerHome) -> None:

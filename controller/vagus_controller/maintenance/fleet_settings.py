@@ -7,7 +7,7 @@ from ipaddress import ip_network
 from typing import Final, NamedTuple
 
 from vagus_controller.config import Config
-from vagus_install import authority, outside, survey, toml_text
+from vagus_install import authority, docker, outside, survey, toml_text
 from vagus_install.machine import InstallError
 from vagus_protocol.tailscale import TAILSCALE_NETWORKS
 from vagus_protocol.topics import NAME_RULE, is_name
@@ -58,7 +58,8 @@ def new_settings(fleet: FleetOptions, used: Sequence[survey.UsedNetwork], ports:
     The controller is named after `node`, this machine's name.
     """
     _validate(fleet)
-    if 8118 in ports:
+    # Only Docker's image tells vagusctl about another port.
+    if 8118 in ports and not docker.is_inside():
         raise InstallError(
             "nothing was changed: another program has TCP port 8118, which the web page needs. Stop it, or choose "
             "another http.port: docs/install.md#install-by-hand"
@@ -71,9 +72,11 @@ def new_settings(fleet: FleetOptions, used: Sequence[survey.UsedNetwork], ports:
         if fleet.backup_network
         else _free_networks(_BACKUP_NUMBER, used)
     )
-    free = {default: next(port for port in range(default, 65536) if port not in ports) for default in (8883, 8119)}
+    free: dict[int, int] = {}
+    for default in (8883, 8119, 8118):
+        free[default] = next(port for port in range(default, 65536) if port not in {*ports, *free.values()})
     join |= {key: free[default] for key, default in (("broker_port", 8883), ("port", 8119)) if free[default] != default}
-    lines = toml_text.dumps(join)
+    lines = toml_text.dumps(join) + (f"\n[http]\nport = {free[8118]}\n" if free[8118] != 8118 else "")
     name = f"{node}-controller" if is_name(f"{node}-controller") else "main-controller"
     return _SETTINGS_TEMPLATE.format(
         fleet=fleet.name, name=name, address=fleet.address, broker_port=free[8883], join=lines

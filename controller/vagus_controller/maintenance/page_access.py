@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import os
+from contextlib import suppress
 from pathlib import Path
 from urllib.parse import urlsplit
 
-from vagus_controller.accounts.files import AccountsFile
+from vagus_controller.accounts.files import AccountsFile, first_password_file
 from vagus_controller.accounts.model import FIRST_USER
 from vagus_controller.accounts.passwords import verify_password
 from vagus_controller.config import Config, HttpConfig
@@ -53,22 +54,30 @@ def update_lan_address(run: InstallRun, config: Config, settings: Path, confirm:
     """Offer to serve the page on a private LAN, and return the resulting settings.
 
     An address that this machine no longer has is replaced or removed. The user is asked again in that case, because the
-    machine may be in another LAN now.
+    machine may be in another LAN now. In Docker, setup runs at each start and cannot ask, so the page follows the
+    address that the user has given.
     """
     http = config.http
     if not http.is_local_only or any(http.lan_address in own for own in survey.addresses(run.system).values()):
         return config
     if docker.is_inside() and not run.system.json("ip", "-4", "-json", "route", "show", "default"):
-        # Setup runs at each start of the container, which can come before DHCP has answered.
+        # The container can start before DHCP has answered.
         return config
     address = own_address.home_address(run.system)
-    if address and not confirm(
-        f"While Tailscale is down, a phone could open http://{address}:{http.port}.\n"
-        "Every device on this LAN could then reach the sign-in page, and your password\n"
-        "would cross the LAN unencrypted.\n"
-        "Serve the page on your LAN too?"
+    was_served = docker.is_inside() and bool(http.lan_address)
+    follows = was_served and config.join is not None and config.join.address == address
+    if (
+        address
+        and not follows
+        and not confirm(
+            f"While Tailscale is down, a phone could open http://{address}:{http.port}.\n"
+            "Every device on this LAN could then reach the sign-in page, and your password\n"
+            "would cross the LAN unencrypted.\n"
+            "Serve the page on your LAN too?"
+        )
     ):
-        address = ""
+        # The next boot may bring the earlier address back.
+        address = http.lan_address if was_served else ""
     if address == http.lan_address:
         return config
     run.record_change(InstallChange("update", f"{settings}: http.lan_address = {address or 'none'}"))
@@ -100,7 +109,7 @@ def instructions(system: LocalSystem, config: Config) -> str:
             f"To open the web page, run this on your computer and go to {tunnel_url}:\n{tunnel}",
             _sign_in_text(http),
         ]
-        if http.is_local_only and tailscale_address(system):
+        if http.is_local_only and (tailscale_address(system) or own_address.home_address(system)):
             blocks.append("To open it from your phone, run this and answer yes:\n  sudo vagus-controller setup")
     if http.lan_url and http.lan_url not in blocks[0]:
         blocks.append(f"On this LAN, the page also opens while Tailscale is down:\n  {http.lan_url}")
@@ -131,6 +140,15 @@ def _sign_in_text(http: HttpConfig) -> str:
         f"Sign in as {user.name} with {f'the password {password}' if password else 'your password.'}\n"
         f"To set a new password:\n  sudo vagus-controller users set-password {user.name}"
     )
+
+
+def delete_wrong_first_password(http: HttpConfig) -> None:
+    """Delete the password that this machine has generated, if a restore has brought other accounts."""
+    accounts = AccountsFile(http.accounts)
+    with suppress(ConfigError):
+        user = accounts.read().find_user(FIRST_USER) if accounts.first_password_path.exists() else None
+        if user is None or not _first_password(accounts.first_password_path, user.password):
+            first_password_file(http.accounts).delete()
 
 
 def _first_password(file: Path, password_hash: str) -> str:

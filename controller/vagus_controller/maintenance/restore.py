@@ -21,7 +21,7 @@ from vagus_controller.history import backup_incidents, restore_marker
 from vagus_controller.history.archive import sqlite_files
 from vagus_controller.joining import issued_keys, registry_file
 from vagus_controller.joining.provision import Printer, exclusive, is_managed_by_ansible, provision
-from vagus_controller.maintenance import backup_file, keys, live, machine, newer_state, own_files
+from vagus_controller.maintenance import backup_file, keys, live, machine, newer_state, own_files, page_access
 from vagus_controller.maintenance.backup import named_files, state_files
 from vagus_controller.maintenance.backup_file import Manifest, ManifestItem
 from vagus_controller.maintenance.set_aside import set_aside
@@ -138,8 +138,9 @@ def _restore_files(stream: IO[bytes], plan: RestorePlan, echo: Printer, *, forei
             # Drop the broker's retained messages, which belong to the controller that this restore replaces.
             machine.BROKER_DATABASE.unlink(missing_ok=True)
         unpack(stream, plan := with_newer_state(plan, echo, foreign=foreign))
-        if not plan.manifest.standby:
-            with machine.as_owner_of(plan.config.http.accounts):
+        with machine.as_owner_of(plan.config.http.accounts):
+            page_access.delete_wrong_first_password(plan.config.http)
+            if not plan.manifest.standby:
                 restore_marker.write(plan.config.http.accounts)
     except OSError as error:
         raise Refused(
@@ -478,7 +479,10 @@ def _await_nodes(plan: RestorePlan, echo: Printer) -> bool:
         return True
     echo(f"The controller runs. Not back yet: {', '.join(missing)}.")
     if plan.former_address:
-        echo("It keeps sending them its new address, over Tailscale. On a node that is out of reach, run:")
+        if page_access.tailscale_address(LocalSystem()):
+            echo("It keeps sending them its new address, over Tailscale. On a node that is out of reach, run:")
+        else:
+            echo("Without Tailscale, this machine cannot send them its new address. On each of them, run:")
         echo(f'  sudo sed -i \'s/"{plan.former_address}"/"{plan.address}"/\' /etc/vagus/agent.toml')
         echo("  sudo systemctl restart vagus-agent")
     else:

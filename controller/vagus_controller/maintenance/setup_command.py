@@ -59,6 +59,7 @@ def run(answers: SetupAnswers, brokers: Sequence[str], release: Path, settings: 
     plan = make_plan(system, answers, settings, os.uname().nodename, ask)
     setup.check_listeners(system, plan.after)
     is_new = plan.before is None
+    former_address = plan.before.join.address if plan.before and plan.before.join else ""
     if is_new or answers.fleet:
         setup.check_release(release)
     has_apparmor = bool(apparmor.profiles(system))
@@ -72,8 +73,8 @@ def run(answers: SetupAnswers, brokers: Sequence[str], release: Path, settings: 
 
     def confirm_lan(question: str) -> bool:
         # Docker cannot ask at its start. Without Tailscale, its page goes to the LAN address that the user has given.
-        is_only_way = is_new and docker.is_inside() and not page_access.tailscale_address(system)
-        return ask(question, is_only_way and answers.address == own_address.home_address(system))
+        is_only_way = docker.is_inside() and not page_access.tailscale_address(system)
+        return ask(question, is_only_way and former_address != answers.address == own_address.home_address(system))
 
     brokers = brokers or _certificate_hosts(plan)
     setup.set_up(
@@ -87,7 +88,6 @@ def run(answers: SetupAnswers, brokers: Sequence[str], release: Path, settings: 
     )
     config = load(settings)
     live.wait_until_started(config)
-    former_address = plan.before.join.address if plan.before and plan.before.join else ""
     if plan.node:
         echo(f"Setting up this machine as node {plan.node}")
         if not first_node.join(config, settings, plan.node, former_address, yes=answers.yes):

@@ -52,7 +52,7 @@ def summary(fleet: str, join: JoinConfig, own: RegistryEntry | None, *, is_node:
         else "get new service addresses; a cluster that runs on Tailscale's addresses needs --keep-addresses"
     )
     ports = [f"TCP {join.port}", f"TCP {join.broker_port}"]
-    if not join.monitor_only:
+    if not join.monitor_only and (is_node or not docker.is_inside()):
         ports.append(f"UDP {own.endpoint.rpartition(':')[2] if own and own.endpoint else TUNNEL_PORT}")
     listed = f"{', '.join(ports[:-1])} and {ports[-1]}"
     lines = [

@@ -16,7 +16,7 @@ from vagus_install import bundle, docker
         ("sudo vagus-controller users list", "docker compose exec vagus vagus-controller users list"),
         ("sudo systemctl reload vagus-controller", "docker compose exec vagus systemctl reload vagus-controller"),
         ("see `sudo journalctl -u vagus-controller`", "see `docker compose logs`"),
-        ("(`systemctl status vagus-broker`)", "(`docker compose logs`)"),
+        ("(`systemctl status vagus-controller`)", "(`docker compose logs`)"),
         ("sudo vagus-agent doctor", "sudo vagus-agent doctor"),
         ("sudo systemctl restart vagus-agent", "sudo systemctl restart vagus-agent"),
     ],

@@ -16,7 +16,7 @@ from vagus_controller.models.phrases import IN_TERMINAL, join_limited, pair_name
 
 NOT_URGENT: Final = "This is not urgent."
 CONTROLLER: Final = (
-    "Check that the MQTT broker is running (`systemctl status vagus-broker`), and that the controller can reach it."
+    "Check that the MQTT broker is running (the service vagus-broker), and that the controller can reach it."
 )
 IF_AGAIN: Final = "To do: If this happens again, check the router, the switch, and the cables or Wi-Fi."
 IF_LINE_AGAIN: Final = "To do: If this happens again, read the router's log, and ask your provider."

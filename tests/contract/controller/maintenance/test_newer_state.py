@@ -310,6 +310,17 @@ def test_restore_brings_back_lost_accounts(host: Host, loss: str) -> None:
     assert ("accounts.json was unreadable" in output) == (loss == "damaged")
     assert bool(re.search(f"Lost here, .*user {VIEWER}", output)) == loss.startswith("started afresh")
     assert host.access().users == users
+    assert not (host.state / "first-password").exists()
+
+
+def test_restore_keeps_a_first_password_that_still_works(host: Host) -> None:
+    for file in host.state.glob("*accounts.json*"):
+        file.unlink()
+    AccessManager(restore.load(host.folder / "controller.toml").http, TOKEN, print).start()
+    password = (host.state / "first-password").read_text()
+    host.back_up()
+    host.restore()
+    assert (host.state / "first-password").read_text() == password
 
 
 def test_restore_keeps_keys_that_were_changed_since(host: Host) -> None:
@@ -330,6 +341,7 @@ def test_nothing_of_another_setup_stays(host: Host) -> None:
     with pytest.raises(Refused, match="--force"):
         host.restore()
     host.restore(force=True)
+    assert not [*host.state.glob("*first-password*")]
     assert (host.folder / "fleet.key").read_text() == KEY.hex() + "\n"
     assert (registry_file.read(host.state), [user.name for user in host.access().users]) == (
         Registry(),

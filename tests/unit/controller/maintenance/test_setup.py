@@ -344,6 +344,31 @@ def test_docker_keeps_the_page_on_the_lan_if_it_starts_before_the_network(vps, s
     assert load(settings).http.lan_address == LAN
 
 
+@pytest.mark.parametrize(
+    ("own", "given", "before", "after"),
+    [
+        pytest.param(LAN, LAN, "192.168.1.20", LAN, id="new address in .env"),
+        pytest.param("192.168.1.20", LAN, LAN, LAN, id="one boot with another address"),
+        pytest.param(LAN, LAN, "", "", id="turned off"),
+        pytest.param(PUBLIC, PUBLIC, LAN, "", id="restored on a VPS"),
+    ],
+)
+def test_page_on_the_lan_follows_the_address_given_to_docker(vps, settings, monkeypatch, own, given, before, after):
+    monkeypatch.setenv("VAGUS_IN_DOCKER", "1")
+    vps.interfaces["eth0"] = [own]
+    settings.write_text(f'{settings.read_text().replace(PUBLIC, given)}lan_address = "{before}"\n')
+    page_access.update_lan_address(InstallRun(vps), load(settings), settings, lambda _: False)
+    assert load(settings).http.lan_address == after
+
+
+def test_taken_port_of_the_page_is_refused_unless_docker_can_choose_another(settings, monkeypatch):
+    with pytest.raises(InstallError, match="TCP port 8118"):
+        new_settings(FleetOptions("farm", LAN), [], {8118}, "austin")
+    monkeypatch.setenv("VAGUS_IN_DOCKER", "1")
+    settings.write_text(new_settings(FleetOptions("farm", LAN), [], {8118}, "austin"))
+    assert (load(settings).join.port, load(settings).http.port) == (8119, 8120)
+
+
 def test_docker_keeps_the_password_out_of_its_log(vps, started, monkeypatch):
     monkeypatch.setenv("VAGUS_IN_DOCKER", "1")
     file, text = started.http.accounts / "first-password", page_access.instructions(vps, started)
