@@ -170,6 +170,7 @@ def _build_parser() -> argparse.ArgumentParser:
     remote = upgrade.add_mutually_exclusive_group()
     remote.add_argument("--allow-remote", action="store_true", help="let the controller upgrade this node")
     remote.add_argument("--deny-remote", action="store_true", help="stop allowing upgrades from the controller")
+    remote.add_argument("--add-etcd", action="store_true", help="only add the etcd client to the installed release")
     remote.add_argument("--follow", action="store_true", help="wait for upgrade orders (vagus-upgrade.service does)")
     _add_command(commands, "rollback", "return to the previous release, and restart the agent")
     setup = _add_command(commands, "setup", "install and start the units that the settings need", confirm_options)

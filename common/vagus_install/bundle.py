@@ -39,6 +39,7 @@ MODULES: Final = (
                 "private_pages",
                 "apparmor",
                 "frugality",
+                "etcd_client",
                 "node",
                 "remove",
                 "leftovers",

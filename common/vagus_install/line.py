@@ -31,7 +31,9 @@ from ipaddress import ip_network
 from typing import Any
 
 from vagus_install import (
+    cluster,
     consent,
+    etcd_client,
     helpers,
     line_text,
     monitoring,
@@ -68,8 +70,6 @@ PARAMETERS: dict[str, Any] = {}
 
 INTERFACE = "wg-vagus"
 IS_ARMV6 = os.uname().machine == "armv6l"
-# Every node gets the etcd client, so that an etcd installed later can be monitored. It does not run on ARMv6.
-PARTS = ("agent",) if IS_ARMV6 else ("agent", "etcd")
 WAIT_TIMEOUT_S = 120
 # A download waits up to `_QUEUE_S` seconds for its turn. If it breaks, it is tried again after each of these pauses.
 _QUEUE_S = 2 * 3600
@@ -122,6 +122,8 @@ def main(parameters: Mapping[str, Any]) -> int:
         show("2/4  Fetching this node's settings from the controller")
         spec = claim(system, create_key(run))
         PARAMETERS["node"] = tomllib.loads(spec.settings)["node"]
+        with record.edit(system) as installed:
+            installed.join_address = urllib.parse.urlsplit(PARAMETERS["url"]).netloc
         show("3/4  Starting the agent")
         if PARAMETERS["shared"] or PARAMETERS.get("new_password"):
             shared_line.wait_for_broker_user(spec)
@@ -225,16 +227,24 @@ def is_installed(system: LocalSystem) -> bool:
     """
     if system.call(f"{CURRENT}/bin/{AGENT}", "--version").stdout.split()[-1:] != [PARAMETERS["version"]]:
         return False
-    return set(PARTS) <= set(json.loads(system.read(f"{CURRENT}/vagus-release.json") or "{}").get("parts", ()))
+    installed = json.loads(system.read(f"{CURRENT}/vagus-release.json") or "{}").get("parts", ())
+    return set(needed_parts(system)) <= set(installed)
+
+
+def needed_parts(system: LocalSystem) -> list[str]:
+    """Return the parts of the release that this machine needs now. Discovery adds the etcd client later, if needed."""
+    has_etcd = cluster.find_etcd(system) is not None or cluster.has_plain_etcd()
+    return ["agent", "etcd"] if has_etcd and etcd_client.is_supported() else ["agent"]
 
 
 def install(system: LocalSystem) -> None:
     with tempfile.TemporaryDirectory(prefix="vagus-join-", dir="/var/tmp") as folder:
-        installer = download(folder)
-        system.run(sys.executable, installer, "--release", folder, "--parts", ",".join(PARTS), "--activate")
+        parts = needed_parts(system)
+        installer = download(folder, parts)
+        system.run(sys.executable, installer, "--release", folder, "--parts", ",".join(parts), "--activate")
 
 
-def download(folder: str) -> str:
+def download(folder: str, wanted: list[str]) -> str:
     """Download and verify the release files that this machine needs. Return the installer's path."""
     sums_text = request("release/SHA256SUMS")
     if hashlib.sha256(sums_text).hexdigest() != PARAMETERS["digest"]:
@@ -263,7 +273,7 @@ def download(folder: str) -> str:
         if not any(name.startswith(f"locks/{node.platform}-") for name in sums):
             raise InstallError(line_text.missing_platform(node.platform))
         release.check_node(node)
-        parts = module.Tree(pathlib.Path(module.DEFAULT_ROOT)).parts(release.version, PARTS)
+        parts = module.Tree(pathlib.Path(module.DEFAULT_ROOT)).parts(release.version, wanted)
         while missing := release.missing(node, parts):
             for name in missing:
                 fetch(name)

@@ -13,6 +13,7 @@ from vagus_install import (
     blocked_ports,
     cluster,
     consent,
+    etcd_client,
     frugality,
     helpers,
     k3s,
@@ -44,8 +45,6 @@ from vagus_install.machine import (
     ShippedFiles,
 )
 from vagus_install.system import LocalSystem
-
-_ETCD_PART: Final = f"{CURRENT}/lib/python3*/site-packages/etcd3"
 
 
 def apply(run: InstallRun, node: NodeSpec, shipped: ShippedFiles, *, restart: bool = False) -> None:
@@ -121,8 +120,8 @@ def set_up(run: InstallRun, node: NodeSpec, confirm: consent.Confirm) -> list[st
     apply(run, node, system.shipped(), restart=not run.check)
     is_passive = monitoring.is_monitor_only(config) and not outside.routes(config["addresses"])
     notes = [] if is_passive else list(_configure_external(run, config, confirm))
-    if not system.glob(_ETCD_PART) and cluster.find_etcd(system) is not None:
-        notes.append("etcd runs here: to watch it, install the release again with `--parts agent,etcd`")
+    if _lacks_etcd_client(system, config):
+        notes += etcd_client.add(run)
     return notes + discovery_notes(system, node)
 
 
@@ -137,6 +136,8 @@ def discover(run: InstallRun) -> list[str]:
     facts = _gather_facts(run, node)
     run.apply(plans.discovery_plan(node.settings, run.system.shipped(), facts))
     _record_kubeadm_drop_in(run, facts)
+    if _lacks_etcd_client(run.system, tomllib.loads(node.settings)):
+        etcd_client.add_in_background(run)
     return notes + discovery_notes(run.system, node)
 
 
@@ -231,7 +232,8 @@ def _gather_facts(run: InstallRun, node: NodeSpec) -> HostFacts:
     return HostFacts(
         supports_backoff=survey.supports_backoff(system),
         wireguard_go=_uses_wireguard_go(system, config),
-        etcd=_find_etcd(run),
+        # Without the client, the agent gets no settings for etcd, and so reports it as unwatched.
+        etcd=_find_etcd(system) if etcd_client.is_installed(system) else None,
         k3s=k3s.find(system),
         unmanaged=unmanaged,
         kubeadm_drop_in=cluster.kubeadm_drop_in_action(system, record.read(system.path(ETC))),
@@ -268,10 +270,13 @@ def _may_share(interface: str) -> bool:
     return interface in ("lo", survey.TAILSCALE_INTERFACE)
 
 
-def _find_etcd(run: InstallRun) -> LocalEtcd | None:
-    system = run.system
+def _lacks_etcd_client(system: LocalSystem, config: settings.Table) -> bool:
+    return not etcd_client.is_installed(system) and ("etcd" in config or _find_etcd(system) is not None)
+
+
+def _find_etcd(system: LocalSystem) -> LocalEtcd | None:
     installed, text = record.read(system.path(ETC)), system.read(ETCD_TOML)
-    if not system.glob(_ETCD_PART) or (text is not None and "[etcd]" not in text):
+    if text is not None and "[etcd]" not in text:
         return None
     return cluster.find_etcd(system) or (LocalEtcd("port") if installed.etcd_by_port else None)
 

@@ -40,6 +40,8 @@ class InstallRecord:
     # True if vagus-discover removed the user's kubeadm.conf because the cluster was gone. The file is restored when the
     # cluster returns.
     kubeadm_drop_in_removed: bool = False
+    # The HOST:PORT of the join line. The node can download the etcd client there.
+    join_address: str = ""
 
 
 def digest(content: str) -> str:

@@ -20,12 +20,17 @@ def remedy(extra: str) -> str:
         # and downloads only the extra's dependencies.
         return f"install it: {shlex.quote(sys.executable)} -m pip install 'vagus[{extra}]'"
     if extra in _PARTS:
-        return f"to install it, run in the release directory: sudo ./install-release --release . --parts {extra}"
+        download = "`sudo vagus-agent upgrade --add-etcd`, or " if extra == "etcd" else ""
+        return (
+            f"to install it, run {download}in the release directory: sudo ./install-release --release . --parts {extra}"
+        )
     return f"releases do not include it: install vagus[{extra}] with pip in a separate virtual environment"
 
 
 def exit_missing(program: str, extra: str, error: ModuleNotFoundError) -> NoReturn:
-    """Exit with a message that `program` needs `extra`. Re-raise `error` if the missing module is part of vagus."""
-    if error.name is None or error.name.startswith("vagus_"):
+    """Exit with a message that `program` needs `extra`. Re-raise `error` if vagus should have the missing module."""
+    # A release has the controller's modules only with that part.
+    is_optional = (error.name or "").startswith("vagus_controller.") and Path(sys.prefix, _RELEASE_MARKER).exists()
+    if error.name is None or (error.name.startswith("vagus_") and not is_optional):
         raise error
     sys.exit(f"{program}: the {extra} component is not installed (missing {error.name}); {remedy(extra)}")

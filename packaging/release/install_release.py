@@ -2,7 +2,8 @@
 """Installs vagus releases side by side on this node, and switches between them.
 
     ROOT/releases/VERSION   One virtual environment per release. Its RECORD file is written last. A release
-                            without it is incomplete: it is never activated, and gets rebuilt.
+                            without it is incomplete: it is never activated, and gets rebuilt. Its folder INDEX
+                            has the release's checksums and locks, so that a node can add the part etcd later.
     ROOT/current            Link to the active release. It is replaced atomically, so it is always valid.
     ROOT/previous           Link to the previously active release, which --rollback returns to.
     ROOT/install-release    A copy of this program, for later use.
@@ -68,7 +69,7 @@ OLDEST_RELEASE, OLDEST_COMMIT = "0.10", "86002372"
 DEFAULT_ROOT = "/opt/vagus"
 # The directory for links to the programs. It is on the PATH of every shell and of sudo.
 BIN_DIR = "/usr/local/bin"
-RECORD = "vagus-release.json"
+RECORD, INDEX = "vagus-release.json", "index"
 # For each installable part (agent, controller, …), the modules that are imported to check that the part works.
 PARTS = {
     "agent": "vagus_agent.daemon, pyroute2",
@@ -93,6 +94,8 @@ _SUMS_LINE = re.compile(r"([0-9a-f]{64})  (\S.*)")
 _DISK_SPACE_FACTOR = 2.5
 _COMMAND_TIMEOUT_S = 1800
 _EXAMPLES = "lib/python*/site-packages/vagus_*/examples"
+# What a machine without the controller keeps of its code: a broker's units, and programs that say how to add the rest.
+_CONTROLLER_STUB = re.compile(r"vagus_controller/(examples/.*|__init__\.py|__main__\.py|ctl/__init__\.py)")
 # The number of releases that --upgrade keeps.
 _DEFAULT_KEEP = 3
 # Prints each node's name and release. The controller's own Python runs this, in `OLDEST_RELEASE`.
@@ -228,10 +231,16 @@ class Release:
 
     def newer_pythons(self, node: NodePlatform) -> dict[str, str]:
         """Map each Python version that an OS upgrade may bring to `node`, and that this release has, to its target."""
-        candidates = (node._replace(python=f"3.{minor}") for minor in range(_minor(node.python) + 1, 100))
-        newer = {candidate.python: candidate.target for candidate in candidates if candidate.target in self.targets}
-        following = NEXT_PYTHON.get(node.python, "")
+        newer, following = self._all_newer_pythons(node), NEXT_PYTHON.get(node.python, "")
         return {following: newer[following]} if following in newer else newer
+
+    def _all_newer_pythons(self, node: NodePlatform) -> dict[str, str]:
+        candidates = (node._replace(python=f"3.{minor}") for minor in range(_minor(node.python) + 1, 100))
+        return {candidate.python: candidate.target for candidate in candidates if candidate.target in self.targets}
+
+    def _locks(self, node: NodePlatform) -> list[str]:
+        """Return the lock files that `node` needs now, or to add a part after an OS upgrade."""
+        return [f"locks/{target}.txt" for target in (node.target, *self._all_newer_pythons(node).values())]
 
     def has(self, name: str) -> bool:
         return (self.folder / name).is_file()
@@ -249,12 +258,14 @@ class Release:
             for requirement in read_lock(_decode_ascii(self._read(name), name), name)
         ]
         wheels = {requirement.sha256 for requirement in lines if {TOOL, *parts} & set(requirement.parts)}
-        return [
-            name for name, sha256 in self.sums.items() if (name in locks or sha256 in wheels) and not self.has(name)
-        ]
+        needed = {*self._locks(node), *(name for name, sha256 in self.sums.items() if sha256 in wheels)}
+        return [name for name in self.sums if name in needed and not self.has(name)]
 
-    def copy(self, folder: Path) -> None:
-        for name in self.sums:
+    def copy_index(self, folder: Path, node: NodePlatform) -> None:
+        self.copy(folder, ["release.json", *filter(self.has, self._locks(node))])
+
+    def copy(self, folder: Path, names: Iterable[str] = ()) -> None:
+        for name in names or self.sums:
             (folder / name).parent.mkdir(parents=True, exist_ok=True)
             (folder / name).write_bytes(self._read(name))
             (folder / name).chmod(0o755 if name == "install-release" else 0o644)
@@ -381,17 +392,17 @@ class Tree:
         except (OSError, ValueError, KeyError, TypeError, RecursionError):
             return None
 
-    def parts(self, version: str, requested: Sequence[str]) -> list[str]:
+    def parts(self, version: str, requested: Sequence[str], unused: Sequence[str] = ()) -> list[str]:
         """Return which parts (agent, controller, …) to install: those requested, plus those already installed.
 
-        A part counts as installed if `version` or the active release has it.
+        A part counts as installed if `version` or the active release has it. `version` does not inherit `unused` parts.
         """
         if is_armv6():
             # The card may have been set up in a newer Pi.
             return ["agent"]
         wanted = {"agent", *requested}
-        for record in (self.record(version), self.record(self.active or "")):
-            wanted.update(record["parts"] if record is not None else ())
+        for record, dropped in ((self.record(version), ()), (self.record(self.active or ""), unused)):
+            wanted.update(set(record["parts"]).difference(dropped) if record is not None else ())
         if self.record(self.active or "") is None:
             with contextlib.suppress(FileNotFoundError):
                 wanted.update((self.root / "parts").read_text(errors="replace").split())
@@ -568,6 +579,8 @@ def install_wheels(tree: Tree, version: str, wheels: dict[Requirement, Path], pa
         install += ["--no-compile", "-r", str(temporary / "lock.txt")]
         result = _run([*pip, *install], folder, TMPDIR=str(temporary))
         if result.returncode == 0:
+            for path in (path for item, path in wheels.items() if item.name == "vagus"):
+                _fit_own_code(folder, path, parts)
             _compile_missing(folder, temporary / "sources.txt", parts)
     except subprocess.TimeoutExpired:
         raise Refused(f"pip did not finish within 30 minutes; run this again to finish installing {version}") from None
@@ -581,13 +594,32 @@ def install_wheels(tree: Tree, version: str, wheels: dict[Requirement, Path], pa
         raise Refused(f"release {version} does not start on this node: {problem}")
 
 
+def _has_controller(parts: Sequence[str]) -> bool:
+    return "controller" in parts or "oidc" in parts
+
+
+def _fit_own_code(venv: Path, wheel_path: Path, parts: Sequence[str]) -> None:
+    """Delete the controller's code if `parts` do not use it, and otherwise restore it from vagus' wheel."""
+    packages = next(venv.glob("lib/python*/site-packages/vagus_controller")).parent
+    with zipfile.ZipFile(wheel_path) as wheel:
+        for name in wheel.namelist():
+            if not name.startswith("vagus_controller/") or _CONTROLLER_STUB.fullmatch(name):
+                continue
+            (packages / name).unlink(missing_ok=True)
+            if _has_controller(parts):
+                wheel.extract(name, packages)
+            else:
+                with contextlib.suppress(OSError):
+                    os.removedirs((packages / name).parent)
+
+
 def _compile_missing(venv: Path, listing: Path, parts: Sequence[str]) -> None:
     """Write bytecode for the modules of `parts` that have none for this Python. `listing` is a temporary file.
 
     The bytecode contains neither a timestamp nor the release's path, so that releases can share it.
     """
     files = _files_in(_site_packages(venv, _dotted(sys.version_info[:2])))
-    unused = {"vagus_demo"} if "controller" in parts else {"vagus_demo", "vagus_controller"}
+    unused = {"vagus_demo"} if _has_controller(parts) else {"vagus_demo", "vagus_controller"}
     files = [file for file in files if unused.isdisjoint(file.relative_to(venv).parts)]
     sources = [file for file in files if file.suffix == ".py" and not os.path.exists(cache_from_source(file))]
     if not sources:
@@ -875,12 +907,8 @@ class OfferedRelease:
 
     @classmethod
     def from_settings(cls, settings: Path) -> OfferedRelease | None:
-        import tomllib
-
         try:
-            data = settings.read_bytes()
-            text = re.sub("\r*\n|\r", "\n", data.decode(json.detect_encoding(data)))
-            return cls(Path(tomllib.loads(text)["join"].get("release", f"{DEFAULT_ROOT}/offered")))
+            return cls(Path(_read_toml(settings)["join"].get("release", f"{DEFAULT_ROOT}/offered")))
         except (OSError, ValueError, KeyError, TypeError, AttributeError, RecursionError):
             return None
 
@@ -942,6 +970,19 @@ def check_upgrade(tree: Tree, version: str = "") -> None:
         )
 
 
+def unused_parts(tree: Tree, release: Release) -> list[str]:
+    """Return the active release's parts that an upgrade to `release` leaves out.
+
+    A node without etcd gives up the part etcd only if it has downloaded `release`, and so can download the part too.
+    """
+    found = Path(SETTINGS, "etcd.toml")
+    try:
+        is_used = "etcd" in _read_toml(Path(SETTINGS, "agent.toml")) or (found.exists() and "etcd" in _read_toml(found))
+    except (OSError, ValueError, RecursionError):
+        is_used = True
+    return ["etcd"] if release.folder.parent == tree.root / "download" and not is_used else []
+
+
 def _minor_release(version: str) -> list[int]:
     return [int(number) for number in re.findall(r"[0-9]+", version)[:2]]
 
@@ -971,6 +1012,8 @@ class Installer:
         self.changed = False
         # Messages for the user about settings and units.
         self.notes: list[str] = []
+        # The wheels that `install` has no use for, because their packages are installed already.
+        self.spare_wheels: set[Path] = set()
         # The releases that this run has already verified to start.
         self._verified: set[str] = set()
         # The releases that `current` and `previous` point to. In a dry run (`check`), the links stay as they are and
@@ -982,7 +1025,7 @@ class Installer:
         release.check_node(node)
         record = tree.record(version)
         before = record or {"parts": [], "wheels": {}, "python": node.python}
-        parts = tree.parts(version, parts)
+        parts = tree.parts(version, parts, unused_parts(tree, release))
         wheels = release.wheels(node.target, parts)
         wanted = _hashes(wheels)
         newer = {python: release.wheels(target, parts) for python, target in release.newer_pythons(node).items()}
@@ -1014,7 +1057,11 @@ class Installer:
         complete = wanted.items() <= before["wheels"].items() and prepared.items() <= was_prepared.items()
         if reusable and complete and not python_upgraded:
             return
-        release.verify(path for each in (wheels, *newer.values()) for path in each.values())
+        if reusable:
+            self.spare_wheels = {path for item, path in wheels.items() if item.name in before["wheels"]}
+            if _has_controller(parts) and not _has_controller(before["parts"]):
+                self.spare_wheels -= {path for item, path in wheels.items() if item.name == "vagus"}
+        release.verify(path for each in (wheels, *newer.values()) for path in each.values() if self._needs(path))
         self.changed = True
         if self.check:
             return
@@ -1022,7 +1069,9 @@ class Installer:
         folder = tree.path(version)
         settled = set(_files_in(_site_packages(folder, node.python))) if reusable else set()
         if reusable:
-            install_wheels(tree, version, wheels, parts)
+            added = {item: path for item, path in wheels.items() if self._needs(path)}
+            _check_disk_space(folder, added.values(), _DISK_SPACE_FACTOR)
+            install_wheels(tree, version, added, parts)
         else:
             create_venv(tree, version, wheels, parts)
         for python, newer_wheels in newer.items():
@@ -1030,8 +1079,23 @@ class Installer:
                 folder, node.python, python, [path for path in newer_wheels.values() if path not in wheels.values()]
             )
         tree.share_packages(version, settled)
+        release.copy_index(folder / INDEX, node)
         tree.write_record(version, node, parts, wanted, prepared)
         self._verified.add(version)
+
+    def _needs(self, wheel: Path) -> bool:
+        return wheel not in self.spare_wheels
+
+    def missing(self, release: Release, parts: Sequence[str]) -> list[str]:
+        """Return the files that `install` needs and that `release` lacks. This is a dry run, so `check` must be set."""
+        release.check_node(this_node())
+        names = release.missing(this_node(), self.tree.parts(release.version, parts, unused_parts(self.tree, release)))
+        try:
+            self.install(release, parts)
+        except Refused:
+            return [name for name in names if self._needs(release.folder / name)]
+        # No wheel is needed if the release is still installed, as after a rollback.
+        return []
 
     def activate(self, version: str) -> None:
         self._require_complete(version)
@@ -1191,12 +1255,7 @@ def execute(options: argparse.Namespace) -> dict[str, Any]:
         if release is not None or options.activate:
             check_upgrade(tree, release.version if release is not None else options.activate)
         if release is not None and options.missing:
-            release.check_node(this_node())
-            needed = release.missing(this_node(), tree.parts(release.version, options.parts))
-            # A dry run succeeds without any wheel if the release is still installed, as after a rollback.
-            with contextlib.suppress(Refused):
-                Installer(tree, check=True).install(release, options.parts)
-                needed = []
+            needed = Installer(tree, check=True).missing(release, options.parts)
             return {"missing": needed if offer is None else [name for name in release.sums if not release.has(name)]}
         installer = Installer(tree, check=options.check, settings=settings, echo=echo)
         version, previously_active = options.remove, tree.active
@@ -1357,6 +1416,13 @@ def _replace(file: Path, content: bytes, like: os.stat_result) -> None:
         os.fsync(stream.fileno())
     staging.replace(file)
     _sync_folder(file.parent)
+
+
+def _read_toml(file: Path) -> dict[str, Any]:
+    import tomllib
+
+    data = file.read_bytes()
+    return tomllib.loads(re.sub("\r*\n|\r", "\n", data.decode(json.detect_encoding(data))))
 
 
 def _files_in(folders: Iterable[Path]) -> list[Path]:

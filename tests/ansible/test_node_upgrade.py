@@ -55,7 +55,8 @@ def test_node_can_be_upgraded_and_rolled_back_with_one_command_each(fleet, tmp_p
     fleet.wait_for_versions(austin=GOOD, tokyo=NOW)
     fleet.run_on("tokyo", "timeout -s KILL 3 vagus-agent upgrade", fails=True)
     fleet.until(lambda: fleet.hosts["tokyo"].ssh("vagus-agent upgrade", check=False).returncode == 0)
-    assert fleet.parts("tokyo") == ["agent", "etcd"]
+    # The node has no etcd, and can download the client when it needs it.
+    assert fleet.parts("tokyo") == ["agent"]
     assert "65" in fleet.run_on("tokyo", "systemctl show -p TasksMax vagus-agent")
     fleet.wait_for_versions(austin=GOOD, tokyo=GOOD)
     assert "Restarting" not in fleet.run_on("tokyo", "vagus-agent upgrade")

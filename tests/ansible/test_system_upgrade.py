@@ -86,6 +86,9 @@ def test_node_can_be_upgraded_after_debian(fleet):
     fleet.wait_for_versions(austin=NOW, tokyo=OLD)
     fleet.run_on("tokyo", "vagus-agent upgrade")
     fleet.wait_for_versions(austin=NOW, tokyo=NOW)
+    assert fleet.parts("tokyo") == ["agent"]
+    fleet.run_on("tokyo", "vagus-agent upgrade --add-etcd")
+    assert fleet.parts("tokyo") == ["agent", "etcd"]
 
 
 def test_failover_works_with_the_current_agent_and_a_controller_of_the_previous_release(fleet):

@@ -67,7 +67,11 @@ def test_etcd_monitoring_is_refused(root: Path) -> None:
 
 
 def test_join_line_asks_only_for_the_agent(root: Path) -> None:
-    program = "from vagus_install import line; print(*line.PARTS)"
+    program = """
+from vagus_install import cluster, line, system
+cluster.has_plain_etcd = lambda: True
+print(*line.needed_parts(system.LocalSystem()))
+"""
     assert run_in(root, "armel", [f"{BIN}/python", "-c", program], "the join line's parts") == "agent\n"
 
 

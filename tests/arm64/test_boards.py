@@ -126,7 +126,7 @@ def test_board_joins_as_the_manual_says(fleet: BoardFleet, tmp_path: Path) -> No
     if fleet.board.bits == 32:
         add_32_bit_build(fleet, join_line, tmp_path)
     assert "To do" not in fleet.run_on("tokyo", join_line)
-    assert fleet.parts("tokyo") == ["agent", "etcd"]
+    assert fleet.parts("tokyo") == ["agent"]
     fleet.wait_until_proven("overlay", "backup")
 
 

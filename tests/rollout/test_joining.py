@@ -431,6 +431,30 @@ def test_controller_gets_another_address_on_the_same_machine(user: JoiningUser) 
     assert f"https://{address}:" in user.add_node("tokyo", "--again")
 
 
+def test_small_node_that_gains_etcd_fetches_the_client_once_the_controller_answers(user: JoiningUser) -> None:
+    austin, tokyo = user.hosts["austin"], user.hosts["tokyo"]
+    assert int(tokyo.ssh("du -sB1 /opt/vagus").stdout.split()[0]) < 30e6
+    # Discovery looks for these files of Debian's package.
+    files = "/etc/default/etcd /etc/systemd/system/multi-user.target.wants/etcd.service"
+    discover = "systemctl reset-failed vagus-discover; systemctl start vagus-discover"
+
+    def is_watched() -> bool:
+        result = austin.ssh("vagusctl quorum --json", check=False)
+        return result.returncode == 0 and json.loads(result.stdout)["answering"] == 1
+
+    with etcd_cluster.running_cluster(tokyo, options=[f"--data-dir={tokyo.directory}/single-etcd"]):
+        austin.ssh("systemctl stop vagus-controller")
+        tokyo.ssh(f"touch {files}; {discover}")
+        user.until(lambda: "cannot install the etcd client" in tokyo.ssh("journalctl -u vagus-add-etcd").stdout)
+        user.until(lambda: not tokyo.ssh("systemctl list-units --all --no-legend 'vagus-add-etcd*'").stdout)
+        tokyo.ssh("test ! -e /etc/vagus/etcd.toml")
+        austin.ssh("systemctl start vagus-controller")
+        user.until(lambda: list(user.pairs().values()) == [True] * 3)
+        tokyo.ssh(discover)
+        user.until(is_watched)
+        tokyo.ssh(f"rm {files}; {discover}")
+
+
 def test_removed_node_loses_its_routes_and_its_access_to_the_broker(user: JoiningUser) -> None:
     user.follow("maintenance.md", "Remove a node")
     user.until(lambda: user.pairs() == {"austin--berlin": True})

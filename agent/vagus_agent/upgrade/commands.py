@@ -12,6 +12,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
+from vagus_agent.base.settings.loader import load
 from vagus_agent.upgrade import UpgradeError
 from vagus_agent.upgrade.installation import ROOT, Installation
 from vagus_agent.upgrade.remote import OrderPoller
@@ -19,6 +20,8 @@ from vagus_agent.upgrade.source import ReleaseSource
 
 _UNIT: Final = Path("/etc/systemd/system/vagus-upgrade.service")
 _DROP_IN: Final = _UNIT.with_name(f"{_UNIT.name}.d") / "controller.conf"
+_DISCOVER: Final = "vagus-discover.service"
+_ETCD_MANUAL: Final = "docs/reference/releases.md#the-etcd-client"
 
 
 def run(options: argparse.Namespace) -> int:
@@ -46,6 +49,8 @@ def _run(options: argparse.Namespace) -> None:
     elif options.command == "rollback":
         installation.roll_back()
         _echo(f"This node runs vagus {installation.active}.")
+    elif options.add_etcd:
+        _add_etcd(installation, options.config, options.controller)
     elif options.follow:
         OrderPoller(
             lambda: ReleaseSource(options.config, options.controller), installation, _echo, time.monotonic()
@@ -63,6 +68,23 @@ def _run(options: argparse.Namespace) -> None:
         else:
             installation.upgrade(source, offer)
             _echo(f"This node runs vagus {installation.active}.")
+
+
+def _add_etcd(installation: Installation, settings: Path, controller: str) -> None:
+    source = ReleaseSource(settings, controller, also_brokers=True)
+    offered = installation.active
+    try:
+        offered = source.query().version or offered
+        is_new = installation.add_etcd(source)
+    except UpgradeError as error:
+        remedy = "run `sudo vagus-agent upgrade`" if offered != installation.active else f"see {_ETCD_MANUAL}"
+        raise UpgradeError(f"cannot install the etcd client: {error}; {remedy}") from None
+    _echo("The etcd client is installed.")
+    if is_new and load(settings).etcd is not None:
+        _systemctl("try-restart", "vagus-agent")
+    elif is_new and _UNIT.with_name(_DISCOVER).exists():
+        # Discovery gives the agent the settings for etcd, and restarts it.
+        _systemctl("start", _DISCOVER)
 
 
 def _allow_remote(controller: str) -> None:

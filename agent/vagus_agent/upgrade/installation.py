@@ -73,6 +73,23 @@ class Installation:
             self._run_installer(folder / "install-release", "--release", folder, "--digest", offer.digest, "--upgrade")
             shutil.rmtree(folder.parent)
 
+    def add_etcd(self, source: ReleaseSource) -> bool:
+        """Add the etcd client to the active release, and return whether it was missing. Raises UpgradeError, OSError.
+
+        The owner has not asked for an upgrade, so every checksum comes from the installed release, and the controller
+        cannot choose what runs.
+        """
+        with self._locked():
+            folder, installer = self._root / "download/etcd", self._root / "install-release"
+            shutil.copytree(self._root / "current/index", folder, dirs_exist_ok=True)
+            options = ("--release", folder, "--parts", "etcd")
+            sums = _discard_damaged(folder)
+            for name in self._run_installer(installer, *options, "--missing")["missing"]:
+                _save(folder / name, source.fetch(name, sums[name]))
+            changed: bool = self._run_installer(installer, *options)["changed"]
+            shutil.rmtree(folder)
+            return changed
+
     def roll_back(self) -> None:
         with self._locked():
             self._run_installer(self._root / "install-release", "--rollback", "--restart")
@@ -82,18 +99,9 @@ class Installation:
         folder = self._root / "download" / offer.digest
         for other in set(folder.parent.glob("*")) - {folder}:
             shutil.rmtree(other, ignore_errors=True)
-
-        def fetch(name: str, sha256: str) -> None:
-            (folder / name).parent.mkdir(parents=True, exist_ok=True)
-            (folder / name).write_bytes(source.fetch(name, sha256))
-
         self.echo(f"Downloading vagus {offer.version} from the controller")
-        fetch("SHA256SUMS", offer.digest)
-        lines = (folder / "SHA256SUMS").read_text(errors="replace").splitlines()
-        sums = {name: sha256 for sha256, _, name in (line.partition("  ") for line in lines)}
-        for file in [entry for entry in folder.rglob("*") if entry.is_file() and entry.name != "SHA256SUMS"]:
-            if hashlib.sha256(file.read_bytes()).hexdigest() != sums.get(str(file.relative_to(folder))):
-                file.unlink()
+        _save(folder / "SHA256SUMS", source.fetch("SHA256SUMS", offer.digest))
+        sums = _discard_damaged(folder)
         missing = ["install-release", "release.json"]
         # Each round of downloads reveals which files are needed next. The rounds fetch the two files above, then the
         # lock files, then the wheels.
@@ -101,7 +109,7 @@ class Installation:
             for number, name in enumerate(missing, 1):
                 if name.endswith(".whl") and number % 10 == 0:
                     self.echo(f"Downloading file {number} of {len(missing)}")
-                fetch(name, sums.get(name, ""))
+                _save(folder / name, source.fetch(name, sums.get(name, "")))
             missing = self._run_installer(folder / "install-release", "--release", folder, "--upgrade", "--missing")[
                 "missing"
             ]
@@ -143,6 +151,21 @@ class Installation:
             yield
         finally:
             os.close(folder)
+
+
+def _save(file: Path, content: bytes) -> None:
+    file.parent.mkdir(parents=True, exist_ok=True)
+    file.write_bytes(content)
+
+
+def _discard_damaged(folder: Path) -> dict[str, str]:
+    """Delete the files that do not match the folder's SHA256SUMS. Return its checksums by file name."""
+    lines = (folder / "SHA256SUMS").read_text(errors="replace").splitlines()
+    sums = {name: sha256 for sha256, _, name in (line.partition("  ") for line in lines)}
+    for file in [entry for entry in folder.rglob("*") if entry.is_file() and entry.name != "SHA256SUMS"]:
+        if hashlib.sha256(file.read_bytes()).hexdigest() != sums.get(str(file.relative_to(folder))):
+            file.unlink()
+    return sums
 
 
 def _system_python(root: Path) -> Path:

@@ -45,14 +45,15 @@ class ReleaseSource:
     """A client for the controller's upgrade API.
 
     `controller` is HOST[:PORT]. If `controller` is empty, the client looks for the controller on the host of each MQTT
-    broker. Raises ConfigError and UpgradeError.
+    broker. With `also_brokers`, it looks there if `controller` does not answer. Raises ConfigError and UpgradeError.
     """
 
-    def __init__(self, settings: Path, controller: str = "") -> None:
+    def __init__(self, settings: Path, controller: str = "", *, also_brokers: bool = False) -> None:
         config = load(settings)
         self._node, self._key = config.node, load_keys(config).node
         brokers = [(broker.host, DEFAULT_PORT) for broker in with_roster(config).mqtt.brokers]
-        self._addresses = [parse_address(controller)] if controller else list(dict.fromkeys(brokers))
+        named = [parse_address(controller)] if controller else []
+        self._addresses = list(dict.fromkeys(named + brokers)) if also_brokers or not named else named
         try:
             self._tls = tls.context(config.mqtt.ca_file)
         except UnusableFile as error:

@@ -82,9 +82,16 @@ class Upgrades:
             return OfferedRelease()
 
     def file(self, name: str) -> Path:
-        """Return the path of a file of the release. Raises Refused and OSError."""
+        """Return the path of a file of the release, or else of the previous one. Raises Refused and OSError."""
         assert self._release is not None
-        return releases.release_file(self._release, name)
+        try:
+            return releases.release_file(self._release, name)
+        except Refused:
+            # A node that has not been upgraded yet takes the etcd client from its own release.
+            previous = self._release.with_name(f"{self._release.name}.previous")
+            if not previous.is_dir():
+                raise
+            return releases.release_file(previous, name)
 
     # --- Requests from nodes -----------------------------------------------------------------------------------------
 

@@ -19,6 +19,8 @@ import install_release
 from build_release import build
 from support.git_commands import git
 from support.sources import REPOSITORY, ROOTS
+from vagus_agent.upgrade import UpgradeError
+from vagus_agent.upgrade.installation import Installation
 from vagus_controller.core.detect.quorum.detector import QuorumDetector
 from vagus_controller.models.records import Severity
 from vagus_lab.offline.messages import FleetHarness
@@ -243,6 +245,35 @@ def test_agent_installed_without_etcd_support_explains_how_to_add_it(
     assert run_program("vagus-agent", "check-config", "--no-files", "--config", str(settings)).stderr == ""
 
 
+class OfferedFiles:
+    """Serves a release folder by file name, as a controller does. The files that start with `forged` are changed."""
+
+    def __init__(self, folder: Path, forged: str = "-") -> None:
+        self.folder, self.forged, self.fetched = folder, forged, set()
+
+    def fetch(self, name: str, _sha256: str) -> bytes:
+        self.fetched.add(Path(name).name.partition("-")[0])
+        return (self.folder / name).read_bytes() + b"x" * Path(name).name.startswith(self.forged)
+
+
+@pytest.mark.usefixtures("installed")
+def test_etcd_client_is_added_only_from_files_that_the_installed_release_lists(
+    releases: dict[str, Path], root: Path
+) -> None:
+    """The controller already offers the next release, which has the same libraries."""
+    node, packages = Installation(print, root), root / f"current/lib/python{NODE.python}/site-packages"
+    with pytest.raises(UpgradeError, match=r"grpcio.* does not match SHA256SUMS"):
+        node.add_etcd(source := OfferedFiles(releases["2.0"], forged="grpcio"))
+    assert source.fetched == {"etcd3", "grpcio", "pip", "protobuf", "six", "tenacity"}
+    assert not (packages / "etcd3").exists()
+
+    assert node.add_etcd(source := OfferedFiles(releases["2.0"]))
+    assert source.fetched == {"grpcio"}
+    assert install(root, None, "--list")["releases"] == [{"version": "1.0", "whole": True, "parts": ["agent", "etcd"]}]
+    assert not node.add_etcd(source := OfferedFiles(releases["2.0"]))
+    assert (source.fetched, list(root.glob("download/*"))) == (set(), [])
+
+
 @pytest.mark.usefixtures("installed")
 def test_controller_can_be_added_later_to_an_installation_of_only_the_agent(
     releases: dict[str, Path], root: Path
@@ -251,7 +282,11 @@ def test_controller_can_be_added_later_to_an_installation_of_only_the_agent(
     assert {"msgspec", "psutil", "paho", "pyroute2"} <= {path.name for path in packages.iterdir()}
     assert not (packages / "litestar").exists()
     assert not (packages / "grpc").exists()
-    assert not list(packages.glob("vagus_controller/**/*.pyc"))
+    assert not (packages / "vagus_controller/core").exists()
+    assert "vagus-broker.service" in install_release.Tree(root).shipped("1.0")
+    for program in ("vagus-controller", "vagusctl"):
+        refused = subprocess.run([root / "current/bin" / program], capture_output=True, timeout=60, check=False)
+        assert refused.stderr.endswith(b"--parts controller\n")
     before = (packages / "msgspec/__init__.py").stat().st_ino
     assert install(root, releases["1.0"])["changed"] is True
     assert (packages / "msgspec/__init__.py").stat().st_ino == before, "the running agent's files must not change"
@@ -376,6 +411,10 @@ def test_installation_includes_packages_for_newer_python_versions(root: Path, tm
     assert not list(fetched.glob("wheels/*/grpcio*"))
     assert install(root, fetched, *AGENT, "--activate") == FIRST_INSTALL
     assert install(root, fetched, *AGENT)["changed"] is False
+    assert sum(file.stat().st_size for file in fetched.rglob("*")) < 8.5e6
+    usage = subprocess.run(["du", "-sB1", root], capture_output=True, timeout=60, check=True)
+    assert int(usage.stdout.split()[0]) < 30e6
+    Installation(print, root).add_etcd(OfferedFiles(release))
     # Debian 12 can only be upgraded to Debian 13.
     newer = ["3.13"] if NODE.python == "3.11" else [target.python for target in wanted[1:]]
     assert sorted(path.name for path in root.glob("releases/1.0/lib/*")) == [
@@ -384,6 +423,7 @@ def test_installation_includes_packages_for_newer_python_versions(root: Path, tm
     for python in newer:
         packages = root / f"releases/1.0/lib/python{python}/site-packages"
         assert list(packages.glob(f"msgspec/_core.cpython-{python.replace('.', '')}-*.so"))
+        assert list(packages.glob("grpc/_cython/cygrpc.*.so"))
         assert not (packages / "vagus_agent").exists()
         assert Path((packages / "vagus.pth").read_text().splitlines()[0], "vagus_agent").is_dir()
 

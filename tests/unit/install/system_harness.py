@@ -151,6 +151,8 @@ class FakeSystem(LocalSystem):
                 self.ufw.remove(" ".join(["ufw", *rule]))
             case ["vagus-agent", "restore-access"]:
                 assert "vagus-agent" in self.users
+            case ["vagus-agent", "upgrade", "--add-etcd", _] | ["systemd-run", *_, "upgrade", "--add-etcd", _]:
+                pass
             case ["vagus-agent", "routes", "clear"]:
                 assert "vagus-agent" not in self.active
             case _:

@@ -16,7 +16,7 @@ from vagus_controller.joining.registry import RegistryEntry
 from vagus_controller.joining.settings import agent_toml
 from vagus_controller.maintenance.fleet_settings import FleetOptions, new_settings
 from vagus_controller.settings.loader import load as load_controller
-from vagus_install import cluster, commands, helpers, line, playbook, remove, repair
+from vagus_install import cluster, commands, helpers, playbook, remove, repair
 from vagus_install.apply import InstallRun
 from vagus_install.machine import (
     AGENT_TOML,
@@ -116,7 +116,8 @@ def test_agent_differs_only_in_how_it_finds_its_peers_and_the_broker(setup_contr
     planned = example_plan()
     by_ansible = loaded(load_agent, planned["node"]["toml"], tmp_path)
     assert differences(by_ansible, by_line) == {"peers", "roster", "mqtt.brokers"}
-    assert planned["parts"] == list(line.PARTS)
+    # Ansible's controller may offer no release, from which a node could download the etcd client later.
+    assert planned["parts"] == ["agent", "etcd"]
 
 
 @pytest.mark.slow

@@ -8,6 +8,7 @@ import os
 import signal
 import subprocess
 import sys
+import time
 import tomllib
 from ipaddress import ip_network
 
@@ -25,6 +26,8 @@ from vagus_controller.maintenance import fleet_settings as controller
 from vagus_install import (
     bundle,
     cluster,
+    commands,
+    discovery_inputs,
     line,
     node,
     outside,
@@ -301,12 +304,73 @@ def test_debian_etcd_is_discovered_from_its_options_file(machine, options, expec
     assert (etcd and (etcd.endpoint, etcd.ca, etcd.key)) == expected
 
 
-def test_setup_mentions_that_the_etcd_client_library_is_missing(machine):
-    machine.path(f"{SITE_PACKAGES}/etcd3").rename(machine.path("/gone"))
+def install_etcd(machine):
     machine.put("/etc/default/etcd", "")
     machine.put(f"{UNITS}/multi-user.target.wants/etcd.service", "")
-    assert "--parts agent,etcd" in join(machine)[-1]
+
+
+def set_parts(machine, *parts):
+    machine.put("/opt/vagus/current/vagus-release.json", json.dumps({"parts": parts, "wheels": {"etcd3": ""}}))
+
+
+def run_discovery(machine):
+    """Run discovery as its timer does, and return the commands that it ran."""
+    machine.path(discovery_inputs.FILE).parent.mkdir(parents=True, exist_ok=True)
+    machine.commands.clear()
+    if not discovery_inputs.are_unchanged(machine, time.monotonic()):
+        commands.discover_and_record(machine, lambda _: None)
+    return machine.commands
+
+
+def test_join_line_installs_the_etcd_client_only_beside_etcd(machine):
+    assert line.needed_parts(machine) == ["agent"]
+    install_etcd(machine)
+    assert line.needed_parts(machine) == ["agent", "etcd"]
+
+
+def test_setup_says_that_etcd_is_unwatched_if_the_client_cannot_be_added(machine):
+    machine.path(f"{SITE_PACKAGES}/etcd3").rename(machine.path("/gone"))
+    install_etcd(machine)
+    machine.failing_command = "vagus-agent upgrade --add-etcd --controller="
+    assert join(machine)[-1] == "vagus does not watch etcd yet: broken"
     assert machine.read(ETCD_TOML) is None
+
+
+def test_discovery_asks_for_the_etcd_client_until_it_is_installed(machine):
+    set_parts(machine, "agent")
+    join(machine)
+    with record.edit(machine) as installed:
+        installed.join_address = "vps.example.org:9000"
+    assert run_discovery(machine) == []
+    install_etcd(machine)
+    for _ in range(2):
+        [command] = run_discovery(machine)
+        assert command.startswith("systemd-run ")
+        assert command.endswith("vagus-agent upgrade --add-etcd --controller=vps.example.org:9000")
+        # Without this file, the agent reports that etcd is unwatched.
+        assert machine.read(ETCD_TOML) is None
+    set_parts(machine, "agent", "etcd")
+    assert run_discovery(machine) == ["systemctl restart vagus-agent"]
+    assert load(machine.path(AGENT_TOML)).etcd is not None
+
+
+def test_etcd_that_is_configured_by_hand_gets_the_client_and_a_declined_one_does_not(machine):
+    set_parts(machine, "agent")
+    join(machine)
+    install_etcd(machine)
+    machine.put(ETCD_TOML, "")
+    assert run_discovery(machine) == []
+    machine.put(AGENT_TOML, f"{machine.read(AGENT_TOML)}[etcd]\n")
+    assert "--add-etcd" in run_discovery(machine)[0]
+
+
+def test_armv6_node_never_asks_for_the_etcd_client(machine, monkeypatch):
+    monkeypatch.setattr(os, "uname", lambda: os.uname_result(("Linux", "pi", "6.1", "1", "armv6l")))
+    set_parts(machine, "agent")
+    install_etcd(machine)
+    assert line.needed_parts(machine) == ["agent"]
+    assert "needs ARMv7 or newer" in join(machine)[-1]
+    assert run_discovery(machine) == []
 
 
 def test_firewall_and_tailscale_are_changed_only_with_the_users_consent(machine):

@@ -565,6 +565,32 @@ def test_interrupted_rollback_can_be_run_again(
     assert machine.saved_copies() == {"agent.toml.of-2.0": "colour = 1\n"}
 
 
+@pytest.mark.parametrize(
+    ("folder", "settings", "parts"),
+    [
+        ("download/digest", {"agent.toml": "# [etcd]"}, ["agent"]),
+        ("download/digest", {"agent.toml": "", "etcd.toml": ""}, ["agent"]),
+        ("download/digest", {"agent.toml": "", "etcd.toml": "[etcd]"}, ["agent", "etcd"]),
+        ("download/digest", {"agent.toml": "etcd.endpoint = 'a:1'"}, ["agent", "etcd"]),
+        ("download/digest", {"agent.toml": "[damaged"}, ["agent", "etcd"]),
+        ("download/digest", {}, ["agent", "etcd"]),
+        ("copied", {"agent.toml": ""}, ["agent", "etcd"]),
+    ],
+)
+def test_downloaded_upgrade_leaves_out_the_etcd_client_only_if_it_is_unused(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, folder: str, settings: dict[str, str], parts: list[str]
+) -> None:
+    tree = make_tree(tmp_path, "1.0")
+    tree.write_record("1.0", install_release.this_node(), ["agent", "etcd"], {})
+    tree.activate("1.0")
+    monkeypatch.setattr(install_release, "SETTINGS", str(tmp_path))
+    for name, text in settings.items():
+        (tmp_path / name).write_text(text)
+    unused = install_release.unused_parts(tree, Release(make_release(tree.root / folder, "2.0")))
+    assert tree.parts("2.0", [], unused) == parts
+    assert tree.parts("2.0", ["etcd"], unused) == tree.parts("1.0", [], unused) == ["agent", "etcd"]
+
+
 def test_upgrade_keeps_every_component_that_is_already_installed(tmp_path: Path) -> None:
     tree = make_tree(tmp_path, "1.0")
     tree.write_record("1.0", install_release.this_node(), ["agent", "etcd"], {})

@@ -54,7 +54,7 @@ def test_join_line_prints_the_command_that_adds_its_platform(tmp_path: Path, mon
     monkeypatch.setitem(sys.modules, "install_release", install_release)
     monkeypatch.setattr(sys, "dont_write_bytecode", sys.dont_write_bytecode)
     with pytest.raises(InstallError, match="\n  sudo scripts/set-up-controller --platform armv7l\n"):
-        line.download(str(tmp_path))
+        line.download(str(tmp_path), ["agent"])
     with pytest.raises(Refused, match="--platform aarch64 --platform armv7l`"):
         install_release.Release(tmp_path).check_node(NodePlatform("armv7l", "3.11", (2, 36)))
 

@@ -333,6 +333,19 @@ def test_join_server_serves_only_release_files_and_requires_a_valid_secret(join_
     assert curl(line[: line.index(" || ") - 5] + "AAAAA || x", "/release/wheels/a.whl")[0] == 22
 
 
+def test_node_can_download_the_listed_files_of_the_previous_release(join_server: JoinServer) -> None:
+    previous = Path(f"{join_server.join.release}.previous")
+    (previous / "wheels").mkdir(parents=True)
+    for name in ("a.whl", "old.whl", "unlisted.whl"):
+        (previous / "wheels" / name).write_bytes(b"old")
+    (previous / "SHA256SUMS").write_text("0  wheels/a.whl\n0  wheels/old.whl\n")
+    folder = wheel_path(join_server, "upgrade").removesuffix("a.whl")
+    command = f"curl -fsSk https://127.0.0.1:{join_server.join.port}{folder}"
+    assert curl(command, "a.whl") == (0, b"wheel" * 200_000)
+    assert curl(command, "old.whl") == (0, b"old")
+    assert curl(command, "unlisted.whl")[0] == 22
+
+
 def test_only_the_first_machine_to_use_a_join_secret_gets_keys_and_settings(join_server: JoinServer) -> None:
     line = join_server.create_line("tokyo")
     status, archive = claim(line, MACHINE, addresses=["127.0.0.1"])

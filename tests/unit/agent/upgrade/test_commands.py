@@ -1,4 +1,4 @@
-"""Tests who may allow remote upgrades, and that the permission can be withdrawn."""
+"""Tests who may allow remote upgrades, that the permission can be withdrawn, and the option --add-etcd."""
 
 from __future__ import annotations
 
@@ -17,6 +17,7 @@ def node(monkeypatch, tmp_path):
     def query():
         if not node.answers:
             raise UpgradeError("no answer from a controller")
+        return SimpleNamespace(version="2.0")
 
     monkeypatch.setattr(commands.os, "geteuid", lambda: node.uid)
     monkeypatch.setattr(commands.os, "sync", lambda: None)
@@ -24,12 +25,13 @@ def node(monkeypatch, tmp_path):
     monkeypatch.setattr(commands, "_DROP_IN", tmp_path / "drop-ins/controller.conf")
     monkeypatch.setattr(commands, "_systemctl", lambda *arguments: node.systemctl.append(arguments))
     monkeypatch.setattr(commands, "Installation", lambda _echo: node)
-    monkeypatch.setattr(commands, "ReleaseSource", lambda *_: SimpleNamespace(query=query))
+    monkeypatch.setattr(commands, "ReleaseSource", lambda *_, **__: SimpleNamespace(query=query))
     return node
 
 
 def upgrade(**options):
-    defaults = {"allow_remote": False, "deny_remote": False, "follow": False, "config": None, "controller": ""}
+    flags = dict.fromkeys(("allow_remote", "deny_remote", "follow", "add_etcd"), False)
+    defaults = {**flags, "config": None, "controller": ""}
     return commands.run(Namespace(command="upgrade", **defaults | options))
 
 
@@ -48,3 +50,29 @@ def test_permission_can_be_withdrawn_without_the_controller(node, tmp_path):
     assert upgrade(deny_remote=True) == 0
     assert ("disable", "--quiet", "--now", node.unit.name) in node.systemctl
     assert list(tmp_path.iterdir()) == []
+
+
+@pytest.mark.parametrize(
+    ("is_new", "etcd", "discovers", "systemctl"),
+    [
+        (True, object(), True, [("try-restart", "vagus-agent")]),
+        (True, None, True, [("start", "vagus-discover.service")]),
+        (True, None, False, []),
+        (False, object(), True, []),
+    ],
+)
+def test_new_etcd_client_is_used_at_once(node, monkeypatch, is_new, etcd, discovers, systemctl):
+    monkeypatch.setattr(commands, "load", lambda _: SimpleNamespace(etcd=etcd))
+    node.add_etcd = lambda _: is_new
+    if discovers:
+        node.unit.with_name("vagus-discover.service").touch()
+    assert (upgrade(add_etcd=True), node.systemctl) == (0, systemctl)
+
+
+def test_error_suggests_an_upgrade_if_the_controller_no_longer_has_the_etcd_client(node, capsys):
+    def add_etcd(_source):
+        raise UpgradeError("the release has no file grpcio.whl")
+
+    node.add_etcd = add_etcd
+    assert (upgrade(add_etcd=True), node.systemctl) == (1, [])
+    assert capsys.readouterr().err.endswith("no file grpcio.whl; run `sudo vagus-agent upgrade`\n")
