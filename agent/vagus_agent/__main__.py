@@ -7,6 +7,7 @@ import sys
 from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
+from time import monotonic
 
 from vagus_protocol import __version__
 from vagus_runtime import lazy
@@ -228,17 +229,21 @@ def _load(file: Path, *, files: bool) -> Config:
 
 
 def _run(file: Path) -> int:
+    """Run the agent, and end the process. Return only if the agent cannot start."""
+    began = monotonic()
     try:
         config = _load(file, files=True)
         from vagus_agent.daemon import run
         from vagus_runtime import logs
 
         logs.set_up(config.log_level, os.environ)
-        return run(file, config, load_keys(config))
+        code = run(file, config, load_keys(config), monotonic() - began)
     except ConfigError as error:
         return _fail(str(error), EXIT_USAGE)
     except KeyboardInterrupt:
         return 130
+    # The state is saved and the log is flushed. Python would now free every object, which takes longer than the stop.
+    os._exit(code)
 
 
 def _run_install_command(options: argparse.Namespace) -> int:

@@ -47,23 +47,24 @@ if TYPE_CHECKING:
 log = logging.getLogger("vagus")
 
 
-def run(file: Path, config: Config, keys: AgentKeys) -> int:
+def run(file: Path, config: Config, keys: AgentKeys, load_s: float) -> int:
     """Run the agent until SIGTERM or SIGINT, and return the exit code.
 
-    `config` was loaded from `file`. On SIGHUP, the agent reads `file` again.
+    `config` was loaded from `file`. On SIGHUP, the agent reads `file` again. Loading the settings and the code took
+    `load_s` seconds.
     """
     memory.use_single_heap()
     try:
         with threads.reusing():
-            return asyncio.run(Agent(file, config, keys).run())
+            return asyncio.run(Agent(file, config, keys, load_s).run())
     except (OSError, SteeringError) as error:
         log.error("%s", error.strerror if isinstance(error, OSError) and error.strerror else error)
         return 1
 
 
 class Agent:
-    def __init__(self, file: Path, config: Config, keys: AgentKeys) -> None:
-        self._file, self._config, self._keys = file, config, keys
+    def __init__(self, file: Path, config: Config, keys: AgentKeys, load_s: float) -> None:
+        self._file, self._config, self._keys, self._load_s = file, config, keys, load_s
         self._notifier = Notifier(os.environ)
         self._news = News()
         self._stop, self._reload_due = asyncio.Event(), asyncio.Event()
@@ -75,6 +76,7 @@ class Agent:
         for signum in (signal.SIGTERM, signal.SIGINT):
             loop.add_signal_handler(signum, self._stop.set)
         loop.add_signal_handler(signal.SIGHUP, self._reload_due.set)
+        systemd.fit_limits(self._notifier, self._load_s)
         restorer, restored = None, []
         if fails_over := await needs_failover_parts(self._config):
             from vagus_agent.failover.routing.restorer import Restorer

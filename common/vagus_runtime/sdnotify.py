@@ -38,6 +38,14 @@ class Notifier:
     def watchdog(self) -> None:
         self._send("WATCHDOG=1")
 
+    def set_watchdog_timeout(self, timeout_s: float) -> None:
+        """Replace the unit's WatchdogSec until the service is restarted."""
+        self._send(f"WATCHDOG_USEC={int(timeout_s * 1_000_000)}")
+
+    def extend_timeout(self, timeout_s: float) -> None:
+        """Allow the current start or stop at least `timeout_s` more seconds."""
+        self._send(f"EXTEND_TIMEOUT_USEC={int(timeout_s * 1_000_000)}")
+
     def stopping(self) -> None:
         self._send("STOPPING=1")
 

@@ -27,18 +27,21 @@ class NotifySocket:
     def close(self) -> None:
         self._socket.close()
 
-    def wait_for(self, text: str) -> None:
-        """Read notifications until one contains `text`."""
-        while text not in self._socket.recv(4096).decode():
+    def wait_for(self, text: str) -> str:
+        """Read notifications until one contains `text`, and return that one."""
+        while text not in (message := self._socket.recv(4096).decode()):
             pass
+        return message
 
-    def drain(self) -> None:
-        """Discard unread notifications. The socket's queue is short, and new messages are lost once it is full."""
+    def drain(self) -> str:
+        """Return all unread notifications. The socket's queue is short, and new messages are lost once it is full."""
+        messages = []
         self._socket.setblocking(False)
         with contextlib.suppress(BlockingIOError):
-            while self._socket.recv(4096):
-                pass
+            while message := self._socket.recv(4096):
+                messages.append(message.decode())
         self._socket.settimeout(self._timeout_s)
+        return "\n".join(messages)
 
     def reload(self, service: subprocess.Popen[bytes]) -> None:
         """Send SIGHUP and wait until the service reports that the reload is complete."""

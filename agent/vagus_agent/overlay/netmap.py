@@ -31,8 +31,10 @@ from vagus_runtime import threads
 ROOT_SOCKET: Final = "/run/vagus-netmap.sock"
 # The mask asks for the network map, without private keys.
 _EVENT_STREAM: Final = "watch-ipn-bus?mask=24"
-# Seconds to wait for the map. It can be large, and for `ROOT_SOCKET` a busy Pi must first start a process.
+# Seconds to wait for the map. It can be large.
 _MAP_TIMEOUT_S: Final = 10.0
+# The same for `ROOT_SOCKET`, where a Pi Zero must first start three programs.
+_HELPER_TIMEOUT_S: Final = 30.0
 
 
 class PolicyReading(NamedTuple):
@@ -184,7 +186,7 @@ async def _read_map(tailscale: TailscaleConfig, root_socket: str, watch: HelperW
     if (network_map := await _read_stream(tailscale)) is not None:
         return network_map
     try:
-        async with asyncio.timeout(_MAP_TIMEOUT_S):
+        async with asyncio.timeout(_HELPER_TIMEOUT_S):
             reader, writer = await asyncio.open_unix_connection(root_socket)
             with http.aborting(writer):
                 output = await http.read_body(reader, localapi.MAX_RESPONSE_BYTES)
@@ -192,7 +194,7 @@ async def _read_map(tailscale: TailscaleConfig, root_socket: str, watch: HelperW
                     watch.start(writer.get_extra_info("socket").dup())
         return from_json(output, _NetworkMap)
     except TimeoutError:
-        cause = f"did not answer in {_MAP_TIMEOUT_S:g} s"
+        cause = f"did not answer in {_HELPER_TIMEOUT_S:g} s"
     except OSError as error:
         cause = f"cannot be opened ({error.strerror or error})"
     except http.HttpError as error:

@@ -25,8 +25,8 @@ class RepairRequest(StrEnum):
     RESTART = "restart"
 
 
-# Seconds to wait for an answer. systemd ends the root program after 240 s.
-_TIMEOUTS_S: Final = {RepairRequest.STATUS: 20.0, RepairRequest.CHECK: 120.0, RepairRequest.RESTART: 250.0}
+# Seconds to wait for an answer. systemd ends the root program after 240 s. A Pi Zero needs about 15 s to start it.
+_TIMEOUTS_S: Final = {RepairRequest.STATUS: 60.0, RepairRequest.CHECK: 120.0, RepairRequest.RESTART: 250.0}
 
 
 class RepairAnswer(Struct, frozen=True):

@@ -16,6 +16,7 @@ import pytest
 
 from contract.netns import Netns
 from contract.systemd import NotifySocket
+from support.sources import REPOSITORY
 from vagus_lab.polling import DEFAULT_TIMEOUT_S
 from vagus_protocol import topics
 from vagus_protocol.messages import Roster
@@ -59,11 +60,30 @@ sys.exit(main())
 
 # Runs the agent, and lists the modules that it has loaded when it exits.
 LISTING_MODULES = """
-import sys
+import os, sys
 from vagus_agent.__main__ import main
-code = main()
-print("modules:", *sys.modules, file=sys.stderr)
-sys.exit(code)
+os._exit = sys.exit
+try:
+    main()
+finally:
+    print("modules:", *sys.modules, file=sys.stderr)
+"""
+
+# Runs the agent as if it had taken the given seconds to load. Its event loop is stuck from SIGUSR1 until SIGUSR2.
+LOADED_IN = """
+import signal, sys, time
+from vagus_agent import __main__
+
+def block(*_):
+    print("stuck", file=sys.stderr, flush=True)
+    while not released:
+        time.sleep(0.01)
+
+released = []
+signal.signal(signal.SIGUSR1, block)
+signal.signal(signal.SIGUSR2, lambda *_: released.append(True))
+__main__.monotonic = iter((0, {})).__next__
+sys.exit(__main__.main())
 """
 MONITORED = 'steering.enabled = false\ntailscale.socket = "{directory}/tailscaled.sock"\n'
 
@@ -80,6 +100,7 @@ class AgentProcess:
         self._log = directory / "log"
         self._systemd = NotifySocket(directory, DEFAULT_TIMEOUT_S)
         self.wait_for_status = self._systemd.wait_for
+        self.drain_statuses = self._systemd.drain
         program = program or (str(Path(sys.executable).with_name("vagus-agent")),)
         agent = [*program, "run", "--config", str(directory / "agent.toml")]
         watchdog = {**self._systemd.environ, "WATCHDOG_USEC": "200000"}
@@ -145,6 +166,37 @@ def test_agent_waits_for_service_addresses_and_then_starts(host: Netns, agent: A
     assert agent.is_steering()
     agent.process.send_signal(signal.SIGTERM)
     assert agent.process.wait(DEFAULT_TIMEOUT_S) == 0
+
+
+@pytest.mark.parametrize(("load_s", "factor"), [(15, 3), (600, 6)])
+def test_slow_agent_stretches_its_watchdog_and_its_stop_even_while_its_loop_is_busy(
+    host: Netns, tmp_path: Path, load_s: int, factor: int
+) -> None:
+    with closing(AgentProcess(host, tmp_path, sys.executable, "-c", LOADED_IN.format(load_s))) as agent:
+        assert int(agent.wait_for_status("WATCHDOG_USEC=").partition("=")[2]) == pytest.approx(200_000 * factor)
+        agent.wait_for_status("READY=1")
+        agent.process.send_signal(signal.SIGUSR1)
+        agent.wait_for_log("stuck")
+        agent.drain_statuses()
+        agent.process.send_signal(signal.SIGTERM)
+        extended_s = int(agent.wait_for_status("EXTEND_TIMEOUT_USEC=").partition("=")[2]) / 1e6
+        unit = REPOSITORY / "agent/vagus_agent/examples/vagus-agent.service"
+        assert f"\nTimeoutStopSec={extended_s / factor:g}s\n" in unit.read_text()
+        agent.process.send_signal(signal.SIGUSR2)
+        assert agent.process.wait(DEFAULT_TIMEOUT_S) == 0
+
+
+def test_agent_of_usual_speed_keeps_the_limits_of_its_unit(host: Netns, tmp_path: Path) -> None:
+    with closing(AgentProcess(host, tmp_path, sys.executable, "-c", LOADED_IN.format(5))) as agent:
+        while (message := agent.wait_for_status("")) != "READY=1":
+            assert "USEC" not in message
+        agent.process.send_signal(signal.SIGUSR1)
+        agent.wait_for_log("stuck")
+        agent.drain_statuses()
+        agent.process.send_signal(signal.SIGTERM)
+        agent.process.send_signal(signal.SIGUSR2)
+        assert agent.process.wait(DEFAULT_TIMEOUT_S) == 0
+        assert "USEC" not in agent.drain_statuses()
 
 
 def test_agent_accepts_service_address_on_any_interface(host: Netns, agent: AgentProcess) -> None:

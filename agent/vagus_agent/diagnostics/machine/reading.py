@@ -20,7 +20,8 @@ from vagus_protocol.schemas import prepared
 from vagus_runtime import threads
 
 # Seconds for the child process. Each hung mount takes one second, and a systemd that does not answer takes ten.
-_PROBE_TIMEOUT_S: Final = 30.0
+# A Pi Zero needs about 15 s to start the process.
+_PROBE_TIMEOUT_S: Final = 60.0
 # Seconds for a DNS lookup. The C library waits five seconds for each name server, so this lets two of them fail.
 _DNS_TIMEOUT_S: Final = 12.0
 # The result of adjtimex(2) while no program keeps the clock in sync, and more bytes than its `struct timex` needs.

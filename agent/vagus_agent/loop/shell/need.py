@@ -20,8 +20,8 @@ from vagus_agent.overlay.chains import FORWARD, INPUT, TABLE, is_own_rule
 from vagus_agent.overlay.ranges import in_tailscale_range
 from vagus_runtime import threads
 
-# Seconds to wait for the kernel's answers. Without them, the agent loads everything.
-_TIMEOUT_S: Final = 5.0
+# Seconds to wait for the kernel's answers. Without them, the agent loads everything. A booting Pi Zero needs several.
+_TIMEOUT_S: Final = 30.0
 
 
 async def needs_failover_parts(config: Config) -> bool:
