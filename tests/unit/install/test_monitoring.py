@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import os
+import sys
 import tomllib
 from ipaddress import ip_network
 from pathlib import Path
@@ -141,3 +143,35 @@ def test_turning_failover_off_keeps_edits_and_can_be_undone(machine: FakeSystem,
     join_again(machine)
     assert tomllib.loads(machine.read(AGENT_TOML))["paths"] == tomllib.loads(FAILOVER)["paths"]
     assert load(machine.path(AGENT_TOML)).steering.enabled
+
+
+@pytest.mark.parametrize(
+    ("is_armv6", "monitor_only", "is_suggested"), [(True, False, True), (True, True, False), (False, False, False)]
+)
+def test_join_line_suggests_monitoring_only_on_a_zero_that_fails_over(
+    tmp_path: Path,
+    monkeypatch: pytest.MonkeyPatch,
+    capsys: pytest.CaptureFixture[str],
+    is_armv6: bool,
+    monitor_only: bool,
+    is_suggested: bool,
+) -> None:
+    spec = NodeSpec(MONITORING if monitor_only else FAILOVER, "ca", "keys", "password")
+    replacements = {
+        "IS_ARMV6": is_armv6,
+        "PARAMETERS": {},
+        "LocalSystem": lambda: FakeSystem(tmp_path),
+        "preflight": lambda *_: None,
+        "is_installed": lambda _: True,
+        "claim": lambda *_: spec,
+        "wait_until_proven": lambda: {"others": 0, "peers": 0, "problems": []},
+    }
+    for name, value in replacements.items():
+        monkeypatch.setattr(line, name, value)
+    monkeypatch.setattr(cluster, "has_plain_etcd", lambda: False)
+    monkeypatch.setattr(sys, "argv", ["join", "--yes"])
+    monkeypatch.setattr(os, "umask", lambda _: 0)
+    parameters = {"node": "tokyo", "fleet": "home", "version": "1", "keep": True, "monitor_only": monitor_only}
+    assert line.main(parameters) == 0
+    last = capsys.readouterr().out.splitlines()[-1]
+    assert ("--monitor" in last) == ("`sudo vagusctl nodes failover off tokyo`" in last) == is_suggested
