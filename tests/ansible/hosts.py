@@ -53,6 +53,7 @@ from vagus_lab.harness.services import require_program
 from vagus_lab.polling import DEFAULT_TIMEOUT_S
 
 _PREFIX = "vagus-hosts-"
+_SLOW_CORE = max(os.sched_getaffinity(0))
 
 # Unlike in other lab hosts, this script does not mount a new /sys. A new /sys would hide the cgroups that nspawn needs,
 # and nspawn mounts the host's /sys itself.
@@ -117,6 +118,7 @@ class BootedHost(LabHost):
     reboot_status = 133
     # The factor by which all timeouts for this host are longer.
     slowdown = 1
+    _cpu_factor = 0
 
     def __init__(self, name: str, number: int, fleet: Hosts, keys: Sequence[lab_hosts.TunnelKey]) -> None:
         super().__init__(HostSpec(name), number, fleet.dir / name, None, keys)
@@ -162,6 +164,9 @@ class BootedHost(LabHost):
             cgroup.mkdir(parents=True, exist_ok=True)
             set_cpu_weight(cgroup.parent, len(self._fleet))
         argv = ["sh", "-c", _BOOT, "sh", " ".join(map(str, self._cgroups)), *self._machine_command()]
+        if self._cpu_factor:
+            self._limit_cpu()
+            argv = ["taskset", "--cpu-list", str(_SLOW_CORE), *argv]
         self.spawn(argv, name="machine", env={"SYSTEMD_NSPAWN_API_VFS_WRITABLE": "network"})
 
     def _machine_command(self) -> list[str]:
@@ -189,6 +194,28 @@ class BootedHost(LabHost):
             time.sleep(0.1)
         if result.stdout.strip() not in ("running", "degraded"):
             raise LabError(f"{self.name} is {result.stdout.strip() or result.stderr.strip()} after its boot")
+
+    def slow_down(self, factor: int) -> None:
+        """Limit the host to one part in `factor` of a single core from now on, also after a reboot."""
+        self._cpu_factor, self.slowdown = factor, max(factor // 8, 1)
+        self._limit_cpu()
+        # On several cores, the tasks would race for the quota, whatever their priority.
+        tree = self._cgroups[0]
+        for listing in (*tree.rglob("tasks"), *tree.rglob("cgroup.threads")):
+            with suppress(FileNotFoundError):
+                for thread in listing.read_text().split():
+                    with suppress(ProcessLookupError):
+                        os.sched_setaffinity(int(thread), {_SLOW_CORE})
+
+    def _limit_cpu(self) -> None:
+        # Use the kernel's shortest quota. A longer one would freeze the host for longer, which a slow core does not.
+        period_us = 1000 * self._cpu_factor
+        limits = {"cpu.max": f"1000 {period_us}", "cpu.cfs_period_us": str(period_us), "cpu.cfs_quota_us": "1000"}
+        files = [cgroup / name for cgroup in self._cgroups for name in limits if (cgroup / name).exists()]
+        if not files:
+            raise LabError(f"{self.name} has no cgroup with a CPU controller")
+        for file in files:
+            file.write_text(limits[file.name])
 
     def reboot(self) -> None:
         """Reboot with `systemctl reboot`, and return when the host is up again with fresh kernel state."""
