@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import shutil
 import subprocess
+import sys
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -23,6 +24,8 @@ PLACEMENTS = {
     "austin": HostPlacement("10.99.0.1", "fd99::1"),
     "tokyo": HostPlacement("10.99.0.2", "fd99::2", home="tokyo"),
 }
+
+_BUILDER = "packaging/release/build_release.py"
 
 
 class JoinedFleet:
@@ -46,16 +49,9 @@ class JoinedFleet:
 
     def send_release(self, source: Path, out: Path, *pythons: str) -> None:
         options = [item for python in pythons for item in ("--python", python)]
-        argv = [
-            REPOSITORY / "scripts/build-release",
-            "--platform",
-            "x86_64",
-            "--out",
-            out,
-            "--source",
-            source,
-            *options,
-        ]
+        # An earlier release has another layout, and so needs its own builder.
+        builder = next(file for tree in (source, REPOSITORY) if (file := tree / _BUILDER).exists())
+        argv = [sys.executable, "-B", builder, "--platform", "x86_64", "--out", out, "--source", source, *options]
         run_checked(argv, "scripts/build-release")
         self.send(out, *(item.name for item in out.glob("vagus-*")))
 

@@ -172,6 +172,6 @@ def test_join_line_suggests_monitoring_only_on_a_zero_that_fails_over(
     monkeypatch.setattr(sys, "argv", ["join", "--yes"])
     monkeypatch.setattr(os, "umask", lambda _: 0)
     parameters = {"node": "tokyo", "fleet": "home", "version": "1", "keep": True, "monitor_only": monitor_only}
-    assert line.main(parameters) == 0
+    assert line.main({**parameters, "url": "https://austin:8119/secret"}) == 0
     last = capsys.readouterr().out.splitlines()[-1]
     assert ("--monitor" in last) == ("`sudo vagusctl nodes failover off tokyo`" in last) == is_suggested
