@@ -328,7 +328,7 @@ def test_join_line_installs_the_etcd_client_only_beside_etcd(machine):
     assert line.needed_parts(machine) == ["agent", "etcd"]
 
 
-def test_setup_says_that_etcd_is_unwatched_if_the_client_cannot_be_added(machine):
+def test_setup_gives_the_reason_if_the_etcd_client_cannot_be_added(machine):
     machine.path(f"{SITE_PACKAGES}/etcd3").rename(machine.path("/gone"))
     install_etcd(machine)
     machine.failing_command = "vagus-agent upgrade --add-etcd --controller="
